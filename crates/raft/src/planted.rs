@@ -110,6 +110,10 @@ faults! {
     CoveredRangeIgnored = "peer created in a covered range",
     /// A region's new range takes all of the older ones that it overlaps out of the scheduler's directory.
     UncoveredRangeDropped = "directory drops what a report does not cover",
+    /// The scheduler promotes a learner without waiting for its snapshot.
+    PromotedBeforeCatchUp = "promotion before catch-up",
+    /// A move gives up the old voter before it adds the new one.
+    RemovedBeforeAdded = "removal before addition",
 }
 
 thread_local! {

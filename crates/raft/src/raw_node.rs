@@ -392,6 +392,11 @@ impl<S: Storage> RawNode<S> {
         self.replica.transfer_leader(to);
     }
 
+    /// A fetch that [`Storage::prefetch`] started for `reader` has ended, with or without entries.
+    pub fn on_entries_fetched(&mut self, reader: PeerId) {
+        self.replica.set_fetching(reader, false);
+    }
+
     /// A message to `id` could not be delivered.
     pub fn report_unreachable(&mut self, id: PeerId) {
         self.replica.report_unreachable(id);

@@ -30,6 +30,14 @@ pub trait Storage {
     /// not empty. `Compacted` if `low < first_index`; `Unavailable` if `high > last_index + 1`.
     fn entries(&self, low: Index, high: Index, max_bytes: u64) -> Result<Vec<Entry>, StorageError>;
 
+    /// Whether `entries` from `low` on returns without waiting for a disk. If not, the storage starts to
+    /// fetch enough for about `calls` calls on behalf of the peer `reader`, and the driver reports the end
+    /// with [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched).
+    fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
+        let _ = (reader, low, calls);
+        true
+    }
+
     /// Term of the entry at `index`, for `first_index - 1 ..= last_index`. `Compacted`
     /// before, `Unavailable` behind.
     fn term(&self, index: Index) -> Result<Term, StorageError>;

@@ -20,7 +20,7 @@ fn number(rng: &mut ChaCha8Rng, near: u64) -> u64 {
         0 => 0,
         1 => u64::MAX - rng.random_range(0..3),
         2 => rng.random(),
-        _ => (near + rng.random_range(0..6)).saturating_sub(3),
+        _ => near.wrapping_add(rng.random_range(0..6)).saturating_sub(3),
     }
 }
 
@@ -62,7 +62,7 @@ fn snapshot(rng: &mut ChaCha8Rng, index: u64, term: u64) -> Snapshot {
         data: Bytes::new(),
         metadata: rng.random_bool(0.9).then(|| SnapshotMetadata {
             conf_state: Some(conf_state),
-            index: number(rng, index + 2),
+            index: number(rng, index.wrapping_add(2)),
             term: number(rng, term),
         }),
     }
@@ -72,7 +72,7 @@ fn message(rng: &mut ChaCha8Rng, node: &RawNode<MemStorage>) -> Message {
     let status = node.status();
     let term = match rng.random_range(0..300) {
         0 => number(rng, status.hard_state.term),
-        1..10 => status.hard_state.term + 1,
+        1..10 => status.hard_state.term.wrapping_add(1),
         _ => status
             .hard_state
             .term

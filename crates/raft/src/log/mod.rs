@@ -26,7 +26,7 @@ mod writes;
 use strata_proto::eraftpb::{Entry, EntryType, Snapshot};
 
 use crate::storage::{Storage, StorageError};
-use crate::types::{EntryId, Index, Term, count_within};
+use crate::types::{EntryId, Index, PeerId, Term, count_within};
 use synced_commit::SyncedCommit;
 use unstable::Unstable;
 pub(crate) use unstable::snapshot_id;
@@ -228,6 +228,11 @@ impl<S: Storage> RaftLog<S> {
             }
         }
         Ok(entries)
+    }
+
+    /// As [`Storage::prefetch`].
+    pub fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
+        low >= self.unstable.offset() || self.storage.prefetch(reader, low, calls)
     }
 
     /// Appends an entry that a leader makes.

@@ -41,6 +41,8 @@ pub struct Progress {
     pub state: ProgressState,
     /// In Probe: an append was sent and not answered yet.
     pub paused: bool,
+    /// The next entries to send are being read from disk.
+    pub fetching: bool,
     /// In Snapshot: index of the snapshot on its way, else 0.
     pub pending_snapshot: Index,
     /// Whether the follower was heard from since the last quorum check.
@@ -70,6 +72,7 @@ impl Progress {
             next: next.max(1),
             state: ProgressState::Probe,
             paused: false,
+            fetching: false,
             pending_snapshot: 0,
             recent_active: false,
             inflights: Inflights::new(max_inflight_messages),

@@ -139,6 +139,12 @@ mod tests {
     }
 
     proptest! {
+        // `PROPTEST_RNG_SEED` overrides the seed.
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         /// The agreed number against its plain definition: the highest one that at least a
         /// quorum has reached.
         #[test]

@@ -34,7 +34,7 @@ impl<S: Storage> Replica<S> {
             || (progress.state == ProgressState::Replicate
                 && progress.sent_commit < self.log.commit_to_send()
                 && self.commit_is_due(progress));
-        news && !progress.is_paused()
+        news && !progress.is_paused() && !progress.fetching
     }
 
     /// Whether a commit index is worth a message of its own.
@@ -66,6 +66,16 @@ impl<S: Storage> Replica<S> {
             return false;
         }
         let next = progress.next;
+        let window = match progress.state {
+            ProgressState::Replicate => {
+                self.config.max_inflight_messages - progress.inflights.len()
+            }
+            ProgressState::Probe | ProgressState::Snapshot => 1,
+        };
+        if !self.log.prefetch(to, next, window) {
+            self.set_fetching(to, true);
+            return false;
+        }
         let end = self.log.last_index() + 1;
         let limit = self.config.max_bytes_per_message;
         let entries = self.log.entries(next, end.max(next), limit);
@@ -92,6 +102,13 @@ impl<S: Storage> Replica<S> {
         }
         self.send(message);
         true
+    }
+
+    /// Suspends or resumes the appends to a follower whose entries are read from disk.
+    pub fn set_fetching(&mut self, to: PeerId, fetching: bool) {
+        if let Some(progress) = self.tracker.progress_mut(to) {
+            progress.fetching = fetching;
+        }
     }
 
     /// The entries or the snapshot cannot be read now: try again after the follower's next

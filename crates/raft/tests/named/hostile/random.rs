@@ -3,7 +3,7 @@
 //! The generator has a fixed seed; a failing list of messages is shrunk to its smallest form.
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config as Cases, TestRng, TestRunner};
+use proptest::test_runner::{Config as Cases, RngSeed, TestRunner, contextualize_config};
 use strata_proto::eraftpb::{
     ConfChangeType, ConfState, Entry, Message, Snapshot, SnapshotMetadata,
 };
@@ -123,11 +123,12 @@ fn any_message() -> impl Strategy<Value = Message> {
 fn random_messages_against(name: &str) {
     let cases = Cases {
         cases: 300,
+        rng_seed: RngSeed::Fixed(1),
         failure_persistence: None,
         ..Cases::default()
     };
-    let rng = TestRng::deterministic_rng(cases.rng_algorithm);
-    let mut runner = TestRunner::new_with_rng(cases, rng);
+    // Applies `PROPTEST_CASES` and `PROPTEST_RNG_SEED`.
+    let mut runner = TestRunner::new(contextualize_config(cases));
     let lists = proptest::collection::vec(any_message(), 1..40);
     let outcome = runner.run(&lists, |messages| {
         let found = nodes().into_iter().find(|(n, _)| *n == name);
