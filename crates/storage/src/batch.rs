@@ -153,7 +153,7 @@ impl WriteBatch {
         self.bytes = 0;
     }
 
-    fn push(&mut self, change: Change) {
+    pub(crate) fn push(&mut self, change: Change) {
         self.bytes += change.bytes();
         self.changes.push(change);
     }

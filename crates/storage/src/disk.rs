@@ -13,7 +13,7 @@ use crate::batch::WriteBatch;
 use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, ReadView, Visitor,
 };
-use crate::expiry::ExpiryLookup;
+use crate::expiry::{ExpiredRange, ExpiryLookup};
 use crate::raft_db::{self, RaftDbEngine};
 use crate::raft_log::{RaftLogEngine, RaftLogSnapshot};
 use crate::rocks::{
@@ -157,6 +157,10 @@ macro_rules! read_view {
                 either_view!(self, engine => engine.get(cf, key), $($view),+)
             }
 
+            fn get_cached(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+                either_view!(self, engine => engine.get_cached(cf, key), $($view),+)
+            }
+
             fn scan(
                 &self,
                 cf: Cf,
@@ -252,6 +256,18 @@ impl Engine for DiskEngine {
 
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
         either!(self, engine => engine.compact_deleted(free_bytes))
+    }
+
+    fn find_garbage(
+        &self,
+        now_ms: u64,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<ExpiredRange>, EngineError> {
+        either!(self, engine => engine.find_garbage(now_ms, proceed))
+    }
+
+    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
+        either!(self, engine => engine.compact_garbage(proceed))
     }
 
     fn publish_expiry_clocks(&self, clocks: Arc<ExpiryLookup>) {

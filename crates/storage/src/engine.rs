@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::batch::WriteBatch;
-use crate::expiry::ExpiryLookup;
+use crate::expiry::{ExpiredRange, ExpiryLookup};
 
 /// One of a node's two engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,6 +105,11 @@ impl Cf {
                 EngineKind::Kv
             }
         }
+    }
+
+    /// False for the column families of logs and state records.
+    pub(crate) fn holds_user_data(self) -> bool {
+        !matches!(self, Self::Raft | Self::RaftLog)
     }
 
     /// Place in [`EngineKind::column_families`] of its engine.
@@ -194,6 +199,9 @@ pub enum EngineError {
         /// The engine.
         engine: EngineKind,
     },
+    /// A read that must not block needs data from disk.
+    #[error("the data is not in memory")]
+    NotCached,
     /// The node that this handle belonged to has crashed (simulator only).
     #[error("{engine} engine: handle of a crashed node")]
     Crashed {
@@ -212,6 +220,7 @@ impl EngineError {
             Self::ReadFailed { .. }
             | Self::ForeignColumnFamily { .. }
             | Self::TooManyDeleted { .. }
+            | Self::NotCached
             | Self::Crashed { .. } => false,
         }
     }
@@ -227,6 +236,14 @@ pub trait ReadView {
     /// # Errors
     /// `ForeignColumnFamily`, `ReadFailed`, `Corruption`.
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// As [`ReadView::get`], but a kv engine does not read from disk for it.
+    ///
+    /// # Errors
+    /// As `get`; `NotCached`.
+    fn get_cached(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.get(cf, key)
+    }
 
     /// Visits the keys in `[start, end)`, or from `start` on where `end` is `None`, in
     /// the order of `direction`. An empty or inverted range visits nothing.
@@ -260,6 +277,26 @@ pub trait ReadView {
     }
 }
 
+/// A view for threads that must not block: a scan, or a get that needs the disk, fails with `NotCached`.
+pub struct Cached<'a, V>(pub &'a V);
+
+impl<V: ReadView> ReadView for Cached<'_, V> {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.0.get_cached(cf, key)
+    }
+
+    fn scan(
+        &self,
+        _: Cf,
+        _: &[u8],
+        _: Option<&[u8]>,
+        _: Direction,
+        _: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        Err(EngineError::NotCached)
+    }
+}
+
 /// The first key that a scan finds.
 pub(crate) fn first_of(
     scan: impl FnOnce(Visitor<'_>) -> Result<(), EngineError>,
@@ -282,7 +319,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     fn kind(&self) -> EngineKind;
 
     /// Writes the whole batch or nothing. An empty batch with [`Durability::Synced`] is
-    /// a [`Engine::make_durable`].
+    /// a [`Engine::make_durable`]. While a batch deletes a range, no other thread may write to that
+    /// range: the engine may look up its keys first.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned` are fatal; `ForeignColumnFamily` leaves everything as
@@ -290,9 +328,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError>;
 
     /// Writes the whole batch unsynced if that would not block: the engine does not throttle
-    /// writes, and no other writer waits for the disk. Else it writes nothing. Returns whether it
-    /// was written. It may still block behind a writer that begins to wait for the disk at this
-    /// very moment.
+    /// writes, no other writer waits for the disk, and the batch needs no read. Otherwise it writes
+    /// nothing. Returns whether it was written. It may still block behind a writer that begins to
+    /// wait for the disk at this very moment.
     ///
     /// # Errors
     /// As [`Engine::write`].
@@ -385,6 +423,30 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
         let _ = free_bytes;
         Ok(false)
+    }
+
+    /// Samples new tables for deleted and expiring data, one after the other while `proceed` returns
+    /// true. Returns the ranges of all sampled tables with values that have expired at `now_ms`.
+    ///
+    /// # Errors
+    /// As [`Engine::make_durable`] and [`ReadView::scan`].
+    fn find_garbage(
+        &self,
+        now_ms: u64,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<ExpiredRange>, EngineError> {
+        let _ = (now_ms, proceed);
+        Ok(Vec::new())
+    }
+
+    /// Compacts sampled tables of which much is deleted, or expired by the published clocks, one after the
+    /// other while `proceed` returns true. Returns the number of compactions.
+    ///
+    /// # Errors
+    /// As [`ReadView::scan`].
+    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
+        let _ = proceed;
+        Ok(0)
     }
 
     /// State of flushes and compactions. Reads memory only.

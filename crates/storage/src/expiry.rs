@@ -25,6 +25,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::engine::Cf;
+use crate::key_range::KeyRange;
 use crate::keys::DATA_PREFIX;
 use crate::raw_value;
 
@@ -33,6 +34,17 @@ use crate::raw_value;
 /// live region holds it, or one that installs a snapshot. Must not panic; is called on
 /// RocksDB's threads.
 pub type ExpiryLookup = dyn Fn(Cf, &[u8]) -> Option<u64> + Send + Sync;
+
+/// A range whose tables hold values that have expired by the wall clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpiredRange {
+    /// The range.
+    pub range: KeyRange,
+    /// The region clock from which on they can be dropped.
+    pub expired_at_ms: u64,
+    /// They are enough for a compaction.
+    pub is_due: bool,
+}
 
 /// Publications that may wait for snapshots to close; a newer one replaces the last.
 const WAITING_MAX: usize = 2;
@@ -119,6 +131,17 @@ impl ExpiryClocks {
         let mut state = self.state.lock();
         state.promote();
         state.in_use.clone()
+    }
+
+    /// The number that the next snapshot gets.
+    pub(crate) fn next_snapshot(&self) -> u64 {
+        self.state.lock().next
+    }
+
+    /// Whether a snapshot with a lower number is open.
+    pub(crate) fn has_snapshot_below(&self, number: u64) -> bool {
+        let state = self.state.lock();
+        state.open.first().is_some_and(|oldest| *oldest < number)
     }
 
     /// Number of open snapshots.

@@ -129,6 +129,8 @@ fn spaces() -> impl Strategy<Value = RawSpace> {
 }
 
 proptest! {
+    #![proptest_config(crate::proptest_config::seeded(256))]
+
     /// The model is the order of the plain keys.
     #[test]
     fn key_encoding_order_of_engine_keys(space in spaces(), a in user_keys(), b in user_keys()) {

@@ -26,7 +26,9 @@ mod entry_cache;
 mod error;
 mod expiry;
 mod folder;
+mod key_range;
 pub mod keys;
+mod live_spans;
 mod mem;
 pub mod memcomparable;
 mod peer_storage;
@@ -42,18 +44,22 @@ mod wal;
 
 #[cfg(test)]
 mod fuzz_tests;
+#[cfg(test)]
+mod proptest_config;
 
 pub use batch::{Change, WriteBatch};
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{
-    Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines, ReadView,
-    Visitor,
+    Cached, Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines,
+    ReadView, Visitor,
 };
 pub use error::{Error, IdentFault, RecordFault, StartFault};
-pub use expiry::{ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};
+pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};
 pub use folder::{DataFolder, ExpectedIdentity, FolderError, FolderReader, change_raft_engine};
+pub use key_range::KeyRange;
+pub use live_spans::{LiveSpan, live_spans};
 pub use mem::{Fault, MemDurable, MemEngine, MemSnapshot};
-pub use peer_storage::{PeerStorage, PeerStorageOptions};
+pub use peer_storage::{FetchedLog, LogFetch, PeerStorage, PeerStorageOptions};
 pub use raft_db::RaftDbEngine;
 pub use raft_log::{LogDamage, LogFault, RaftLogEngine, RaftLogSnapshot};
 pub use record::RecordKind;

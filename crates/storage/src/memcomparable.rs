@@ -123,6 +123,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config::seeded(256))]
+
         #[test]
         fn key_encoding_order_matches_plain_order(a in strings(), b in strings()) {
             prop_assert_eq!(encode(&a).cmp(&encode(&b)), a.cmp(&b));

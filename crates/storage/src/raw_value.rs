@@ -157,6 +157,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config::seeded(256))]
+
         #[test]
         fn raw_value_round_trips(value: Vec<u8>, expiry: Option<u64>) {
             let encoded = encode(&value, expiry);

@@ -250,6 +250,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config::seeded(256))]
+
         /// A flipped bit is passed over, or makes a type that is refused at its record.
         #[test]
         fn wal_walk_passes_or_names_every_flipped_bit(bit in 0..2 * BLOCK_BYTES * 8) {

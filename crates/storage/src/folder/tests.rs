@@ -569,7 +569,7 @@ exec "$2" --exact --nocapture folder::tests::bad_input_read_only_folder_really_m
 "#;
 
 /// The real case, where the user may mount: a process in a mount name space of its own,
-/// in which the folder is read-only. Elsewhere the tests above stand for it.
+/// in which the folder is read-only. Without that permission the test is skipped, except in CI.
 #[test]
 fn bad_input_read_only_folder_really_mounted() {
     if let Some(path) = std::env::var_os(READ_ONLY_CHILD) {
@@ -585,12 +585,20 @@ fn bad_input_read_only_folder_really_mounted() {
         .arg(std::env::current_exe().unwrap())
         .env(READ_ONLY_CHILD, folder.path())
         .output();
-    let Ok(output) = output else { return };
+    let can_mount = output.as_ref().is_ok_and(|output| {
+        output.status.code() != Some(CANNOT_MOUNT)
+            && !String::from_utf8_lossy(&output.stderr).contains("unshare")
+    });
+    if !can_mount {
+        let reason = format!("cannot mount under `unshare -m`: {output:?}");
+        assert!(std::env::var_os("CI").is_none(), "{reason}");
+        eprintln!("skipped: {reason}");
+        return;
+    }
+    let output = output.unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
-    let not_permitted = output.status.code() == Some(CANNOT_MOUNT)
-        || String::from_utf8_lossy(&output.stderr).contains("unshare");
     assert!(
-        not_permitted || (output.status.success() && text.contains("1 passed")),
+        output.status.success() && text.contains("1 passed"),
         "{text}"
     );
     open(folder.path(), &expected()).unwrap();

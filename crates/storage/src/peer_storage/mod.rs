@@ -6,7 +6,8 @@
 //!           once into memory. The log writer syncs the batch later.
 //! Persisted The writer's report moves the persisted index; cached entries may go.
 //! Applied   The apply state comes back from apply, which wrote it with the data.
-//! Read      Entries and terms from the cache, older ones from the raft engine.
+//! Read      Entries and terms from the cache, older ones from the raft engine. Long runs
+//!           of those are read on another thread first ([`fetch`]).
 //!
 //! Invariants
 //! * truncated <= applied <= persisted last index <= last index (`apply-after-sync`, `start-check`).
@@ -17,6 +18,7 @@
 //! Elsewhere: making and installing snapshots (the region worker's), deletion of compacted
 //! entries (the log gc worker's), what is appended (`strata-raft`), when batches are written (raftstore).
 
+mod fetch;
 mod read;
 mod snapshot;
 mod start_check;
@@ -38,6 +40,8 @@ use crate::error::Error;
 use crate::keys;
 use crate::region_records::{conf_state_of, read_region_state, write_raft_state};
 
+use fetch::Fetches;
+pub use fetch::{FetchedLog, LogFetch};
 use snapshot::SnapshotState;
 
 /// Settings of a [`PeerStorage`].
@@ -74,6 +78,8 @@ pub struct PeerStorage<E: Engine> {
     log_bytes: u64,
     /// Raft asks through a shared reference, and the request must be noted.
     snapshot: RefCell<SnapshotState>,
+    /// Likewise.
+    fetches: RefCell<Fetches>,
 }
 
 impl<E: Engine> PeerStorage<E> {
@@ -123,6 +129,7 @@ impl<E: Engine> PeerStorage<E> {
             unpersisted: VecDeque::new(),
             log_bytes: checked.log_bytes,
             snapshot: RefCell::default(),
+            fetches: RefCell::default(),
         })
     }
 
@@ -360,6 +367,9 @@ impl<E: Engine> PeerStorage<E> {
         }
         let truncated = self.apply_state.truncated_index;
         let replaced = self.last_index + 1 - first.index;
+        if replaced > 0 {
+            self.fetches.get_mut().invalidate();
+        }
         self.shrink_log_bytes(self.last_index - truncated, replaced);
         self.grow_log_bytes(entries);
         self.cache.append(entries);

@@ -15,10 +15,9 @@ use crate::keys;
 /// Entries of one scan: it costs its whole range, and a follower that is far behind needs only a
 /// part of it.
 const ENTRIES_AT_ONCE: u64 = 256;
-/// Most bytes of entries that one call reads from the raft engine, unless one is larger. A leader
-/// sends hundreds of messages in one step to a follower that is far behind: with full ones it
-/// would read for longer than its followers wait for a heartbeat, and more than the connection's
-/// queue takes.
+/// Most bytes that one call returns of entries that are not in the cache, unless one is larger. A
+/// leader sends hundreds of messages in one step to a follower that is far behind, and full ones
+/// would overflow the connection's queue.
 const READ_BYTES_MAX: u64 = 32 << 10;
 
 /// Reads entries `[low, high)` from the raft engine, as many as fit into `bytes_max`, at
@@ -91,12 +90,12 @@ fn decode_entry(stored: Bytes, index: u64) -> Option<Entry> {
         .filter(|entry| entry.index == index)
 }
 
-fn other(error: Error) -> StorageError {
+pub(super) fn other(error: Error) -> StorageError {
     StorageError::Other(error.to_string())
 }
 
 impl<E: Engine> PeerStorage<E> {
-    fn missing(&self, index: u64) -> StorageError {
+    pub(super) fn missing(&self, index: u64) -> StorageError {
         StorageError::Other(format!(
             "region {}: log entry {index} is missing",
             self.region.id
@@ -128,6 +127,9 @@ impl<E: Engine> Storage for PeerStorage<E> {
         if low < cached_from {
             let range = (low, cached_from);
             let most = max_bytes.min(READ_BYTES_MAX);
+            if let Some(fetched) = self.fetches.borrow().entries(range, most) {
+                return Ok(fetched);
+            }
             let (found, full) =
                 read_entries(&self.engines.raft, self.region.id, range, most).map_err(other)?;
             let next = low + found.len() as u64;
@@ -150,6 +152,12 @@ impl<E: Engine> Storage for PeerStorage<E> {
         Ok(entries)
     }
 
+    fn prefetch(&self, reader: u64, low: u64, calls: usize) -> bool {
+        let entries = self.last_index - self.apply_state.truncated_index;
+        let call_bytes = READ_BYTES_MAX.max(self.log_bytes / entries.max(1));
+        self.request_fetch(reader, low, call_bytes.saturating_mul(calls as u64))
+    }
+
     fn term(&self, index: u64) -> Result<u64, StorageError> {
         let truncated = self.truncated();
         if index < truncated.index {
@@ -164,7 +172,11 @@ impl<E: Engine> Storage for PeerStorage<E> {
         if index == self.last_index {
             return Ok(self.last_term);
         }
-        if let Some(term) = self.cache.term(index) {
+        if let Some(term) = self
+            .cache
+            .term(index)
+            .or_else(|| self.fetches.borrow().term(index))
+        {
             return Ok(term);
         }
         match read_entry(&self.engines.raft, self.region.id, index).map_err(other)? {

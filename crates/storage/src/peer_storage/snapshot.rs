@@ -180,6 +180,7 @@ impl<E: Engine> PeerStorage<E> {
         self.last_term = apply_state.truncated_term;
         self.log_bytes = 0;
         self.cache.clear();
+        self.fetches.get_mut().invalidate();
         // Not synced yet: the truncation point itself counts only with the batch.
         self.unpersisted.push_back((number, self.last_index));
         // A start tells by the commit index whether this batch was written.

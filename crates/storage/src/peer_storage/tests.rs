@@ -18,6 +18,7 @@ use crate::record::RecordKind;
 use crate::region_records::{write_apply_state, write_region_state};
 
 mod crash_rules;
+mod fetch;
 mod model;
 
 const REGION: u64 = 7;

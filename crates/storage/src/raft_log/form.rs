@@ -332,6 +332,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::proptest_config::seeded(256))]
+
         #[test]
         fn noise_is_no_change_and_never_a_panic(noise: Vec<u8>) {
             let count = StoredChanges::of(&noise).count();

@@ -1,14 +1,11 @@
-//! Opening, writing and reading a RocksDB: the kv engine, and what a raft engine in one is made of.
+//! Opening and writing a RocksDB: the kv engine, and what a raft engine in one is made of.
 //!
 //! Open   Logs are scanned first ([`wal`](crate::wal)), then RocksDB recovers.
 //! Write  One RocksDB batch; synced where asked, which is a flush of all column families where the engine
 //!        has no log. The first failure is kept and refuses everything after it (rule
 //!        `failed-write-ends-the-process`): RocksDB itself may clear some errors in the background, and then
 //!        go on although the kernel has dropped the failed pages.
-//! Read   Values are copied once, from RocksDB's block into owned bytes; of an earlier moment
-//!        through a [`RocksSnapshot`].
 
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,21 +13,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
-    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBRawIterator, ErrorKind,
-    IngestExternalFileOptions, Range, ReadOptions, ReadTier, WriteOptions,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, ErrorKind, IngestExternalFileOptions, Range,
+    ReadOptions, ReadTier, WriteOptions,
 };
 
 use super::flush::FlushNumber;
 use super::opening::{OpenError, advised, check_current, check_logs};
 use super::options::EngineOptions;
-use super::reclaim::LeftGroups;
+use super::reclaim::{LeftGroups, Surveys};
 use super::snapshot::RocksSnapshot;
+use super::tombstones::{EmptyRanges, deletes_data_range};
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{
-    Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, ReadView, Visitor,
-    first_of,
+    Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, first_of,
 };
-use crate::expiry::{ExpiryClocks, ExpiryLookup};
+use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
 
 /// Key of the number of the last batch, for a raft engine in RocksDB. It sorts behind all other
 /// keys and is hidden from callers.
@@ -68,6 +65,8 @@ pub(crate) struct Inner {
     /// Operations under way for which RocksDB blocks all writers until the disk has finished.
     holds: AtomicUsize,
     pub(super) left_groups: LeftGroups,
+    pub(super) surveys: Surveys,
+    pub(super) empty_ranges: EmptyRanges,
     /// Dropped after the database, such as the lock of its folder.
     _keep: Option<Arc<dyn Send + Sync>>,
 }
@@ -135,6 +134,8 @@ impl RocksEngine {
                 failure: Mutex::new(None),
                 holds: AtomicUsize::new(0),
                 left_groups: LeftGroups::default(),
+                surveys: Surveys::default(),
+                empty_ranges: EmptyRanges::default(),
                 _keep: with.keep,
             }),
         })
@@ -196,6 +197,7 @@ impl RocksEngine {
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(by_move);
         let _hold = self.inner.hold();
+        let _writer = self.inner.empty_ranges.begin_ingest(cf);
         let taken = self
             .inner
             .db
@@ -286,6 +288,8 @@ impl Inner {
             failure: Mutex::new(None),
             holds: AtomicUsize::new(0),
             left_groups: LeftGroups::default(),
+            surveys: Surveys::default(),
+            empty_ranges: EmptyRanges::default(),
             _keep: with.keep,
         })
     }
@@ -344,7 +348,7 @@ impl Inner {
                 engine,
                 detail: error.into_string(),
             },
-            // From `nearest_key`, whose search may skip a limited number of keys.
+            // From a scan that may skip a limited number of keys.
             ErrorKind::Incomplete => EngineError::TooManyDeleted { engine },
             _ => EngineError::ReadFailed {
                 engine,
@@ -367,94 +371,6 @@ impl Inner {
         }
         Ok(native)
     }
-
-    pub(crate) fn get(
-        &self,
-        cf: Cf,
-        key: &[u8],
-        options: &ReadOptions,
-    ) -> Result<Option<Bytes>, EngineError> {
-        if self.kind == EngineKind::Raft && key == BATCH_NUMBER_KEY {
-            return Ok(None);
-        }
-        let found = self.db.get_pinned_cf_opt(self.handle(cf)?, key, options);
-        let found = found.map_err(|error| self.read_error(error))?;
-        Ok(found.map(|pinned| Bytes::copy_from_slice(&pinned)))
-    }
-
-    pub(crate) fn scan(
-        &self,
-        cf: Cf,
-        (start, end): (&[u8], Option<&[u8]>),
-        direction: Direction,
-        mut options: ReadOptions,
-        visit: Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        let handle = self.handle(cf)?;
-        let end = match self.kind {
-            EngineKind::Kv => end,
-            EngineKind::Raft => Some(end.unwrap_or(&BATCH_NUMBER_KEY).min(&BATCH_NUMBER_KEY)),
-        };
-        if end.is_some_and(|end| end <= start) {
-            return Ok(());
-        }
-        options.set_iterate_lower_bound(start);
-        if let Some(end) = end {
-            options.set_iterate_upper_bound(end);
-        }
-        let mut iterator = self.db.raw_iterator_cf_opt(handle, options);
-        visit_all(&mut iterator, direction, visit);
-        // An iterator ends at its range or at an error; only the status tells.
-        iterator.status().map_err(|error| self.read_error(error))
-    }
-}
-
-fn visit_all(iterator: &mut DBRawIterator<'_>, direction: Direction, visit: Visitor<'_>) {
-    match direction {
-        Direction::Forward => iterator.seek_to_first(),
-        Direction::Backward => iterator.seek_to_last(),
-    }
-    while let Some((key, value)) = iterator.item() {
-        if let ControlFlow::Break(()) = visit(key, value) {
-            return;
-        }
-        match direction {
-            Direction::Forward => iterator.next(),
-            Direction::Backward => iterator.prev(),
-        }
-    }
-}
-
-impl ReadView for RocksEngine {
-    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.inner.get(cf, key, &ReadOptions::default())
-    }
-
-    fn scan(
-        &self,
-        cf: Cf,
-        start: &[u8],
-        end: Option<&[u8]>,
-        direction: Direction,
-        visit: Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        let options = ReadOptions::default();
-        self.inner.scan(cf, (start, end), direction, options, visit)
-    }
-
-    fn scan_once(
-        &self,
-        cf: Cf,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
-        let range = (start, end);
-        self.inner
-            .scan(cf, range, Direction::Forward, options, visit)
-    }
 }
 
 impl Engine for RocksEngine {
@@ -468,13 +384,22 @@ impl Engine for RocksEngine {
         self.inner.check_writable()?;
         let synced = durability == Durability::Synced;
         if !batch.is_empty() {
+            let plan = deletes_data_range(batch).then(|| self.inner.plan_deletions(batch));
+            let batch = plan.as_ref().map_or(batch, |plan| &plan.batch);
             let native = self.inner.native_batch(batch)?;
             let mut options = WriteOptions::default();
             options.disable_wal(!self.inner.wal);
             options.set_sync(synced && self.inner.wal);
             let _hold = synced.then(|| self.inner.hold());
+            let _writer = self.inner.empty_ranges.begin_write(batch);
             let written = self.inner.db.write_opt(native, &options);
             written.map_err(|error| self.inner.fail(error))?;
+            if let Some(plan) = &plan {
+                self.inner.empty_ranges.record_deleted(&plan.emptied, batch);
+                if deletes_data_range(batch) {
+                    self.inner.surveys.on_range_tombstone();
+                }
+            }
         }
         if synced && (batch.is_empty() || !self.inner.wal) {
             return self.make_durable();
@@ -487,6 +412,9 @@ impl Engine for RocksEngine {
         if batch.is_empty() {
             return Ok(true);
         }
+        if deletes_data_range(batch) {
+            return Ok(false);
+        }
         let native = self.inner.native_batch(batch)?;
         let mut options = WriteOptions::default();
         options.disable_wal(!self.inner.wal);
@@ -496,6 +424,7 @@ impl Engine for RocksEngine {
         if self.inner.holds.load(Ordering::SeqCst) > 0 {
             return Ok(false);
         }
+        let _writer = self.inner.empty_ranges.begin_write(batch);
         match self.inner.db.write_opt(native, &options) {
             Ok(()) => Ok(true),
             // RocksDB checks this before it writes anything.
@@ -570,6 +499,18 @@ impl Engine for RocksEngine {
 
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
         self.compact_group(free_bytes)
+    }
+
+    fn find_garbage(
+        &self,
+        now_ms: u64,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<ExpiredRange>, EngineError> {
+        self.survey_tables(now_ms, proceed)
+    }
+
+    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
+        self.compact_surveyed(proceed)
     }
 
     fn publish_expiry_clocks(&self, clocks: Arc<ExpiryLookup>) {

@@ -1,9 +1,10 @@
 //! The engine on disk: RocksDB.
 //!
 //! [`options`] says how the two engines are tuned and refuses what would lose data, [`opening`] checks a
-//! folder before RocksDB opens it, [`engine`] opens, writes and reads, [`snapshot`] reads an earlier state,
-//! [`flush`] makes writes durable, [`reclaim`] compacts deleted keys, [`filter`] drops expired raw values in
-//! compaction, [`table`] writes and ingests the sorted tables of snapshots, [`reader`] opens without writing.
+//! directory before RocksDB opens it, [`engine`] opens and writes, [`read`] reads, [`snapshot`] reads an
+//! earlier state, [`flush`] makes writes durable, [`tombstones`] keeps deletions cheap, [`reclaim`] frees the
+//! space of deleted and expired values, [`filter`] drops expired raw values in compaction, [`table`] writes
+//! and ingests the sorted tables of snapshots, [`reader`] opens without writing.
 //! Only RocksDB has threads here, for flushes and compaction.
 
 mod engine;
@@ -11,10 +12,12 @@ mod filter;
 mod flush;
 mod opening;
 mod options;
+mod read;
 mod reader;
 mod reclaim;
 mod snapshot;
 mod table;
+mod tombstones;
 
 pub use engine::RocksEngine;
 pub(crate) use engine::{BATCH_NUMBER_KEY, Inner, OpenWith};

@@ -7,10 +7,12 @@
 //!               own log may be recovered up to the point of damage.
 //!
 //! Memory: one block cache, with indexes and filters charged to it; memtables bounded over all
-//! column families. An idle node holds little of either.
+//! column families. An idle node holds little of either. Indexes and filters are partitioned, so a get reads
+//! a few small blocks, whatever the sizes of table and cache.
 
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Env, LogLevel, Options,
+    BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType,
+    DBRecoveryMode, Env, LogLevel, LruCacheOptions, Options,
 };
 
 use super::filter::ExpiryFilterFactory;
@@ -21,6 +23,23 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// Bits of the bloom filters for each key; about 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
+
+/// Bytes of a data block of the kv engine before compression. A get that misses the cache decompresses one.
+const KV_BLOCK_BYTES: usize = 8 * KIB;
+/// The same for the raft engine, which is read in ranges.
+const RAFT_BLOCK_BYTES: usize = 16 * KIB;
+/// Smallest shard of the block cache. A block that exceeds its shard is never cached, and a large value is
+/// one block.
+const CACHE_SHARD_BYTES_MIN: usize = 16 * MIB;
+/// The block cache has at most 64 shards, as by RocksDB's default.
+const CACHE_SHARD_BITS_MAX: u32 = 6;
+
+/// A memtable is flushed at this many range tombstones. After each new one, the next read sorts all of them
+/// again, in quadratic time and memory if they overlap.
+const RANGE_TOMBSTONES_MAX: &str = "memtable_max_range_deletions=256";
+/// A table is compacted as soon as any `TOMBSTONE_WINDOW` consecutive entries hold this many tombstones.
+const TOMBSTONES_MAX: usize = 32 * KIB;
+const TOMBSTONE_WINDOW: usize = 2 * TOMBSTONES_MAX;
 
 /// Compactions on a small disk are limited to about the disk's size divided by this.
 const SMALL_DISK_PARTS: u64 = 16;
@@ -161,7 +180,11 @@ impl EngineOptions {
 
     /// The block cache.
     pub(crate) fn new_cache(&self) -> Cache {
-        Cache::new_lru_cache(self.block_cache_bytes)
+        let shards = (self.block_cache_bytes / CACHE_SHARD_BYTES_MIN).max(1);
+        let mut options = LruCacheOptions::default();
+        options.set_capacity(self.block_cache_bytes);
+        options.set_num_shard_bits(shards.ilog2().min(CACHE_SHARD_BITS_MAX) as i32);
+        Cache::new_lru_cache_opts(&options)
     }
 
     pub(super) fn database(&self, kind: EngineKind, create: bool) -> Options {
@@ -196,18 +219,21 @@ impl EngineOptions {
     }
 
     pub(super) fn column_family(&self, cf: Cf, cache: &Cache, clocks: &ExpiryClocks) -> Options {
-        let mut table = BlockBasedOptions::default();
+        let mut table = table_format(cf.engine());
         table.set_block_cache(cache);
-        table.set_block_size(16 * KIB);
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        table.set_pin_top_level_index_and_filter(true);
+        // Tables of earlier releases have one index and one filter block each, of up to several MiB.
+        table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
         // The raft engine is read in ranges and for keys that are there: filters save nothing.
         if cf.engine() == EngineKind::Kv {
             table.set_bloom_filter(BLOOM_BITS, false);
+            table.set_partition_filters(true);
         }
         let mut options = from_strings(match cf {
             Cf::Raft | Cf::RaftLog => &[BOTTOMMOST_AGE, REGION_RECORD_HINTS],
-            _ => &[BOTTOMMOST_AGE],
+            _ => &[BOTTOMMOST_AGE, RANGE_TOMBSTONES_MAX],
         });
         options.set_block_based_table_factory(&table);
         options.set_compression_type(match cf.engine() {
@@ -227,11 +253,29 @@ impl EngineOptions {
             options.set_max_bytes_for_level_base(part);
             options.set_target_file_size_base((part / 8).max(MIB as u64));
         }
+        if cf.holds_user_data() {
+            options.add_compact_on_deletion_collector_factory(
+                TOMBSTONE_WINDOW,
+                TOMBSTONES_MAX,
+                0.0,
+            );
+        }
         if matches!(cf, Cf::Raw | Cf::Raw2) {
             options.set_compaction_filter_factory(ExpiryFilterFactory::new(cf, clocks.clone()));
         }
         options
     }
+}
+
+/// The layout of an engine's tables, and of those that it ingests.
+pub(super) fn table_format(kind: EngineKind) -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_block_size(match kind {
+        EngineKind::Kv => KV_BLOCK_BYTES,
+        EngineKind::Raft => RAFT_BLOCK_BYTES,
+    });
+    table
 }
 
 /// Options that the bindings have no calls for.

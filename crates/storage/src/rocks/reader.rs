@@ -16,7 +16,7 @@ use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 /// An engine, to be read only. All reads see the state of its opening.
 pub struct RocksReader {
-    inner: Inner,
+    inner: Box<Inner>,
 }
 
 impl RocksReader {
@@ -34,7 +34,9 @@ impl RocksReader {
     }
 
     pub(crate) fn new(inner: Inner) -> Self {
-        Self { inner }
+        Self {
+            inner: Box::new(inner),
+        }
     }
 }
 

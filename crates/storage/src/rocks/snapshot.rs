@@ -11,6 +11,7 @@ use bytes::Bytes;
 use rocksdb::ReadOptions;
 
 use super::engine::Inner;
+use super::tombstones::Epoch;
 use crate::engine::{Cf, Direction, EngineError, ReadView, Visitor};
 use crate::expiry::SnapshotGuard;
 
@@ -23,6 +24,8 @@ pub struct RocksSnapshot {
 /// The fields drop in this order: the snapshot before the database that it lives in.
 struct OpenSnapshot {
     snapshot: rocksdb::Snapshot<'static>,
+    /// Empty ranges that were recorded by then are empty in the snapshot.
+    epoch: Epoch,
     _guard: SnapshotGuard,
     inner: Arc<Inner>,
 }
@@ -31,6 +34,7 @@ impl RocksSnapshot {
     /// The state of a database as of now.
     pub(super) fn take(inner: &Arc<Inner>) -> Self {
         let guard = inner.clocks.register_snapshot();
+        let epoch = inner.empty_ranges.epoch();
         let snapshot = inner.db.snapshot();
         // SAFETY: the snapshot borrows `inner.db`, which lives in an `Arc` that the same
         // `OpenSnapshot` holds and does not give out for change; the database neither
@@ -41,24 +45,35 @@ impl RocksSnapshot {
         RocksSnapshot {
             open: Arc::new(OpenSnapshot {
                 snapshot,
+                epoch,
                 _guard: guard,
                 inner: inner.clone(),
             }),
         }
     }
-}
 
-impl OpenSnapshot {
-    fn read_options(&self) -> ReadOptions {
+    pub(super) fn engine(&self) -> &Arc<Inner> {
+        &self.open.inner
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.open.epoch
+    }
+
+    pub(super) fn read_options(&self) -> ReadOptions {
         let mut options = ReadOptions::default();
-        options.set_snapshot(&self.snapshot);
+        options.set_snapshot(&self.open.snapshot);
         options
     }
 }
 
 impl ReadView for RocksSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.open.inner.get(cf, key, &self.open.read_options())
+        self.open.inner.get(cf, key, &self.read_options())
+    }
+
+    fn get_cached(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.open.inner.get_cached(cf, key, self.read_options())
     }
 
     fn scan(
@@ -69,7 +84,10 @@ impl ReadView for RocksSnapshot {
         direction: Direction,
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
-        let options = self.open.read_options();
+        if let Some(end) = end.filter(|_| cf.holds_user_data()) {
+            return self.scan_data(cf, (start, end), direction, visit);
+        }
+        let options = self.read_options();
         self.open
             .inner
             .scan(cf, (start, end), direction, options, visit)
@@ -82,7 +100,7 @@ impl ReadView for RocksSnapshot {
         end: Option<&[u8]>,
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
-        let mut options = self.open.read_options();
+        let mut options = self.read_options();
         options.fill_cache(false);
         let range = (start, end);
         self.open

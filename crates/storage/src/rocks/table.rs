@@ -10,15 +10,13 @@
 use std::fs;
 use std::mem::ManuallyDrop;
 
-use rocksdb::{BlockBasedOptions, DBCompressionType, Options, SstFileWriter};
+use rocksdb::{DBCompressionType, Options, SstFileWriter};
 
 use super::engine::{IngestError, RocksEngine};
-use crate::engine::Cf;
+use super::options::table_format;
+use crate::engine::{Cf, EngineKind};
 use crate::snapshot::{DiskFiles, FileStore, INGEST_ENDING, SnapshotEngine};
 use crate::snapshot::{SnapshotError, TableWriter};
-
-/// Bytes of a block before compression, as in the engine's own files.
-const BLOCK_BYTES: usize = 16 << 10;
 
 /// Writes one sorted table.
 pub struct SnapshotTable {
@@ -31,10 +29,8 @@ pub struct SnapshotTable {
 
 impl SnapshotTable {
     fn create(files: &DiskFiles, name: &str) -> Result<Self, SnapshotError> {
-        let mut table = BlockBasedOptions::default();
-        table.set_block_size(BLOCK_BYTES);
         let mut options = Box::new(Options::default());
-        options.set_block_based_table_factory(&table);
+        options.set_block_based_table_factory(&table_format(EngineKind::Kv));
         options.set_compression_type(DBCompressionType::Lz4);
         let writer = SstFileWriter::create(&options);
         // SAFETY: the writer borrows the options, which stay where they are in their box

@@ -1,9 +1,13 @@
 //! The engine on disk: the same answers as memory, and what damage to its files does.
 
+mod cache;
 mod crash;
 mod expiry;
 pub(crate) mod image;
+mod queues;
+mod reclaim;
 mod same_answers;
+mod work;
 
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -37,7 +37,7 @@ struct Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(crate::proptest_config::seeded(200))]
 
     /// Random appends, syncs, applies and restarts against a plain list.
     #[test]

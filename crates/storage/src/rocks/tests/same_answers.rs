@@ -153,7 +153,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(crate::proptest_config::seeded(40))]
 
     #[test]
     fn engines_in_memory_and_on_disk_give_the_same_answers(steps in steps()) {

@@ -1,4 +1,4 @@
-//! Frees the space of deleted values while the disk is nearly full.
+//! Frees the space of deleted and expired values while the disk is nearly full.
 //!
 //! RocksDB compacts when it is written to, but writes are refused then: the space of deleted values
 //! would return only after the next start. So overlapping tables are compacted together if their
@@ -14,16 +14,16 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
-use super::engine::RocksEngine;
+use super::GARBAGE_PART;
+use super::tables::Table;
 use crate::engine::{Cf, Engine as _, EngineError, ReadView as _};
+use crate::expiry::may_drop;
+use crate::rocks::engine::RocksEngine;
 
 /// Smaller groups are not worth a compaction.
 const GROUP_BYTES_MIN: u64 = 1 << 20;
-/// The part of a group that must be deleted: one in this many, a quarter.
-const GONE_PART: u64 = 4;
 
 /// Groups of tables that were not worth compacting, by the names of their tables, with the free
 /// space at that time.
@@ -45,15 +45,6 @@ struct Group {
     bytes: u64,
     start: Vec<u8>,
     /// The last key.
-    end: Vec<u8>,
-}
-
-/// A table of a column family.
-#[derive(Clone, Debug)]
-struct Table {
-    name: String,
-    bytes: u64,
-    start: Vec<u8>,
     end: Vec<u8>,
 }
 
@@ -88,7 +79,8 @@ impl RocksEngine {
     ///
     /// # Errors
     /// As a flush; `ReadFailed`, `Corruption`.
-    pub(super) fn compact_group(&self, free_bytes: u64) -> Result<bool, EngineError> {
+    pub(in crate::rocks) fn compact_group(&self, free_bytes: u64) -> Result<bool, EngineError> {
+        let _turn = self.inner.surveys.pause();
         // Deletions in memtables do not show in the tables yet, so flush. Without space for that the
         // process would end.
         let free_bytes = free_bytes.min(self.free_bytes());
@@ -127,42 +119,25 @@ impl RocksEngine {
         Ok(false)
     }
 
-    /// Free bytes on the engine's disk now: another engine may have used some since the caller
-    /// measured.
-    fn free_bytes(&self) -> u64 {
-        statvfs(self.inner.db.path()).map_or(u64::MAX, |found| {
-            let blocks = found.blocks_available();
-            blocks.saturating_mul(found.fragment_size())
-        })
-    }
-
-    fn tables(&self, cf: Cf) -> Result<Vec<Table>, EngineError> {
-        let files = self.inner.db.live_files();
-        let files = files.map_err(|error| self.inner.read_error(error))?;
-        let of_family = files
-            .into_iter()
-            .filter(|file| file.column_family_name == cf.name());
-        Ok(of_family
-            .map(|file| Table {
-                name: file.name,
-                bytes: file.size as u64,
-                start: file.start_key.unwrap_or_default(),
-                end: file.end_key.unwrap_or_default(),
-            })
-            .collect())
-    }
-
     /// Whether the live data of a group fits into `room` and is at least a quarter smaller than its
     /// tables.
     fn is_worth_it(&self, cf: Cf, group: &Group, room: u64) -> Result<bool, EngineError> {
         if group.bytes < GROUP_BYTES_MIN {
             return Ok(false);
         }
-        let most = room.min(group.bytes - group.bytes / GONE_PART);
+        let most = room.min(group.bytes - group.bytes / GARBAGE_PART);
         let mut alive = 0;
+        let clocks = self.inner.clocks.usable();
         let behind = [&group.end[..], b"\0"].concat();
         self.scan_once(cf, &group.start, Some(&behind), &mut |key, value| {
-            alive += (key.len() + value.len()) as u64;
+            let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
+            if !(is_raw
+                && clocks
+                    .as_deref()
+                    .is_some_and(|c| may_drop(c, cf, key, value)))
+            {
+                alive += (key.len() + value.len()) as u64;
+            }
             match alive > most {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
@@ -174,14 +149,15 @@ impl RocksEngine {
 
 #[cfg(test)]
 mod tests {
-    use super::super::options::EngineOptions;
     use super::*;
     use crate::batch::WriteBatch;
     use crate::engine::Durability;
+    use crate::rocks::EngineOptions;
 
     fn table(name: &str, start: &str, end: &str) -> Table {
         Table {
             name: name.into(),
+            level: 0,
             bytes: 1,
             start: start.into(),
             end: end.into(),

@@ -1,0 +1,167 @@
+//! Finds where the live data of a range is, without reading all of it.
+//!
+//! An engine's size estimates measure file space, so deleted data counts until it is compacted. Here a range
+//! is narrowed to its first and last live key, and the largest span is halved and narrowed again until all
+//! spans are small. The file space between the spans holds no live key. Both ends of a span are existing
+//! keys, so a common prefix costs no steps.
+//!
+//! Limit: deleted keys that are evenly mixed with live ones count as live, and so do expired values.
+
+use bytes::Bytes;
+
+use crate::engine::{Cf, Direction, Engine, EngineError};
+
+/// Most halvings for each requested part. Skewed keys need several to isolate one.
+const HALVINGS_PER_PART: u64 = 8;
+/// Most deleted keys that one search for a live key skips.
+const DELETED_MAX: u64 = 1_000_000;
+/// Estimates count whole blocks, so this many bytes between two spans need not be deleted data.
+const ROUNDING_BYTES: u64 = 32 << 10;
+/// Bytes after the common prefix of two keys that are compared as numbers.
+const COMPARED_BYTES: usize = 15;
+
+/// Consecutive live keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LiveSpan {
+    /// The first key.
+    pub first: Bytes,
+    /// The last key; may be the first.
+    pub last: Bytes,
+    /// Approximate bytes on disk.
+    pub bytes: u64,
+}
+
+/// Divides the live keys of `[start, end)` into ascending spans, each with at most about `1 / parts` of
+/// their bytes unless it is a single key. The column families count as one key space.
+///
+/// # Errors
+/// As [`Engine::nearest_key`].
+pub fn live_spans<E: Engine>(
+    engine: &E,
+    families: &[Cf],
+    (start, end): (&[u8], &[u8]),
+    parts: u64,
+) -> Result<Vec<LiveSpan>, EngineError> {
+    let space = KeySpace { engine, families };
+    let Some(first) = space.nearest(start, end, Direction::Forward)? else {
+        return Ok(Vec::new());
+    };
+    let mut spans = vec![space.span_from(first, end)?];
+    for _ in 0..parts * HALVINGS_PER_PART {
+        let total: u64 = spans.iter().map(|span| span.bytes).sum();
+        let largest = (0..spans.len()).max_by_key(|at| spans[*at].bytes);
+        let Some(at) = largest.filter(|at| spans[*at].bytes > total / parts) else {
+            break;
+        };
+        let LiveSpan { first, last, .. } = spans[at].clone();
+        let middle = halfway(&first, &last);
+        let next = space.nearest(&middle, &last, Direction::Forward)?;
+        spans[at] = space.span_from(first, &middle)?;
+        spans.insert(at + 1, space.span(next.unwrap_or(last.clone()), last)?);
+    }
+    for at in 0..spans.len() {
+        let next = spans.get(at + 1).map_or(end, |next| &next.first);
+        let last_bytes = space.entry_bytes(&spans[at].last, next)?;
+        spans[at].bytes += last_bytes;
+    }
+    Ok(spans)
+}
+
+struct KeySpace<'a, E> {
+    engine: &'a E,
+    families: &'a [Cf],
+}
+
+impl<E: Engine> KeySpace<'_, E> {
+    fn bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
+        let bytes = |cf: &Cf| self.engine.approximate_bytes(*cf, start, end);
+        self.families.iter().map(bytes).sum()
+    }
+
+    /// A span whose size excludes its last entry, so that a single key is never halved.
+    fn span(&self, first: Bytes, last: Bytes) -> Result<LiveSpan, EngineError> {
+        let bytes = self.bytes(&first, &last)?;
+        Ok(LiveSpan { first, last, bytes })
+    }
+
+    /// The span from `first` to the last key before `end`.
+    fn span_from(&self, first: Bytes, end: &[u8]) -> Result<LiveSpan, EngineError> {
+        // None if `first` was deleted meanwhile.
+        let last = self.nearest(&first, end, Direction::Backward)?;
+        self.span(first.clone(), last.unwrap_or(first))
+    }
+
+    /// The part of the file space in `[key, next)` that the entry of `key` accounts for.
+    fn entry_bytes(&self, key: &[u8], next: &[u8]) -> Result<u64, EngineError> {
+        let on_disk = self.bytes(key, next)?;
+        if on_disk <= ROUNDING_BYTES {
+            return Ok(on_disk);
+        }
+        let mut bytes = key.len();
+        for cf in self.families {
+            bytes += self.engine.get(*cf, key)?.map_or(0, |value| value.len());
+        }
+        Ok(on_disk.min(bytes as u64 + ROUNDING_BYTES))
+    }
+
+    /// The first key of a range, or its last one.
+    fn nearest(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+    ) -> Result<Option<Bytes>, EngineError> {
+        let (range, mut found) = ((start, end), Vec::new());
+        for cf in self.families.iter().filter(|_| start < end) {
+            found.extend(
+                self.engine
+                    .nearest_key(*cf, range, direction, DELETED_MAX)?,
+            );
+        }
+        Ok(match direction {
+            Direction::Forward => found.into_iter().min(),
+            Direction::Backward => found.into_iter().max(),
+        })
+    }
+}
+
+/// A key after `low` and not after `high`, about halfway between them.
+fn halfway(low: &[u8], high: &[u8]) -> Vec<u8> {
+    assert!(low < high, "{low:?} is not below {high:?}");
+    let common = low.iter().zip(high).take_while(|(a, b)| a == b).count();
+    let number = |key: &[u8]| {
+        let rest = key[common..].iter().copied().chain(std::iter::repeat(0));
+        rest.take(COMPARED_BYTES)
+            .fold(0u128, |sum, byte| sum << 8 | u128::from(byte))
+    };
+    let (from, to) = (number(low), number(high));
+    let digits = (from + (to - from).div_ceil(2)).to_be_bytes();
+    let middle = [&low[..common], &digits[16 - COMPARED_BYTES..]].concat();
+    // The padding may lead past `high`.
+    middle.min(high.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn halfway_separates_any_two_keys() {
+        let keys: [&[u8]; 8] = [
+            b"",
+            &[0],
+            &[0; 20],
+            &[0, 1],
+            b"a",
+            b"a\xff",
+            b"b",
+            &[0xff; 20],
+        ];
+        for (at, low) in keys.into_iter().enumerate() {
+            for high in &keys[at + 1..] {
+                let middle = &halfway(low, high)[..];
+                assert!(low < middle && middle <= *high, "{low:?} {high:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads of old log entries on another thread, so that Raft does not wait for the disk.
+//!
+//! Request   A reader needs entries that the cache has evicted: a lagging follower, or this replica's own
+//!           apply. The request is noted, and the reader pauses.
+//! Fetch     The driver takes the [`LogFetch`], runs it elsewhere, and returns the [`FetchedLog`].
+//! Use       The entries serve reads until the end of that step. Then they are dropped, so a follower that
+//!           stops responding holds no memory.
+//!
+//! Invariants
+//! * A reader has at most one fetch in flight, and each fetch is reported as ended.
+//! * A result is dropped if entries were replaced, or its own were compacted, after the request.
+
+use std::collections::BTreeSet;
+
+use strata_proto::eraftpb::Entry;
+use strata_raft::{StorageError, entry_bytes};
+
+use super::PeerStorage;
+use super::read::{other, read_entries, read_entry};
+use crate::engine::{Engine, ReadView};
+use crate::error::Error;
+
+/// Most bytes of one fetch, unless its first entry is larger. A follower catches up only if this exceeds
+/// what its leader appends meanwhile.
+const FETCH_BYTES_MAX: u64 = 8 << 20;
+
+/// A request to read log entries from the raft engine.
+#[derive(Clone, Copy, Debug)]
+pub struct LogFetch {
+    /// The region.
+    pub region_id: u64,
+    /// The replica whose log is read.
+    pub peer_id: u64,
+    /// The peer that needs the entries.
+    pub reader: u64,
+    range: (u64, u64),
+    bytes_max: u64,
+    generation: u64,
+}
+
+/// The result of a [`LogFetch`].
+#[derive(Debug)]
+pub struct FetchedLog {
+    /// The request.
+    pub fetch: LogFetch,
+    result: Result<Run, Error>,
+}
+
+/// Consecutive entries.
+#[derive(Debug)]
+struct Run {
+    low: u64,
+    /// Term of the entry before them, which an append names. `None` if it was deleted.
+    previous_term: Option<u64>,
+    entries: Vec<Entry>,
+}
+
+impl LogFetch {
+    /// Reads the entries. Blocks.
+    pub fn run(self, raft: &impl ReadView) -> FetchedLog {
+        let (region_id, low) = (self.region_id, self.range.0);
+        let result = read_entry(raft, region_id, low - 1).and_then(|previous| {
+            Ok(Run {
+                low,
+                previous_term: previous.map(|entry| entry.term),
+                entries: read_entries(raft, region_id, self.range, self.bytes_max)?.0,
+            })
+        });
+        FetchedLog {
+            fetch: self,
+            result,
+        }
+    }
+}
+
+/// The fetches of one replica.
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    /// Rises whenever entries of the log are replaced.
+    generation: u64,
+    /// Readers with a fetch that is requested or running.
+    readers: BTreeSet<u64>,
+    requested: Vec<LogFetch>,
+    runs: Vec<Run>,
+}
+
+impl Fetches {
+    pub fn invalidate(&mut self) {
+        self.generation += 1;
+        self.runs.clear();
+    }
+
+    /// The fetched entries from `low` on; never empty.
+    fn starting_at(&self, low: u64) -> Option<&[Entry]> {
+        self.runs.iter().find_map(|run| {
+            let rest = run.entries.get(low.checked_sub(run.low)? as usize..)?;
+            (!rest.is_empty()).then_some(rest)
+        })
+    }
+
+    /// The first entries of `[low, high)` that fit into `bytes_max`, at least one, if they are fetched.
+    pub fn entries(&self, (low, high): (u64, u64), bytes_max: u64) -> Option<Vec<Entry>> {
+        let mut bytes = 0;
+        let fitting = self.starting_at(low)?.iter().take_while(|entry| {
+            bytes += entry_bytes(entry);
+            entry.index == low || (entry.index < high && bytes <= bytes_max)
+        });
+        Some(fitting.cloned().collect())
+    }
+
+    pub fn term(&self, index: u64) -> Option<u64> {
+        match self.starting_at(index) {
+            Some(entries) => Some(entries[0].term),
+            None => self.runs.iter().find(|r| r.low == index + 1)?.previous_term,
+        }
+    }
+}
+
+impl<E: Engine> PeerStorage<E> {
+    /// As [`Storage::prefetch`](strata_raft::Storage::prefetch), for about `bytes` of entries.
+    pub fn request_fetch(&self, reader: u64, low: u64, bytes: u64) -> bool {
+        let truncated = self.apply_state.truncated_index;
+        let high = self.cache.first_index().unwrap_or(self.last_index + 1);
+        let mut fetches = self.fetches.borrow_mut();
+        if low <= truncated || low >= high || fetches.starting_at(low).is_some() {
+            return true;
+        }
+        if fetches.readers.insert(reader) {
+            let generation = fetches.generation;
+            fetches.requested.push(LogFetch {
+                region_id: self.region.id,
+                peer_id: self.peer_id,
+                reader,
+                range: (low, high),
+                bytes_max: bytes.min(FETCH_BYTES_MAX),
+                generation,
+            });
+        }
+        false
+    }
+
+    /// Ends a step: drops the fetched entries, and moves new requests to `requests`.
+    pub fn take_fetches(&mut self, requests: &mut Vec<LogFetch>) {
+        let fetches = self.fetches.get_mut();
+        fetches.runs.clear();
+        requests.append(&mut fetches.requested);
+    }
+
+    /// Takes the result of a fetch. Its reader must try again, whether or not the result was still valid.
+    ///
+    /// # Errors
+    /// Entries of the log cannot be read or are missing; the process must stop.
+    ///
+    /// # Panics
+    /// If the fetch is not in flight.
+    pub fn on_fetched(&mut self, fetched: FetchedLog) -> Result<(), StorageError> {
+        let FetchedLog { fetch, result } = fetched;
+        let mut fetches = self.fetches.borrow_mut();
+        assert!(
+            fetches.readers.remove(&fetch.reader),
+            "{fetch:?} has ended, in flight are those of {:?}",
+            fetches.readers
+        );
+        let low = fetch.range.0;
+        if fetch.generation != fetches.generation || low <= self.apply_state.truncated_index {
+            return Ok(());
+        }
+        let run = result.map_err(other)?;
+        if run.entries.is_empty() {
+            return Err(self.missing(low));
+        }
+        fetches.runs.push(run);
+        Ok(())
+    }
+}

@@ -1,0 +1,54 @@
+//! Entries that are fetched on another thread while the log changes.
+
+use super::*;
+
+const FOLLOWER: u64 = 72;
+
+/// Requests the entries from `low` on twice, which must make one fetch.
+fn request(storage: &mut PeerStorage<MemEngine>, low: u64) -> LogFetch {
+    assert!(!storage.prefetch(FOLLOWER, low, 1) && !storage.prefetch(FOLLOWER, low, 1));
+    let mut requests = Vec::new();
+    storage.take_fetches(&mut requests);
+    assert_eq!(requests.len(), 1);
+    requests[0]
+}
+
+#[test]
+fn fetched_entries_serve_one_step_without_the_engine() {
+    let (engines, mut storage) = three_four_five();
+    let fetched = request(&mut storage, 5).run(&engines.raft);
+    storage.on_fetched(fetched).unwrap();
+    engines.raft.fail_next(Fault::Read);
+    assert!(storage.prefetch(FOLLOWER, 5, 1));
+    assert_eq!(ids(&storage.entries(5, 6, 0).unwrap()), [(5, 5)]);
+    assert_eq!(storage.term(4), Ok(4));
+    storage.take_fetches(&mut Vec::new());
+    let failed = request(&mut storage, 5).run(&engines.raft);
+    assert!(storage.on_fetched(failed).is_err());
+}
+
+#[test]
+fn entries_that_were_replaced_during_their_fetch_are_dropped() {
+    let (engines, mut storage) = three_four_five();
+    let fetched = request(&mut storage, 4).run(&engines.raft);
+    append(&mut storage, 1, &[(5, 6)], Some(hard_state(6, 0, 3)));
+    storage.cache.clear();
+    storage.on_fetched(fetched).unwrap();
+    assert_eq!(
+        ids(&storage.entries(4, 6, u64::MAX).unwrap()),
+        [(4, 4), (5, 6)]
+    );
+}
+
+#[test]
+fn missing_entry_is_an_error_unless_it_was_compacted_during_its_fetch() {
+    let (engines, mut storage) = three_four_five();
+    let mut batch = WriteBatch::new();
+    batch.delete(Cf::RaftLog, keys::raft_log(REGION, 4));
+    engines.raft.write(&batch, Durability::Synced).unwrap();
+    let fetched = request(&mut storage, 4).run(&engines.raft);
+    assert!(storage.on_fetched(fetched).is_err());
+    let fetched = request(&mut storage, 4).run(&engines.raft);
+    storage.set_apply_state(apply_state((4, 4), (4, 4)));
+    assert_eq!(storage.on_fetched(fetched), Ok(()));
+}

@@ -1,0 +1,118 @@
+//! Gets and scans of a RocksDB. Values are copied once, from RocksDB's block into owned bytes.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier};
+
+use super::engine::{BATCH_NUMBER_KEY, Inner, RocksEngine};
+use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
+
+impl Inner {
+    /// A get from memtables and block cache. RocksDB's `Get` reports every miss as incomplete, of a table
+    /// that is not open, an index partition or a data block. Its `MultiGet` does not.
+    pub(super) fn get_cached(
+        &self,
+        cf: Cf,
+        key: &[u8],
+        mut options: ReadOptions,
+    ) -> Result<Option<Bytes>, EngineError> {
+        options.set_read_tier(ReadTier::BlockCache);
+        self.get(cf, key, &options)
+    }
+
+    pub(crate) fn get(
+        &self,
+        cf: Cf,
+        key: &[u8],
+        options: &ReadOptions,
+    ) -> Result<Option<Bytes>, EngineError> {
+        if self.kind == EngineKind::Raft && key == BATCH_NUMBER_KEY {
+            return Ok(None);
+        }
+        let found = self.db.get_pinned_cf_opt(self.handle(cf)?, key, options);
+        let found = found.map_err(|error| match error.kind() {
+            ErrorKind::Incomplete => EngineError::NotCached,
+            _ => self.read_error(error),
+        })?;
+        Ok(found.map(|pinned| Bytes::copy_from_slice(&pinned)))
+    }
+
+    pub(crate) fn scan(
+        &self,
+        cf: Cf,
+        (start, end): (&[u8], Option<&[u8]>),
+        direction: Direction,
+        mut options: ReadOptions,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        let handle = self.handle(cf)?;
+        let end = match self.kind {
+            EngineKind::Kv => end,
+            EngineKind::Raft => Some(end.unwrap_or(&BATCH_NUMBER_KEY).min(&BATCH_NUMBER_KEY)),
+        };
+        if end.is_some_and(|end| end <= start) {
+            return Ok(());
+        }
+        options.set_iterate_lower_bound(start);
+        if let Some(end) = end {
+            options.set_iterate_upper_bound(end);
+        }
+        let mut iterator = self.db.raw_iterator_cf_opt(handle, options);
+        visit_all(&mut iterator, direction, visit);
+        // An iterator ends at its range or at an error; only the status tells.
+        iterator.status().map_err(|error| self.read_error(error))
+    }
+}
+
+fn visit_all(iterator: &mut DBRawIterator<'_>, direction: Direction, visit: Visitor<'_>) {
+    match direction {
+        Direction::Forward => iterator.seek_to_first(),
+        Direction::Backward => iterator.seek_to_last(),
+    }
+    while let Some((key, value)) = iterator.item() {
+        if let ControlFlow::Break(()) = visit(key, value) {
+            return;
+        }
+        match direction {
+            Direction::Forward => iterator.next(),
+            Direction::Backward => iterator.prev(),
+        }
+    }
+}
+
+impl ReadView for RocksEngine {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.inner.get(cf, key, &ReadOptions::default())
+    }
+
+    fn get_cached(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.inner.get_cached(cf, key, ReadOptions::default())
+    }
+
+    fn scan(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        let options = ReadOptions::default();
+        self.inner.scan(cf, (start, end), direction, options, visit)
+    }
+
+    fn scan_once(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let range = (start, end);
+        self.inner
+            .scan(cf, range, Direction::Forward, options, visit)
+    }
+}

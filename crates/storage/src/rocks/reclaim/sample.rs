@@ -1,0 +1,58 @@
+//! A sample of the expiry times in a span of raw values, weighted by bytes.
+
+use bytes::Bytes;
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+use crate::live_spans::LiveSpan;
+use crate::raw_value;
+
+/// Expiry times in a sample.
+const SLOTS: usize = 32;
+
+/// The expiring data of one span.
+pub(super) struct Sample {
+    /// The span's first key, which selects the region clock.
+    pub key: Bytes,
+    pub expiries_ms: Vec<u64>,
+    /// The file space that each of them stands for.
+    pub bytes_each: u64,
+}
+
+/// Reservoir sampling: each slot holds the expiry of a random byte of all entries so far.
+pub(super) struct Sampler {
+    /// The expiry, and the total of bytes at which it is replaced.
+    slots: [(Option<u64>, u64); SLOTS],
+    total_bytes: u64,
+    random: ChaCha8Rng,
+}
+
+impl Sampler {
+    pub fn new(span: &LiveSpan) -> Self {
+        Self {
+            slots: [(None, 0); SLOTS],
+            total_bytes: 0,
+            random: ChaCha8Rng::seed_from_u64(crc32fast::hash(&span.first).into()),
+        }
+    }
+
+    pub fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.total_bytes += (key.len() + value.len()) as u64;
+        for (expiry, replace_at) in &mut self.slots {
+            if *replace_at <= self.total_bytes {
+                *expiry = raw_value::decode(value).ok().and_then(|v| v.expires_at_ms);
+                *replace_at = (self.total_bytes as f64 / self.random.random::<f64>()) as u64;
+            }
+        }
+    }
+
+    /// `None` if no sampled value expires.
+    pub fn finish(self, span: LiveSpan) -> Option<Sample> {
+        let expiries_ms: Vec<u64> = self.slots.iter().filter_map(|slot| slot.0).collect();
+        (!expiries_ms.is_empty()).then_some(Sample {
+            key: span.first,
+            expiries_ms,
+            bytes_each: span.bytes / SLOTS as u64,
+        })
+    }
+}

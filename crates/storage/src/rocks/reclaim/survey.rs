@@ -1,0 +1,270 @@
+//! Estimates the garbage in the range of each table from samples, and compacts where it pays.
+//!
+//! Survey    The range of a new table is divided into spans of live keys. File space outside them is deleted
+//!           data. The entries at both ends of a span suggest when its bytes expire.
+//! Verify    Those ends are biased: in time series they are the oldest and newest points. So a range that
+//!           seems to have expired is read whole, which gives a fair sample and the space that it needs.
+//! Compact   The compaction filter alone decides what has expired.
+//!
+//! Table properties would be exact, but RocksDB's C API cannot collect them. Samples also cover tables that
+//! came with a snapshot or from an earlier release.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::GARBAGE_PART;
+use super::sample::{Sample, Sampler};
+use super::tables::{Table, compaction_input_bytes};
+use crate::engine::{Cf, Direction, Engine as _, EngineError, ReadView as _};
+use crate::expiry::{ExpiredRange, may_drop};
+use crate::key_range::{KeyRange, successor};
+use crate::live_spans::live_spans;
+use crate::rocks::engine::RocksEngine;
+
+/// A table's range is divided into at least this many spans.
+const SPANS: u64 = 8;
+/// Expiry is sampled only for a table that holds at least one in this many bytes of its range. Otherwise the
+/// tables beneath it cover that data, and verifying could read the whole store.
+const OWN_PART: u64 = 6;
+/// Most entries that are read from each end of a span.
+const END_ENTRIES_MAX: usize = 8;
+/// No further entry is read from an end after this many bytes.
+const END_BYTES_MAX: usize = 32 << 10;
+/// A sample ends at this many consecutive tombstones.
+const SAMPLE_SKIPPED_MAX: u64 = 4096;
+
+/// The surveys of an engine's tables: at most a few KiB for each.
+#[derive(Default)]
+pub(crate) struct Surveys {
+    by_table: Mutex<BTreeMap<String, Survey>>,
+    /// A range tombstone may be in a memtable, where no survey finds it.
+    needs_flush: AtomicBool,
+}
+
+impl Surveys {
+    /// Holds back compactions by survey, which would count on the same free space as the caller.
+    pub fn pause(&self) -> impl Drop {
+        self.by_table.lock()
+    }
+
+    pub fn on_range_tombstone(&self) {
+        self.needs_flush.store(true, Ordering::SeqCst);
+    }
+}
+
+struct Survey {
+    cf: Cf,
+    range: KeyRange,
+    /// File space of the range in all tables.
+    bytes: u64,
+    deleted_bytes: u64,
+    /// A lower bound of what a compaction frees.
+    certain_bytes: u64,
+    samples: Vec<Sample>,
+    /// Snapshots below this number may still see the deleted data, which a compaction would then keep.
+    next_snapshot: u64,
+}
+
+/// How much of each span a survey reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    Ends,
+    Whole,
+}
+
+impl Survey {
+    /// Estimated bytes that a compaction frees, given the clock for each key.
+    fn garbage(&self, clock_ms: impl Fn(&[u8]) -> Option<u64>) -> u64 {
+        let expired = self.samples.iter().map(|sample| {
+            let clock_ms = clock_ms(&sample.key);
+            let passed = sample
+                .expiries_ms
+                .iter()
+                .filter(|at| Some(**at) <= clock_ms);
+            passed.count() as u64 * sample.bytes_each
+        });
+        self.deleted_bytes + expired.sum::<u64>()
+    }
+}
+
+fn is_worthwhile(garbage_bytes: u64, compacted_bytes: u64) -> bool {
+    garbage_bytes > compacted_bytes / GARBAGE_PART
+}
+
+impl RocksEngine {
+    /// As [`Engine::find_garbage`](crate::Engine::find_garbage).
+    pub(in crate::rocks) fn survey_tables(
+        &self,
+        now_ms: u64,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<ExpiredRange>, EngineError> {
+        let surveys = &self.inner.surveys;
+        let can_flush = self.pressure().memtable_bytes <= self.free_bytes() / 2;
+        if can_flush && surveys.needs_flush.swap(false, Ordering::SeqCst) {
+            self.flush()?;
+        }
+        let mut known = surveys.by_table.lock();
+        let mut previous = std::mem::take(&mut *known);
+        let mut new = Vec::new();
+        for cf in [Cf::Raw, Cf::Raw2] {
+            for table in self.tables(cf)? {
+                match previous.remove(&table.name) {
+                    Some(survey) => drop(known.insert(table.name, survey)),
+                    None => new.push((cf, table)),
+                }
+            }
+        }
+        // Oldest first, by file number: RocksDB soon replaces many of the newest.
+        new.sort_by_cached_key(|(_, table)| (table.name.len(), table.name.clone()));
+        for (cf, table) in new.into_iter().take_while(|_| proceed()) {
+            let survey = self.survey(cf, &table, Depth::Ends)?;
+            known.insert(table.name, survey);
+        }
+        let expired = known.values().filter_map(|survey| {
+            let expiries = survey.samples.iter().flat_map(|sample| &sample.expiries_ms);
+            let passed = expiries.copied().filter(|at_ms| *at_ms <= now_ms);
+            Some(ExpiredRange {
+                expired_at_ms: passed.max()?,
+                range: survey.range.clone(),
+                is_due: can_flush && is_worthwhile(survey.garbage(|_| Some(now_ms)), survey.bytes),
+            })
+        });
+        Ok(expired.collect())
+    }
+
+    /// As [`Engine::compact_garbage`](crate::Engine::compact_garbage).
+    pub(in crate::rocks) fn compact_surveyed(
+        &self,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<u64, EngineError> {
+        let clocks = self.inner.clocks.usable();
+        let garbage = |survey: &Survey| survey.garbage(|key| clocks.as_ref()?(survey.cf, key));
+        let mut known = self.inner.surveys.by_table.lock();
+        let mut due: Vec<_> = known.iter_mut().collect();
+        due.retain(|(_, survey)| {
+            is_worthwhile(garbage(survey), survey.bytes)
+                && !self.inner.clocks.has_snapshot_below(survey.next_snapshot)
+        });
+        // Narrow ranges first: they need little free space, and often leave nothing to do for a wide one.
+        due.sort_by_key(|(_, survey)| survey.bytes);
+        let mut compactions = 0;
+        for (name, survey) in due.into_iter().take_while(|_| proceed()) {
+            let tables = self.tables(survey.cf)?;
+            let Some(table) = tables.iter().find(|table| table.name == *name) else {
+                continue;
+            };
+            // Tables are rewritten whole, however little of them is in the range.
+            let overlapping = tables.iter().filter(|t| t.range().overlaps(&survey.range));
+            let cost = overlapping.map(|t| t.bytes).fold(survey.bytes, u64::max);
+            let input = compaction_input_bytes(&tables, &survey.range);
+            let fits = |freed| {
+                input.saturating_sub(freed) + self.pressure().memtable_bytes
+                    <= self.free_bytes() / 2
+            };
+            if !is_worthwhile(garbage(survey), cost) || !fits(garbage(survey)) {
+                continue;
+            }
+            *survey = self.survey(survey.cf, table, Depth::Whole)?;
+            if is_worthwhile(garbage(survey), cost.max(survey.bytes)) && fits(survey.certain_bytes)
+            {
+                let handle = self.inner.handle(survey.cf)?;
+                let (first, last) = (Some(&table.start), Some(&table.end));
+                self.inner.db.compact_range_cf(handle, first, last);
+                compactions += 1;
+            }
+        }
+        Ok(compactions)
+    }
+
+    fn survey(&self, cf: Cf, table: &Table, depth: Depth) -> Result<Survey, EngineError> {
+        let range = table.range();
+        let bytes = self.approximate_bytes(cf, &range.start, &range.end)?;
+        let spans = live_spans(self, &[cf], (&range.start, &range.end), SPANS);
+        let mut survey = Survey {
+            cf,
+            range,
+            bytes,
+            deleted_bytes: 0,
+            certain_bytes: 0,
+            samples: Vec::new(),
+            next_snapshot: self.inner.clocks.next_snapshot(),
+        };
+        let spans = match spans {
+            // RocksDB compacts such runs of point tombstones by itself (`options`).
+            Err(EngineError::TooManyDeleted { .. }) => return Ok(survey),
+            spans => spans?,
+        };
+        survey.deleted_bytes = bytes.saturating_sub(spans.iter().map(|span| span.bytes).sum());
+        survey.certain_bytes = survey.deleted_bytes;
+        if table.bytes < bytes / OWN_PART {
+            return Ok(survey);
+        }
+        for span in spans {
+            let mut sampler = Sampler::new(&span);
+            let keys = KeyRange::new(&span.first, &successor(&span.last));
+            match depth {
+                Depth::Ends => self.sample_ends(cf, &keys, &mut sampler)?,
+                Depth::Whole => {
+                    let kept = self.sample_whole(cf, &keys, &mut sampler)?;
+                    survey.certain_bytes += span.bytes.saturating_sub(kept);
+                }
+            }
+            survey.samples.extend(sampler.finish(span));
+        }
+        Ok(survey)
+    }
+
+    fn sample_ends(
+        &self,
+        cf: Cf,
+        keys: &KeyRange,
+        sampler: &mut Sampler,
+    ) -> Result<(), EngineError> {
+        for direction in [Direction::Forward, Direction::Backward] {
+            let (mut entries, mut bytes) = (0, 0);
+            let mut visit = |key: &[u8], value: &[u8]| {
+                sampler.add(key, value);
+                (entries, bytes) = (entries + 1, bytes + value.len());
+                match entries < END_ENTRIES_MAX && bytes < END_BYTES_MAX {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            };
+            let mut options = rocksdb::ReadOptions::default();
+            options.fill_cache(false);
+            options.set_max_skippable_internal_keys(SAMPLE_SKIPPED_MAX);
+            match self
+                .inner
+                .scan(cf, keys.bounds(), direction, options, &mut visit)
+            {
+                Err(EngineError::TooManyDeleted { .. }) => {}
+                scanned => scanned?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the uncompressed bytes that a compaction would keep.
+    fn sample_whole(
+        &self,
+        cf: Cf,
+        keys: &KeyRange,
+        sampler: &mut Sampler,
+    ) -> Result<u64, EngineError> {
+        let (clocks, mut kept) = (self.inner.clocks.usable(), 0);
+        self.scan_once(cf, &keys.start, Some(&keys.end), &mut |key, value| {
+            sampler.add(key, value);
+            if !clocks
+                .as_deref()
+                .is_some_and(|c| may_drop(c, cf, key, value))
+            {
+                kept += (key.len() + value.len()) as u64;
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(kept)
+    }
+}

@@ -1,0 +1,80 @@
+//! The tables of an engine, and the free space beside them.
+
+use nix::sys::statvfs::statvfs;
+
+use crate::engine::{Cf, EngineError};
+use crate::key_range::{KeyRange, successor};
+use crate::rocks::engine::RocksEngine;
+
+/// A table of a column family.
+#[derive(Clone, Debug)]
+pub(super) struct Table {
+    pub name: String,
+    pub level: i32,
+    pub bytes: u64,
+    pub start: Vec<u8>,
+    /// The last key.
+    pub end: Vec<u8>,
+}
+
+impl Table {
+    pub fn range(&self) -> KeyRange {
+        KeyRange::new(&self.start, &successor(&self.end))
+    }
+}
+
+/// Bytes of the tables that a compaction of `range` rewrites: those that overlap it, and those of level 0 and
+/// of the level below it that they pull in.
+pub(super) fn compaction_input_bytes(tables: &[Table], range: &KeyRange) -> u64 {
+    let level_0 = || {
+        tables
+            .iter()
+            .filter(|table| table.level == 0)
+            .map(Table::range)
+    };
+    let mut hull = range.clone();
+    while let Some(wider) =
+        level_0().find(|t| t.overlaps(&hull) && (t.start < hull.start || t.end > hull.end))
+    {
+        (hull.start, hull.end) = (hull.start.min(wider.start), hull.end.max(wider.end));
+    }
+    let levels = tables.iter().map(|table| table.level);
+    let base = levels.filter(|level| *level > 0).min().unwrap_or(0);
+    let is_input = |t: &&Table| {
+        t.range()
+            .overlaps(if t.level <= base { &hull } else { range })
+    };
+    tables
+        .iter()
+        .filter(is_input)
+        .map(|table| table.bytes)
+        .sum()
+}
+
+impl RocksEngine {
+    /// Free bytes on the engine's disk now: another engine may have used some since the caller
+    /// measured.
+    pub(super) fn free_bytes(&self) -> u64 {
+        statvfs(self.inner.db.path()).map_or(u64::MAX, |found| {
+            let blocks = found.blocks_available();
+            blocks.saturating_mul(found.fragment_size())
+        })
+    }
+
+    pub(super) fn tables(&self, cf: Cf) -> Result<Vec<Table>, EngineError> {
+        let files = self.inner.db.live_files();
+        let files = files.map_err(|error| self.inner.read_error(error))?;
+        let of_family = files
+            .into_iter()
+            .filter(|file| file.column_family_name == cf.name());
+        Ok(of_family
+            .map(|file| Table {
+                name: file.name,
+                level: file.level,
+                bytes: file.size as u64,
+                start: file.start_key.unwrap_or_default(),
+                end: file.end_key.unwrap_or_default(),
+            })
+            .collect())
+    }
+}

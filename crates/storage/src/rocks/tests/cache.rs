@@ -1,0 +1,97 @@
+//! What a get reads from disk when the data exceeds the block cache.
+
+use rocksdb::PerfMetric::BlockReadByte;
+
+use super::work::{count, key, noise, write};
+use super::*;
+
+/// Their filter is about twice as large as the cache.
+const KEYS: u64 = 400_000;
+
+fn open_with_small_cache(directory: &Path) -> RocksEngine {
+    let options = EngineOptions {
+        block_cache_bytes: 256 << 10,
+        open_files_max: 20,
+        ..EngineOptions::default()
+    };
+    RocksEngine::open(directory, &options).unwrap()
+}
+
+fn assert_gets_read_little(engine: &RocksEngine) {
+    let get = |n: u64| {
+        assert!(
+            engine
+                .get(Cf::Raw, &key(n * 7919 % KEYS))
+                .unwrap()
+                .is_some()
+        )
+    };
+    let bytes = count(BlockReadByte, || (0..1000).for_each(get)) / 1000;
+    assert!((1..20_000).contains(&bytes), "{bytes} bytes for each get");
+}
+
+#[test]
+fn get_reads_a_few_small_blocks_of_a_large_table() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open_with_small_cache(directory.path());
+    write(&engine, |b| {
+        (0..KEYS).for_each(|n| b.put(Cf::Raw, key(n), "value"))
+    });
+    engine.compact(Cf::Raw).unwrap();
+    assert_gets_read_little(&engine);
+    assert!(engine.cached_bytes(Cf::Raw) <= 256 << 10);
+}
+
+#[test]
+fn get_reads_little_of_an_unpartitioned_table_of_an_earlier_release() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut format = rocksdb::BlockBasedOptions::default();
+    format.set_bloom_filter(10.0, false);
+    let mut options = rocksdb::Options::default();
+    options.set_block_based_table_factory(&format);
+    let (mut table, path) = (
+        rocksdb::SstFileWriter::create(&options),
+        directory.path().join("table"),
+    );
+    table.open(&path).unwrap();
+    (0..KEYS).for_each(|n| table.put(key(n), "value").unwrap());
+    table.finish().unwrap();
+    let engine = open_with_small_cache(&directory.path().join("kv"));
+    assert!(engine.ingest(Cf::Raw, &path, true).is_ok());
+    assert_gets_read_little(&engine);
+}
+
+/// With more tables than open files, so that tables, index partitions and data blocks all go missing.
+#[test]
+fn cached_get_reads_nothing_and_never_returns_an_older_value() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open_with_small_cache(directory.path());
+    write(&engine, |b| {
+        (0..2000).for_each(|n| b.put(Cf::Raw, key(n), "old"))
+    });
+    engine.compact(Cf::Raw).unwrap();
+    engine.hold_writers_up(Cf::Raw, false);
+    for n in 0..2000 {
+        write(&engine, |b| b.put(Cf::Raw, key(n), noise(n, 1000)));
+        if n % 25 == 24 {
+            engine.flush().unwrap();
+        }
+    }
+    let (snapshot, mut hits) = (engine.snapshot(), 0);
+    for n in (0..2000).map(|n| n / 4 * 7919 % 2000) {
+        let expected = Ok(Some(noise(n, 1000).into()));
+        let cached_gets = || {
+            for view in [&engine as &dyn ReadView, &snapshot] {
+                let found = view.get_cached(Cf::Raw, &key(n));
+                assert!(
+                    found == expected || found == Err(EngineError::NotCached),
+                    "{found:?}"
+                );
+                hits += u64::from(found.is_ok());
+            }
+        };
+        assert_eq!(count(BlockReadByte, cached_gets), 0);
+        assert_eq!(engine.get(Cf::Raw, &key(n)), expected);
+    }
+    assert!((100..3900).contains(&hits), "{hits} hits of 4,000");
+}

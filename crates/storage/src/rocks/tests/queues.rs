@@ -1,0 +1,215 @@
+//! Queues cost the same at any age, and skipping their tombstones changes no result.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use rand::{Rng as _, SeedableRng as _};
+use rocksdb::PerfMetric::UserKeyComparisonCount;
+
+use super::work::{count, default_engine, key, write};
+use super::*;
+use crate::engine::Direction::{Backward, Forward};
+use crate::{EngineKind, MemEngine};
+
+const ALL: (&[u8], &[u8]) = (b"zjob/", b"zjob0");
+
+fn keys(
+    view: &impl ReadView,
+    (start, end): (&[u8], &[u8]),
+    direction: Direction,
+    limit: usize,
+) -> Vec<Bytes> {
+    let mut found = Vec::new();
+    let mut visit = |key: &[u8], _: &[u8]| {
+        found.push(Bytes::copy_from_slice(key));
+        match found.len() < limit {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
+        }
+    };
+    view.scan(Cf::Raw, start, Some(end), direction, &mut visit)
+        .unwrap();
+    found
+}
+
+/// Asserts that no tenth of the steps compares more than twice as many keys as the first.
+fn assert_flat(steps: u64, mut step: impl FnMut(u64)) {
+    let mut tenth = |n: u64| {
+        let steps = n * steps / 10..(n + 1) * steps / 10;
+        count(UserKeyComparisonCount, || steps.for_each(&mut step))
+    };
+    let first = tenth(0);
+    for n in 1..10 {
+        let later = tenth(n);
+        assert!(
+            later < 2 * first,
+            "tenth {n}: {later} comparisons, the first had {first}"
+        );
+    }
+}
+
+#[test]
+fn trimming_a_queue_by_range_costs_the_same_at_any_age() {
+    // Point deletions, and range tombstones.
+    for (steps, jobs) in [(10_000, 1), (100, 1500)] {
+        let (_directory, engine) = default_engine();
+        assert_flat(steps, |n| {
+            let head = (n + 1) * jobs;
+            write(&engine, |b| {
+                (n * jobs + 1..=head).for_each(|n| b.put(Cf::Raw, key(n), "job"))
+            });
+            write(&engine, |b| b.delete_range(Cf::Raw, ALL.0, key(head)));
+            assert_eq!(engine.get(Cf::Raw, b"zother"), Ok(None));
+            assert_eq!(keys(&engine.snapshot(), ALL, Forward, 2), [key(head)]);
+        });
+    }
+}
+
+#[test]
+fn consuming_a_queue_by_key_costs_the_same_at_any_age() {
+    for direction in [Forward, Backward] {
+        // A job that is never consumed puts the tombstones into the middle of the scan.
+        for stuck in [0, 1] {
+            let (_directory, engine) = default_engine();
+            let job = |n| key(if direction == Forward { n } else { 99_999 - n });
+            write(&engine, |b| {
+                (0..stuck).for_each(|n| b.put(Cf::Raw, job(n), "job"))
+            });
+            assert_flat(10_000, |n| {
+                write(&engine, |b| b.put(Cf::Raw, job(n + 1), "job"));
+                let found = keys(&engine.snapshot(), ALL, direction, 3);
+                assert_eq!(found[stuck as usize..], [job(n + 1)]);
+                write(&engine, |b| b.delete(Cf::Raw, job(n + 1)));
+            });
+        }
+    }
+}
+
+#[test]
+fn consuming_a_queue_with_priorities_costs_the_same_at_any_age() {
+    let (_directory, engine) = default_engine();
+    let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(1);
+    assert_flat(20_000, |n| {
+        let job = key(random.random_range(0..3) * 1_000_000 + n);
+        write(&engine, |b| b.put(Cf::Raw, job.clone(), "job"));
+        assert_eq!(keys(&engine.snapshot(), ALL, Forward, 2), [&job]);
+        write(&engine, |b| b.delete(Cf::Raw, job));
+    });
+}
+
+/// Replicas cut the same entries into different batches.
+#[test]
+fn range_deletion_has_the_same_result_at_every_batch_boundary() {
+    let mut all = WriteBatch::new();
+    all.put(Cf::Raw, key(1), "");
+    all.put(Cf::Raw, key(4), "");
+    all.delete_range(Cf::Raw, key(1), key(4));
+    all.put(Cf::Raw, key(2), "");
+    all.put(Cf::Raw, key(3), "");
+    all.delete_range(Cf::Raw2, key(0), key(9));
+    all.delete_range(Cf::Raw, key(0), key(3));
+    all.put(Cf::Raw, key(0), "");
+    let (_directory, engine) = default_engine();
+    assert_eq!(engine.write_at_once(&all), Ok(false), "it reads");
+    for boundaries in 1 << (all.len() - 1)..1 << all.len() {
+        write(&engine, |b| b.delete_range(Cf::Raw, ALL.0, ALL.1));
+        let mut batch = WriteBatch::new();
+        for (at, change) in all.changes().iter().enumerate() {
+            batch.push(change.clone());
+            if boundaries >> at & 1 == 1 {
+                write(&engine, |b| std::mem::swap(b, &mut batch));
+            }
+        }
+        assert_eq!(
+            keys(&engine, ALL, Forward, 9),
+            [0, 3, 4].map(key),
+            "{boundaries:b}"
+        );
+    }
+}
+
+#[test]
+fn scans_over_many_tombstones_match_the_model_in_old_and_new_snapshots() {
+    for seed in 0..4 {
+        let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
+        let ((_directory, engine), model) = (default_engine(), MemEngine::new(EngineKind::Kv));
+        let mut snapshots = vec![(engine.snapshot(), model.snapshot()); 3];
+        for step in 0..300 {
+            let mut batch = WriteBatch::new();
+            for _ in 0..random.random_range(1..4) {
+                let start = random.random_range(0..2000);
+                let end = start + [1, 1, 20, 300, 1500][random.random_range(0..5)];
+                match random.random_range(0..3) {
+                    0 => (start..end).for_each(|n| batch.put(Cf::Raw, key(n), "")),
+                    1 => (start..end).for_each(|n| batch.delete(Cf::Raw, key(n))),
+                    _ => batch.delete_range(Cf::Raw, key(start), key(end)),
+                }
+            }
+            write(&engine, |b| b.clone_from(&batch));
+            write(&model, |b| b.clone_from(&batch));
+            if step % 50 == 49 {
+                engine.flush().unwrap();
+            }
+            snapshots[random.random_range(0..3)] = (engine.snapshot(), model.snapshot());
+            for (actual, expected) in &snapshots {
+                let [start, end] = [0..2000, 1000..3500].map(|r| key(random.random_range(r)));
+                let direction = [Forward, Backward][random.random_range(0..2)];
+                let limit = [1, 50, 5000][random.random_range(0..3)];
+                assert_eq!(
+                    keys(actual, (&start, &end), direction, limit),
+                    keys(expected, (&start, &end), direction, limit),
+                    "seed {seed}, step {step}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn concurrent_scans_always_find_a_key_that_moves_among_tombstones() {
+    let (_directory, engine) = default_engine();
+    write(&engine, |b| {
+        (0..1000).for_each(|n| b.delete(Cf::Raw, key(n)));
+        b.put(Cf::Raw, key(0), "");
+    });
+    let scans = AtomicU64::new(0);
+    std::thread::scope(|scope| {
+        let (engine, scans) = (&engine, &scans);
+        let readers = [Forward, Backward].map(|direction| {
+            scope.spawn(move || {
+                while scans.fetch_add(1, Ordering::Relaxed) < 2000 {
+                    assert_eq!(keys(&engine.snapshot(), ALL, direction, 2).len(), 1);
+                }
+            })
+        });
+        let mut moves = 0;
+        while !readers.iter().all(|reader| reader.is_finished()) {
+            // One move for each scan, so that the writer neither finishes early nor floods the readers.
+            if moves > scans.load(Ordering::Relaxed) {
+                std::thread::yield_now();
+                continue;
+            }
+            write(engine, |b| {
+                b.delete(Cf::Raw, key(moves * 379 % 1000));
+                b.put(Cf::Raw, key((moves + 1) * 379 % 1000), "");
+            });
+            moves += 1;
+        }
+    });
+}
+
+#[test]
+fn table_that_is_ingested_into_a_deleted_range_is_visible() {
+    let (directory, engine) = default_engine();
+    write(&engine, |b| {
+        (0..2000).for_each(|n| b.put(Cf::Raw, key(n), ""))
+    });
+    write(&engine, |b| b.delete_range(Cf::Raw, ALL.0, ALL.1));
+    let (options, path) = (rocksdb::Options::default(), directory.path().join("table"));
+    let mut table = rocksdb::SstFileWriter::create(&options);
+    table.open(&path).unwrap();
+    table.put(key(7), "").unwrap();
+    table.finish().unwrap();
+    assert!(engine.ingest(Cf::Raw, &path, true).is_ok());
+    assert_eq!(keys(&engine.snapshot(), ALL, Forward, 2), [key(7)]);
+}

@@ -1,0 +1,125 @@
+//! The space of expired and deleted values returns without further writes.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::work::{default_engine, key, noise, write};
+use super::*;
+use crate::raw_value;
+
+fn write_table(
+    engine: &RocksEngine,
+    keys: Range<u64>,
+    bytes: usize,
+    expiry: impl Fn(u64) -> Option<u64>,
+) {
+    let value = |n| raw_value::encode(&noise(n, bytes), expiry(n));
+    write(engine, |b| {
+        keys.for_each(|n| b.put(Cf::Raw, key(n), value(n)))
+    });
+    engine.flush().unwrap();
+}
+
+/// One round with all clocks at `now_ms`. Returns the number of compactions.
+fn reclaim(engine: &RocksEngine, now_ms: u64) -> u64 {
+    engine.find_garbage(now_ms, &mut || true).unwrap();
+    engine.publish_expiry_clocks(Arc::new(move |_, _| Some(now_ms)));
+    engine.compact_garbage(&mut || true).unwrap()
+}
+
+fn megabytes(engine: &RocksEngine) -> u64 {
+    (engine.data_bytes().unwrap() + 500_000) / 1_000_000
+}
+
+#[test]
+fn tables_of_ascending_keys_are_reclaimed_as_they_expire() {
+    for keys in [1, 3, 2000] {
+        let (_directory, engine) = default_engine();
+        for table in 0..3 {
+            let (range, bytes) = (table * keys..(table + 1) * keys, 1_000_000 / keys as usize);
+            write_table(&engine, range, bytes, |_| Some(100 + table));
+        }
+        assert_eq!((reclaim(&engine, 99), megabytes(&engine)), (0, 3));
+        let expired = engine.find_garbage(101, &mut || true).unwrap();
+        let found: Vec<_> = expired
+            .iter()
+            .map(|e| (e.expired_at_ms, e.is_due))
+            .collect();
+        assert_eq!(found, [(100, true), (101, true)]);
+        assert_eq!(
+            engine.compact_garbage(&mut || true),
+            Ok(0),
+            "the region clock is at 99"
+        );
+        assert_eq!((reclaim(&engine, 101), megabytes(&engine)), (2, 1));
+        assert_eq!((reclaim(&engine, 102), megabytes(&engine)), (1, 0));
+    }
+}
+
+#[test]
+fn reclaiming_keeps_live_values_and_revives_no_older_one() {
+    let (_directory, engine) = default_engine();
+    write_table(&engine, 0..4000, 10, |_| None);
+    engine.compact(Cf::Raw).unwrap();
+    write_table(&engine, 0..4000, 1000, |n| (n % 2 == 1).then_some(100));
+    assert_eq!((reclaim(&engine, 100), megabytes(&engine)), (1, 2));
+    for n in 0..4000 {
+        let bytes = engine
+            .get(Cf::Raw, &key(n))
+            .unwrap()
+            .map(|value| value.len());
+        assert_eq!(bytes, (n % 2 == 0).then_some(1001), "key {n}");
+    }
+    assert_eq!(reclaim(&engine, 200), 0);
+}
+
+#[test]
+fn little_garbage_causes_no_compaction() {
+    let (_directory, engine) = default_engine();
+    write_table(&engine, 0..4000, 1000, |n| (n % 16 == 0).then_some(100));
+    write_table(&engine, 50..60, 1000, |_| Some(100));
+    assert_eq!(reclaim(&engine, 100), 0);
+}
+
+#[test]
+fn deleted_range_is_reclaimed_once_no_snapshot_sees_it() {
+    let (_directory, engine) = default_engine();
+    write_table(&engine, 0..4000, 1000, |_| None);
+    assert_eq!(reclaim(&engine, 0), 0);
+    let snapshot = engine.snapshot();
+    write(&engine, |b| b.delete_range(Cf::Raw, key(500), key(3500)));
+    assert_eq!(reclaim(&engine, 0), 0);
+    drop(snapshot);
+    reclaim(&engine, 0);
+    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 1));
+}
+
+#[test]
+fn full_disk_compaction_counts_expired_values_as_garbage() {
+    let (_directory, engine) = default_engine();
+    write_table(&engine, 0..2000, 1000, |_| Some(100));
+    engine.publish_expiry_clocks(Arc::new(|_, _| Some(100)));
+    assert_eq!(engine.compact_deleted(u64::MAX), Ok(true));
+    assert_eq!(megabytes(&engine), 0);
+}
+
+/// Spans begin and end with a series, so their ends say little about the points in between.
+#[test]
+fn time_series_are_compacted_only_when_many_points_have_expired() {
+    for newest_first in [false, true] {
+        let (_directory, engine) = default_engine();
+        let age = |n: u64| {
+            if newest_first {
+                999 - n % 1000
+            } else {
+                n % 1000
+            }
+        };
+        write_table(&engine, 0..40_000, 100, |n| Some(age(n)));
+        let compacted_at: Vec<u64> = (0..400)
+            .step_by(10)
+            .filter(|now| reclaim(&engine, *now) > 0)
+            .collect();
+        assert!(matches!(compacted_at[..], [200..350]), "{compacted_at:?}");
+    }
+}

@@ -1,0 +1,42 @@
+//! Data for tests that count work, and RocksDB's counters of that work.
+
+use bytes::Bytes;
+use rand::{RngCore as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use rocksdb::{PerfContext, PerfMetric};
+use tempfile::TempDir;
+
+use super::*;
+
+/// An engine with default options, and the directory that must outlive it.
+pub(super) fn default_engine() -> (TempDir, RocksEngine) {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+    (directory, engine)
+}
+
+/// Ascending data keys between `zjob/` and `zjob0`.
+pub(super) fn key(number: u64) -> Bytes {
+    format!("zjob/{number:08}").into()
+}
+
+/// Bytes that do not compress.
+pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut value = vec![0; bytes];
+    ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut value);
+    value
+}
+
+pub(super) fn write(engine: &impl Engine, fill: impl FnOnce(&mut WriteBatch)) {
+    let mut batch = WriteBatch::new();
+    fill(&mut batch);
+    engine.write(&batch, Durability::Unsynced).unwrap();
+}
+
+/// How far `work` raises a counter of this thread.
+pub(super) fn count(metric: PerfMetric, work: impl FnOnce()) -> u64 {
+    let mut context = PerfContext::default();
+    context.reset();
+    work();
+    context.metric(metric)
+}

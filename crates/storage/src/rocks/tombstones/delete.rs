@@ -1,0 +1,123 @@
+//! Range deletions of user data, with as few range tombstones as possible.
+//!
+//! Reorder   The ranges of a batch are merged and deleted first. A change that a later range covers is
+//!           dropped, so the result is the same wherever the batch begins and ends.
+//! Search    The keys of each range are looked up and deleted one by one. The search is bounded in keys,
+//!           bytes and skipped tombstones. It reads from disk, so such a batch is never written inline.
+//! Fall back A range that exceeds a bound gets a range tombstone, from its first live key on.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use rocksdb::ReadOptions;
+
+use super::SKIPPED_MAX;
+use crate::batch::{Change, WriteBatch};
+use crate::engine::{Cf, Direction};
+use crate::key_range::KeyRange;
+use crate::rocks::engine::Inner;
+
+/// Most bytes of keys and values that the search of one range reads.
+const RANGE_BYTES_MAX: usize = 256 << 10;
+/// The same for all ranges of a batch.
+const BATCH_BYTES_MAX: usize = 32 << 20;
+/// Each key and each seek counts as at least this many bytes: a range has at most 1,024 point deletions.
+const STEP_BYTES: usize = 256;
+
+/// Whether the batch needs [`Inner::plan_deletions`].
+pub(crate) fn deletes_data_range(batch: &WriteBatch) -> bool {
+    let mut changes = batch.changes().iter();
+    changes.any(|change| matches!(change, Change::DeleteRange { cf, .. } if cf.holds_user_data()))
+}
+
+/// What to write in place of a batch with range deletions.
+#[derive(Default)]
+pub(crate) struct Plan {
+    /// Has the same effect as the original.
+    pub batch: WriteBatch,
+    /// Deleted ranges with enough tombstones to be remembered as empty.
+    pub emptied: Vec<(Cf, KeyRange)>,
+    read_bytes: usize,
+}
+
+/// Disjoint ranges: the end of each by column family and start.
+#[derive(Default)]
+struct Union<'a>(BTreeMap<(Cf, &'a [u8]), &'a [u8]>);
+
+impl<'a> Union<'a> {
+    /// The last range that starts at or before `key`.
+    fn before(&self, cf: Cf, key: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+        let ((_, start), end) = self.0.range((cf, &b""[..])..=(cf, key)).next_back()?;
+        Some((start, end))
+    }
+
+    fn add(&mut self, cf: Cf, mut start: &'a [u8], mut end: &'a [u8]) {
+        while let Some((from, to)) = self.before(cf, end).filter(|(_, to)| *to >= start) {
+            self.0.remove(&(cf, from));
+            (start, end) = (start.min(from), end.max(to));
+        }
+        self.0.insert((cf, start), end);
+    }
+
+    fn contains(&self, cf: Cf, key: &'a [u8]) -> bool {
+        self.before(cf, key).is_some_and(|(_, end)| key < end)
+    }
+}
+
+impl Inner {
+    pub(in crate::rocks) fn plan_deletions(&self, batch: &WriteBatch) -> Plan {
+        let (mut deleted, mut kept) = (Union::default(), Vec::new());
+        for change in batch.changes().iter().rev() {
+            match change {
+                Change::DeleteRange { cf, start, end } if cf.holds_user_data() => {
+                    deleted.add(*cf, start, end);
+                }
+                Change::Put { cf, key, .. } | Change::Delete { cf, key }
+                    if deleted.contains(*cf, key) => {}
+                _ => kept.push(change),
+            }
+        }
+        let mut plan = Plan::default();
+        for ((cf, start), end) in deleted.0 {
+            self.plan_range(&mut plan, cf, KeyRange::new(start, end));
+        }
+        for change in kept.into_iter().rev() {
+            plan.batch.push(change.clone());
+        }
+        plan
+    }
+
+    fn plan_range(&self, plan: &mut Plan, cf: Cf, range: KeyRange) {
+        let (empty, forward) = (&self.empty_ranges, Direction::Forward);
+        let limit = BATCH_BYTES_MAX.min(plan.read_bytes + RANGE_BYTES_MAX);
+        let (mut rest, mut keys) = (range.clone(), Vec::new());
+        let mut extends_empty_range = false;
+        while let Some(part) = empty.next_part(cf, &mut rest, forward, empty.epoch()) {
+            extends_empty_range |= part != range;
+            plan.read_bytes += STEP_BYTES;
+            let mut options = ReadOptions::default();
+            options.set_max_skippable_internal_keys(SKIPPED_MAX);
+            let searched = self.scan(cf, part.bounds(), forward, options, &mut |key, value| {
+                keys.push(key.to_vec());
+                plan.read_bytes += STEP_BYTES.max(key.len() + value.len());
+                match plan.read_bytes > limit {
+                    true => ControlFlow::Break(()),
+                    false => ControlFlow::Continue(()),
+                }
+            });
+            // A range tombstone is always correct, and also deletes data that cannot be read.
+            if searched.is_err() || plan.read_bytes > limit {
+                let start = keys.into_iter().next().unwrap_or(part.start);
+                plan.batch.delete_range(cf, start, range.end.clone());
+                plan.emptied.push((cf, range));
+                return;
+            }
+        }
+        if extends_empty_range || keys.len() as u64 > SKIPPED_MAX {
+            plan.emptied.push((cf, range));
+        }
+        for key in keys {
+            plan.batch.delete(cf, key);
+        }
+    }
+}

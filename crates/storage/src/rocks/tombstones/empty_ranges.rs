@@ -1,0 +1,219 @@
+//! Ranges that are known to hold no live key, kept correct beside concurrent writers.
+//!
+//! Write   A writer takes its keys out of the ranges *before* RocksDB makes them visible.
+//! Read    A reader notes the [`Epoch`] *before* it takes its snapshot, and looks up ranges *after*. It uses
+//!         only ranges that were recorded by that epoch.
+//! Probe   To find a new range, a reader registers a candidate, which later writers shorten like a recorded
+//!         range. It waits for the writers that began earlier, and then searches a new snapshot.
+//!
+//! Invariant: a recorded range is empty in every state of the engine from its epoch until now.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+
+use super::range_map::RangeMap;
+use crate::batch::{Change, WriteBatch};
+use crate::engine::{Cf, Direction};
+use crate::key_range::KeyRange;
+
+/// How long a probe waits for earlier writers. If they are stalled, a later scan tries again.
+const WRITER_WAIT: Duration = Duration::from_millis(10);
+
+/// The number of ranges recorded so far.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Epoch(u64);
+
+/// The empty ranges of an engine. They are in memory only.
+#[derive(Default)]
+pub(crate) struct EmptyRanges {
+    state: Mutex<State>,
+    /// Changed only while `state` is locked.
+    epoch: AtomicU64,
+    writer_finished: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    families: BTreeMap<Cf, RangeMap>,
+    /// Numbers writers and probes in the order in which they begin.
+    last_ticket: u64,
+    /// Tickets of the writers in flight, ascending. At most one per thread, like `candidates`.
+    writers: Vec<u64>,
+    candidates: BTreeMap<u64, Candidate>,
+}
+
+struct Candidate {
+    cf: Cf,
+    range: KeyRange,
+    direction: Direction,
+}
+
+impl State {
+    fn remove_puts(&mut self, batch: &WriteBatch) {
+        if self.families.is_empty() && self.candidates.is_empty() {
+            return;
+        }
+        for change in batch.changes() {
+            let Change::Put { cf, key, .. } = change else {
+                continue;
+            };
+            if let Some(map) = self.families.get_mut(cf) {
+                map.remove_key(key);
+            }
+            for candidate in self.candidates.values_mut().filter(|c| c.cf == *cf) {
+                candidate.range.stop_at(key, candidate.direction);
+            }
+        }
+    }
+}
+
+impl EmptyRanges {
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::SeqCst))
+    }
+
+    /// See [`RangeMap::next_part`].
+    pub(super) fn next_part(
+        &self,
+        cf: Cf,
+        rest: &mut KeyRange,
+        direction: Direction,
+        epoch: Epoch,
+    ) -> Option<KeyRange> {
+        match self.state.lock().families.get_mut(&cf) {
+            Some(map) => map.next_part(rest, direction, epoch.0),
+            None if rest.is_empty() => None,
+            None => Some(std::mem::replace(rest, KeyRange::new(b"", b""))),
+        }
+    }
+
+    /// Announces a write. The guard must live until the write is visible or has failed.
+    pub fn begin_write(&self, batch: &WriteBatch) -> Writer<'_> {
+        let mut state = self.state.lock();
+        state.remove_puts(batch);
+        self.writer(&mut state)
+    }
+
+    /// As [`EmptyRanges::begin_write`], for a table with unknown keys.
+    pub fn begin_ingest(&self, cf: Cf) -> Writer<'_> {
+        let mut state = self.state.lock();
+        state.families.remove(&cf);
+        state.candidates.retain(|_, candidate| candidate.cf != cf);
+        self.writer(&mut state)
+    }
+
+    fn writer(&self, state: &mut State) -> Writer<'_> {
+        state.last_ticket += 1;
+        state.writers.push(state.last_ticket);
+        Writer {
+            ranges: self,
+            ticket: state.last_ticket,
+        }
+    }
+
+    /// Records ranges that `batch` has just deleted, without the keys that it has put into them afterwards.
+    /// No other thread writes to them: see [`Engine::write`](crate::Engine::write).
+    pub fn record_deleted(&self, deleted: &[(Cf, KeyRange)], batch: &WriteBatch) {
+        let mut state = self.state.lock();
+        for (cf, range) in deleted {
+            self.record(&mut state, *cf, range, Direction::Forward);
+        }
+        state.remove_puts(batch);
+    }
+
+    /// Records the part of `range` before its first live key. `find_key` must search a snapshot that it
+    /// takes itself.
+    pub(super) fn probe<E>(
+        &self,
+        cf: Cf,
+        range: KeyRange,
+        direction: Direction,
+        find_key: impl FnOnce() -> Result<Option<bytes::Bytes>, E>,
+    ) -> Result<(), E> {
+        let mut state = self.state.lock();
+        state.last_ticket += 1;
+        let ticket = state.last_ticket;
+        let candidate = Candidate {
+            cf,
+            range,
+            direction,
+        };
+        state.candidates.insert(ticket, candidate);
+        let must_wait = |state: &mut State| state.writers.first().is_some_and(|w| *w < ticket);
+        self.writer_finished
+            .wait_while_for(&mut state, must_wait, WRITER_WAIT);
+        if must_wait(&mut state) {
+            state.candidates.remove(&ticket);
+            return Ok(());
+        }
+        drop(state);
+        let found = find_key();
+        let mut state = self.state.lock();
+        if let Some(Candidate { mut range, .. }) = state.candidates.remove(&ticket) {
+            if let Some(key) = found? {
+                range.stop_at(&key, direction);
+            }
+            self.record(&mut state, cf, &range, direction);
+        }
+        Ok(())
+    }
+
+    fn record(&self, state: &mut State, cf: Cf, range: &KeyRange, direction: Direction) {
+        let epoch = self.epoch.fetch_add(1, Ordering::SeqCst) + 1;
+        let map = state.families.entry(cf).or_default();
+        map.insert(range, direction, epoch);
+    }
+}
+
+/// A write in flight.
+pub(crate) struct Writer<'a> {
+    ranges: &'a EmptyRanges,
+    ticket: u64,
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        let mut state = self.ranges.state.lock();
+        state.writers.retain(|ticket| *ticket != self.ticket);
+        self.ranges.writer_finished.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(key: &'static str) -> WriteBatch {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raw, key, "");
+        batch
+    }
+
+    /// Probes `[a, z)` with a search that finds nothing. Returns where a scan of that range then begins.
+    fn scan_start_after_probe(ranges: &EmptyRanges, meanwhile: impl FnOnce()) -> Option<Vec<u8>> {
+        let (mut all, forward) = (KeyRange::new(b"a", b"z"), Direction::Forward);
+        let search = || {
+            meanwhile();
+            Ok::<_, ()>(None)
+        };
+        ranges.probe(Cf::Raw, all.clone(), forward, search).unwrap();
+        let part = ranges.next_part(Cf::Raw, &mut all, forward, ranges.epoch());
+        part.map(|part| part.start)
+    }
+
+    #[test]
+    fn probe_never_hides_a_write_that_its_search_missed() {
+        let ranges = EmptyRanges::default();
+        let earlier = ranges.begin_write(&put("m"));
+        assert_eq!(scan_start_after_probe(&ranges, || ()).unwrap(), b"a");
+        drop(earlier);
+        let ingest = || drop(ranges.begin_ingest(Cf::Raw));
+        assert_eq!(scan_start_after_probe(&ranges, ingest).unwrap(), b"a");
+        let write = || drop(ranges.begin_write(&put("m")));
+        assert_eq!(scan_start_after_probe(&ranges, write).unwrap(), b"m");
+        assert_eq!(scan_start_after_probe(&ranges, || ()), None);
+    }
+}

@@ -1,0 +1,252 @@
+//! The ranges of one column family that hold no live key, each with the time since when.
+//!
+//! A reader may use only ranges that were empty when it took its snapshot. A growing range is therefore a
+//! chain of adjacent segments: if it were one, each extension would hide all of it from the scans in flight.
+//! Segments of similar age are merged, which keeps a chain short.
+//!
+//! Invariant: segments do not overlap. Forgetting any of them is always correct.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use crate::engine::Direction;
+use crate::key_range::KeyRange;
+
+/// Memory of one map. Beyond it the half that was used least recently is dropped.
+const BYTES_MAX: usize = 4 << 20;
+/// Approximate memory of a segment without its keys.
+const SEGMENT_BYTES: usize = 160;
+/// Adjacent segments are merged if their ages differ by at most this factor.
+const MERGE_AGE_RATIO: u64 = 4;
+/// Adjacent segments that are both older than this many epochs are always merged.
+const MERGE_AGE: u64 = 4096;
+/// A longer chain is merged into one segment.
+const CHAIN_MAX: usize = 128;
+
+/// Which sides of a segment stay when a key is put into it, as a scan sees them. A segment is split only once:
+/// otherwise, writing a deleted range again would leave a useless segment between any two keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Keeps {
+    Both,
+    Near,
+    /// The segment begins at the tail of a queue, and may hold the tombstones of the next one, as with
+    /// several priorities under one prefix. It is not merged with what lies before it.
+    Far,
+}
+
+#[derive(Debug)]
+struct Segment {
+    range: KeyRange,
+    /// All of the range has been empty since this epoch.
+    since: u64,
+    /// Epoch of its oldest part.
+    oldest: u64,
+    /// How scans enter the range.
+    direction: Direction,
+    keeps: Keeps,
+    /// Value of [`RangeMap::uses`] when it was last used.
+    used: u64,
+}
+
+impl Segment {
+    fn bytes(&self) -> usize {
+        SEGMENT_BYTES + 2 * self.range.start.len() + self.range.end.len()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RangeMap {
+    by_start: BTreeMap<Vec<u8>, Segment>,
+    bytes: usize,
+    uses: u64,
+}
+
+impl RangeMap {
+    /// Takes from `rest` the next part that a scan at `epoch` must read, with the empty ranges before it.
+    pub fn next_part(
+        &mut self,
+        rest: &mut KeyRange,
+        direction: Direction,
+        epoch: u64,
+    ) -> Option<KeyRange> {
+        if rest.is_empty() {
+            return None;
+        }
+        let mut part = rest.clone();
+        let first = self.containing(&rest.start).map(<[u8]>::to_vec);
+        let from = first.as_deref().unwrap_or(&rest.start);
+        let bounds = (Included(from), Excluded(&rest.end[..]));
+        let overlapping = self.by_start.range_mut::<[u8], _>(bounds);
+        let usable = overlapping.filter(|(_, segment)| segment.since <= epoch);
+        match direction {
+            Direction::Forward => {
+                for (_, segment) in usable {
+                    if segment.range.start > part.start {
+                        part.end.clone_from(&segment.range.start);
+                        break;
+                    }
+                    self.uses += 1;
+                    segment.used = self.uses;
+                    part.start.clone_from(&segment.range.end);
+                }
+                rest.start.clone_from(&part.end);
+            }
+            Direction::Backward => {
+                for (_, segment) in usable.rev() {
+                    if segment.range.end < part.end {
+                        part.start.clone_from(&segment.range.end);
+                        break;
+                    }
+                    self.uses += 1;
+                    segment.used = self.uses;
+                    part.end.clone_from(&segment.range.start);
+                }
+                rest.end.clone_from(&part.start);
+            }
+        }
+        (!part.is_empty()).then_some(part)
+    }
+
+    /// Records that `range` is empty from `epoch` on, which is the newest.
+    pub fn insert(&mut self, range: &KeyRange, direction: Direction, epoch: u64) {
+        if range.is_empty() {
+            return;
+        }
+        let mut rest = range.clone();
+        while let Some(range) = self.next_part(&mut rest, Direction::Forward, epoch) {
+            self.uses += 1;
+            self.add(Segment {
+                range,
+                since: epoch,
+                oldest: epoch,
+                direction,
+                keeps: Keeps::Both,
+                used: self.uses,
+            });
+        }
+        self.merge(range, direction, epoch);
+        self.evict();
+    }
+
+    /// Takes `key` out of the empty ranges.
+    pub fn remove_key(&mut self, key: &[u8]) {
+        let Some(start) = self.containing(key).map(<[u8]>::to_vec) else {
+            return;
+        };
+        let segment = self.take(&start);
+        let (mut near, mut far) = (segment.range.clone(), segment.range.clone());
+        near.stop_at(key, segment.direction);
+        far.resume_after(key, segment.direction);
+        for (range, keeps) in [(near, Keeps::Near), (far, Keeps::Far)] {
+            if !range.is_empty() && [Keeps::Both, keeps].contains(&segment.keeps) {
+                self.add(Segment {
+                    range,
+                    keeps,
+                    ..segment
+                });
+            }
+        }
+        self.evict();
+    }
+
+    /// The start of the segment that contains `key`.
+    fn containing(&self, key: &[u8]) -> Option<&[u8]> {
+        let mut before = self.by_start.range::<[u8], _>((Unbounded, Included(key)));
+        let (start, segment) = before.next_back()?;
+        segment.range.contains(key).then_some(start)
+    }
+
+    /// Merges segments of similar age in the chain that covers `range`.
+    fn merge(&mut self, range: &KeyRange, direction: Direction, epoch: u64) {
+        let start = self.containing(&range.start).expect("just inserted");
+        let chain = self
+            .by_start
+            .range::<[u8], _>((Included(start), Excluded(&range.end[..])));
+        let is_too_long = chain.count() > CHAIN_MAX;
+        let mut start = start.to_vec();
+        loop {
+            let left = &self.by_start[&start];
+            if left.range.end >= range.end {
+                return;
+            }
+            let next = left.range.end.clone();
+            let right = &self.by_start[&next];
+            let (since, oldest) = (left.since.max(right.since), left.oldest.min(right.oldest));
+            let ages_differ =
+                epoch - since < MERGE_AGE && epoch - oldest > (epoch - since) * MERGE_AGE_RATIO;
+            let (near, far) = match direction {
+                Direction::Forward => (left.keeps, right.keeps),
+                Direction::Backward => (right.keeps, left.keeps),
+            };
+            if !is_too_long && (ages_differ || far == Keeps::Far) {
+                start = next;
+                continue;
+            }
+            let (mut merged, right) = (self.take(&start), self.take(&next));
+            merged.direction = direction;
+            merged.keeps = if near == Keeps::Far {
+                near
+            } else {
+                Keeps::Both
+            };
+            (merged.range.end, merged.since, merged.oldest) = (right.range.end, since, oldest);
+            self.add(merged);
+        }
+    }
+
+    fn evict(&mut self) {
+        while self.bytes > BYTES_MAX {
+            let mut uses: Vec<u64> = self.by_start.values().map(|s| s.used).collect();
+            let (_, median, _) = uses.select_nth_unstable(self.by_start.len() / 2);
+            self.by_start.retain(|_, segment| segment.used > *median);
+            self.bytes = self.by_start.values().map(Segment::bytes).sum();
+        }
+    }
+
+    fn add(&mut self, segment: Segment) {
+        self.bytes += segment.bytes();
+        let replaced = self.by_start.insert(segment.range.start.clone(), segment);
+        assert!(replaced.is_none(), "a new segment overlaps {replaced:?}");
+    }
+
+    fn take(&mut self, start: &[u8]) -> Segment {
+        let segment = self.by_start.remove(start).expect("the caller found it");
+        self.bytes -= segment.bytes();
+        segment
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: u64, end: u64) -> KeyRange {
+        KeyRange::new(&start.to_be_bytes(), &end.to_be_bytes())
+    }
+
+    #[test]
+    fn growing_range_stays_a_short_chain_that_older_readers_can_use() {
+        let mut map = RangeMap::default();
+        for epoch in 1..=20_000 {
+            map.insert(&range(0, epoch), Direction::Forward, epoch);
+            assert!(map.by_start.len() <= 20, "{}", map.by_start.len());
+        }
+        for age in [0, 1, 10, 100, 1000] {
+            let epoch = 20_000 - age;
+            let part = map.next_part(&mut range(0, u64::MAX), Direction::Forward, epoch);
+            let start = u64::from_be_bytes(part.unwrap().start.try_into().unwrap());
+            let expected = epoch - MERGE_AGE_RATIO * age..=epoch;
+            assert!(expected.contains(&start), "age {age}: {start}");
+        }
+    }
+
+    #[test]
+    fn memory_is_bounded_and_ranges_in_use_stay() {
+        let mut map = RangeMap::default();
+        for n in 0..100_000 {
+            map.insert(&range(2 * n, 2 * n + 1), Direction::Forward, n);
+            assert_eq!(map.next_part(&mut range(0, 1), Direction::Forward, n), None);
+            assert!(map.by_start.len() <= BYTES_MAX / SEGMENT_BYTES);
+        }
+    }
+}
