@@ -7,11 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::credentials::TlsError;
 use crate::secure::Secure;
-use crate::{CertificateFiles, Credentials, CredentialsError, Socket};
+use crate::{CertificateFiles, Credentials, CredentialsError, Socket, resolve};
 
 /// How connections are secured.
 #[derive(Debug)]
@@ -66,13 +67,12 @@ pub async fn dial(
             format!("no connection in {waited:?}"),
         )
     };
-    let addresses: Vec<_> = timeout(patience, lookup_host(address))
-        .await
-        .map_err(|_| late(patience))??
-        .collect();
+    let addresses = timeout(patience, resolve(address)).await.map_err(|_| {
+        let text = format!("the host name was not resolved within {patience:?}");
+        io::Error::new(io::ErrorKind::TimedOut, text)
+    })??;
     let share = patience / u32::try_from(addresses.len()).unwrap_or(1).max(1);
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = host_of(address);
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in addresses {
         let connecting = async {
@@ -92,6 +92,12 @@ pub async fn dial(
         }
     }
     Err(failure)
+}
+
+/// The host of `HOST:PORT`, without the brackets of an IPv6 address.
+pub(crate) fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 async fn connect(address: std::net::SocketAddr) -> io::Result<TcpStream> {
@@ -116,7 +122,7 @@ async fn secure(socket: TcpStream, host: &str, security: &Security) -> io::Resul
 /// would send an alert.
 fn speaks_no_tls(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(cause, Some(rustls::Error::InvalidMessage(_)))
+    matches!(cause, Some(TlsError(rustls::Error::InvalidMessage(_))))
         || matches!(
             error.kind(),
             io::ErrorKind::UnexpectedEof

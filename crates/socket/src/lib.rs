@@ -12,10 +12,12 @@ pub mod authority;
 mod buffered;
 mod credentials;
 mod dial;
+mod resolver;
 mod secure;
 mod socket;
 
 pub use buffered::BufferedSocket;
-pub use credentials::{CertificateFiles, Credentials, CredentialsError};
+pub use credentials::{CertificateFiles, CertificateStatus, Credentials, CredentialsError};
 pub use dial::{Security, dial};
+pub use resolver::resolve;
 pub use socket::{ReadHalf, Socket, WriteHalf};

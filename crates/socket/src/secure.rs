@@ -26,6 +26,8 @@ use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 
+use crate::credentials::TlsError;
+
 /// Bytes of one write that are encrypted at a time.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// Bytes that are read from the socket at a time: two records of TLS.
@@ -227,7 +229,10 @@ impl Session {
         if let Err(error) = self.tls.process_new_packets() {
             // The other side may learn why.
             let _ = self.send(socket);
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                TlsError(error),
+            )));
         }
         self.send(socket)?;
         Poll::Ready(Ok(read))

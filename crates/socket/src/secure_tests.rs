@@ -87,7 +87,7 @@ async fn bad_input_certificate_of_another_name_year_or_authority() {
     let (_, why) = refused(&expired, &good).await;
     assert!(why.contains("expired"), "{why}");
     let (server, why) = refused(&stranger, &good).await;
-    assert!(why.contains("UnknownIssuer"), "{why}");
+    assert!(why.contains("trusted CA"), "{why}");
     // The other side is told why.
     let why = server.map(drop).unwrap_err().to_string();
     assert!(why.contains("alert"), "{why}");
@@ -99,7 +99,7 @@ async fn bad_input_certificate_of_another_name_year_or_authority() {
         let (server, connected) = meet(&good, client).await;
         let why = server.map(drop).unwrap_err().to_string();
         assert!(
-            why.contains("expired") || why.contains("UnknownIssuer"),
+            why.contains("expired") || why.contains("trusted CA"),
             "{why}"
         );
         let told = match connected {

@@ -1,0 +1,102 @@
+//! The reasons for rejecting a certificate, each with its fix.
+
+use std::mem::discriminant;
+
+use rustls::{CertificateError, ExtendedKeyPurpose};
+
+use super::expiry::date;
+
+/// Why a certificate is rejected. Messages omit the current time, so that they are logged only once.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Defect {
+    #[error("it expired at {} (renew it)", date(*.0))]
+    Expired(u64),
+    #[error("it is not valid before {} (check the clocks)", date(*.0))]
+    NotYetValid(u64),
+    #[error("it is not valid for name {0} (reissue it with that host in subjectAltName)")]
+    WrongName(String),
+    #[error("it does not allow server authentication (add serverAuth to extendedKeyUsage)")]
+    NoServerAuth,
+    #[error("it does not allow client authentication (add clientAuth to extendedKeyUsage)")]
+    NoClientAuth,
+    #[error(
+        "it is not signed by a trusted CA (add its CA to the CA file, or append the intermediate \
+         certificates to the certificate file)"
+    )]
+    Untrusted,
+    #[error(
+        "it is a CA certificate (use it to sign a separate certificate with \
+         basicConstraints=CA:FALSE)"
+    )]
+    IsCa,
+    #[error("its issuer is not a CA (reissue the intermediate with basicConstraints=CA:TRUE)")]
+    IssuerIsNoCa,
+    #[error(
+        "it is not X.509 version 3 (reissue it with extensions such as subjectAltName; without \
+         any, OpenSSL can create version 1)"
+    )]
+    OldVersion,
+    #[error(
+        "its signature uses an unsupported algorithm, such as SHA-1, ECDSA with SHA-512, or P-521 \
+         (sign it with SHA-256 and an RSA, P-256 or P-384 CA key)"
+    )]
+    UnsupportedSignature,
+    #[error("it has an unsupported critical extension (reissue it without that extension)")]
+    CriticalExtension,
+    #[error("it is malformed (copy the file again or reissue it)")]
+    Malformed,
+    #[error("it fails verification with {0} (inspect it with `openssl verify`)")]
+    Other(String),
+}
+
+impl Defect {
+    /// Compares two defects, ignoring their dates.
+    pub(super) fn is_same_kind(&self, other: &Defect) -> bool {
+        match self {
+            Defect::Other(_) => self == other,
+            _ => discriminant(self) == discriminant(other),
+        }
+    }
+}
+
+impl From<&CertificateError> for Defect {
+    fn from(error: &CertificateError) -> Self {
+        use CertificateError as E;
+        match error {
+            E::ExpiredContext { not_after, .. } => Defect::Expired(not_after.as_secs()),
+            E::NotValidYetContext { not_before, .. } => Defect::NotYetValid(not_before.as_secs()),
+            E::NotValidForNameContext { expected, .. } => {
+                Defect::WrongName(expected.to_str().into_owned())
+            }
+            E::InvalidPurposeContext { required, .. } => match required {
+                ExtendedKeyPurpose::ClientAuth => Defect::NoClientAuth,
+                _ => Defect::NoServerAuth,
+            },
+            // A different CA with the same name yields a bad signature.
+            E::UnknownIssuer | E::BadSignature => Defect::Untrusted,
+            E::UnsupportedSignatureAlgorithmContext { .. }
+            | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+                Defect::UnsupportedSignature
+            }
+            // `Expired` without a date means that the validity ends before it begins.
+            E::BadEncoding | E::Expired => Defect::Malformed,
+            E::Other(other) => match other.0.downcast_ref() {
+                Some(webpki::Error::UnsupportedCertVersion) => Defect::OldVersion,
+                Some(webpki::Error::CaUsedAsEndEntity) => Defect::IsCa,
+                Some(webpki::Error::EndEntityUsedAsCa) => Defect::IssuerIsNoCa,
+                Some(webpki::Error::UnsupportedCriticalExtension) => Defect::CriticalExtension,
+                _ => Defect::Other(other.to_string()),
+            },
+            other => Defect::Other(other.to_string()),
+        }
+    }
+}
+
+impl From<rustls::Error> for Defect {
+    fn from(error: rustls::Error) -> Self {
+        match &error {
+            rustls::Error::InvalidCertificate(error) => error.into(),
+            other => Defect::Other(other.to_string()),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The lifetimes of a certificate and its issuers. Times are seconds since the Unix epoch.
+
+use std::path::Path;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
+use x509_cert::der::{DateTime, Decode};
+
+use super::CertificateFiles;
+
+/// A certificate is due for renewal two weeks before it expires.
+const WARNING_SECONDS: u64 = 14 * 24 * 3600;
+/// A short-lived one is due only in the last fifth of its lifetime; it would otherwise always be due.
+const WARNING_LIFETIME_DIVISOR: u64 = 5;
+
+type Fields = TbsCertificateInner<Raw>;
+
+/// The validity period of one certificate.
+pub(super) struct Lifetime {
+    /// Identifies the certificate in a message.
+    label: String,
+    pub(super) not_before: u64,
+    pub(super) not_after: u64,
+}
+
+impl Lifetime {
+    fn new(fields: &Fields, role: &str, file: &Path) -> Self {
+        let validity = fields.validity();
+        Lifetime {
+            label: format!("{role} in {}", file.display()),
+            not_before: validity.not_before.to_unix_duration().as_secs(),
+            not_after: validity.not_after.to_unix_duration().as_secs(),
+        }
+    }
+
+    fn is_due(&self, now: u64) -> bool {
+        let length = self.not_after.saturating_sub(self.not_before);
+        self.not_after.saturating_sub(now) <= WARNING_SECONDS.min(length / WARNING_LIFETIME_DIVISOR)
+    }
+}
+
+/// The lifetime of the first certificate in `chain`, followed by those of its issuers. Empty if that
+/// certificate cannot be parsed.
+///
+/// The CA is included: rustls ignores its dates, but other TLS libraries do not. Unrelated
+/// certificates in a bundle are left out.
+pub(super) fn lifetimes(
+    files: &CertificateFiles,
+    chain: &[CertificateDer<'_>],
+    authorities: &[CertificateDer<'_>],
+) -> Vec<Lifetime> {
+    let Some(mut last) = chain.first().and_then(parse) else {
+        return Vec::new();
+    };
+    let mut lifetimes = vec![Lifetime::new(&last, "the certificate", &files.certificate)];
+    let mut intermediates = chain.iter().skip(1).filter_map(parse).collect();
+    let mut authorities = authorities.iter().filter_map(parse).collect();
+    loop {
+        if let Some(ca) = take_issuer(&mut authorities, &last) {
+            lifetimes.push(Lifetime::new(&ca, "the CA certificate", &files.ca));
+            return lifetimes;
+        }
+        let Some(issuer) = take_issuer(&mut intermediates, &last) else {
+            return lifetimes;
+        };
+        lifetimes.push(Lifetime::new(
+            &issuer,
+            "an intermediate certificate",
+            &files.certificate,
+        ));
+        last = issuer;
+    }
+}
+
+fn parse(der: &CertificateDer<'_>) -> Option<Fields> {
+    let certificate = CertificateInner::<Raw>::from_der(der).ok()?;
+    Some(certificate.tbs_certificate().clone())
+}
+
+/// A bundle can hold both a CA and its renewal; the one that expires last counts.
+fn take_issuer(candidates: &mut Vec<Fields>, issued: &Fields) -> Option<Fields> {
+    candidates
+        .extract_if(.., |candidate| candidate.subject() == issued.issuer())
+        .max_by_key(|issuer| issuer.validity().not_after.to_unix_duration())
+}
+
+/// Names the certificate that expires first among those that are due for renewal.
+pub(super) fn warning(lifetimes: &[Lifetime], now: u64) -> Option<String> {
+    let due = lifetimes.iter().filter(|lifetime| lifetime.is_due(now));
+    let first = due.min_by_key(|lifetime| lifetime.not_after)?;
+    let verb = if now > first.not_after {
+        "expired"
+    } else {
+        "expires"
+    };
+    Some(format!(
+        "{} {verb} at {}",
+        first.label,
+        date(first.not_after)
+    ))
+}
+
+/// Formats a time as in RFC 3339.
+pub(super) fn date(seconds: u64) -> String {
+    DateTime::from_unix_duration(Duration::from_secs(seconds))
+        .map_or_else(|_| format!("Unix time {seconds}"), |date| date.to_string())
+}

@@ -1,0 +1,192 @@
+//! Loads certificate files into TLS configurations.
+//!
+//! Servers request a client certificate but also accept connections without one; the caller limits
+//! what those may access. Clients present their certificate and verify the server's host name.
+//!
+//! Every connection makes a full handshake: a resumed session would outlive its certificate.
+
+use std::fmt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::Resumption;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+
+use super::defect::Defect;
+use super::expiry::{Lifetime, lifetimes};
+
+const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type, such as P-521 \
+    (use ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits)";
+
+/// Paths of the PEM files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFiles {
+    /// Certificates of the authorities that signed those of the other sides.
+    pub ca: PathBuf,
+    /// This side's certificate, and those between it and the authority.
+    pub certificate: PathBuf,
+    /// Its private key, without a password.
+    pub key: PathBuf,
+}
+
+/// Why certificates cannot be used. Each message is one line that names the file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CredentialsError {
+    /// A file cannot be read.
+    #[error("cannot read {path}: {reason}")]
+    Unreadable {
+        /// The file.
+        path: String,
+        /// What the system said.
+        reason: String,
+    },
+    /// A file does not hold what it should.
+    #[error("{path} contains no {wanted} in PEM format")]
+    Missing {
+        /// The file.
+        path: String,
+        /// What was looked for.
+        wanted: &'static str,
+    },
+    /// A certificate or key is invalid, or the two do not match.
+    #[error("{path} cannot be used: {reason}")]
+    Unusable {
+        /// The file.
+        path: String,
+        /// Why.
+        reason: String,
+    },
+}
+
+/// The contents of the files.
+pub(super) struct Loaded {
+    pub(super) configs: Configs,
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) lifetimes: Vec<Lifetime>,
+}
+
+/// How connections are secured on either end.
+#[derive(Clone)]
+pub(crate) struct Configs {
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) client: Arc<ClientConfig>,
+}
+
+/// Inode, modification time and size of each file; `None` if it is missing.
+pub(super) type Stamps = [Option<(u64, i64, i64, u64)>; 3];
+
+impl CertificateFiles {
+    pub(super) fn stamps(&self) -> Stamps {
+        [&self.ca, &self.certificate, &self.key].map(|path| {
+            let found = std::fs::metadata(path).ok()?;
+            Some((found.ino(), found.mtime(), found.mtime_nsec(), found.len()))
+        })
+    }
+
+    pub(super) fn load(&self) -> Result<Loaded, CredentialsError> {
+        let authorities = certificates(&self.ca)?;
+        let mut roots = RootCertStore::empty();
+        for authority in &authorities {
+            roots
+                .add(authority.clone())
+                .map_err(|error| unusable(&self.ca, &Defect::from(error)))?;
+        }
+        let roots = Arc::new(roots);
+        let chain = certificates(&self.certificate)?;
+        let key = private_key(&self.key)?;
+        let provider = Arc::new(default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| unusable(&self.ca, &error))?;
+        // Loaded separately, so that the error names the key file.
+        provider
+            .key_provider
+            .load_private_key(key.clone_key())
+            .map_err(|_| unusable(&self.key, &UNSUPPORTED_KEY))?;
+        let own = |error| match error {
+            rustls::Error::InconsistentKeys(_) => {
+                let reason = format!("it does not match the key in {}", self.key.display());
+                unusable(&self.certificate, &reason)
+            }
+            error => unusable(&self.certificate, &Defect::from(error)),
+        };
+        let mut server = ServerConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .map_err(own)?
+            .with_client_cert_verifier(verifier.clone())
+            .with_single_cert(chain.clone(), key.clone_key())
+            .map_err(own)?;
+        // Clients of gRPC close a connection on which no protocol was agreed.
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        let mut client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(own)?
+            .with_root_certificates(roots.clone())
+            .with_client_auth_cert(chain.clone(), key)
+            .map_err(own)?;
+        client.alpn_protocols = vec![b"h2".to_vec()];
+        client.resumption = Resumption::disabled();
+        let configs = Configs {
+            server: Arc::new(server),
+            client: Arc::new(client),
+        };
+        Ok(Loaded {
+            lifetimes: lifetimes(self, &chain, &authorities),
+            configs,
+            chain,
+            roots,
+            verifier,
+        })
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+    std::fs::read(path).map_err(|error| CredentialsError::Unreadable {
+        path: path.display().to_string(),
+        reason: one_line(&error),
+    })
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+    let found: Vec<_> = CertificateDer::pem_slice_iter(&read(path)?)
+        .collect::<Result<_, _>>()
+        .unwrap_or_default();
+    if found.is_empty() {
+        return Err(missing(path, "certificate"));
+    }
+    Ok(found)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
+    PrivateKeyDer::from_pem_slice(&read(path)?)
+        .map_err(|_| missing(path, "private key without a password"))
+}
+
+pub(super) fn unusable(path: &Path, reason: &dyn fmt::Display) -> CredentialsError {
+    CredentialsError::Unusable {
+        path: path.display().to_string(),
+        reason: one_line(reason),
+    }
+}
+
+fn missing(path: &Path, wanted: &'static str) -> CredentialsError {
+    CredentialsError::Missing {
+        path: path.display().to_string(),
+        wanted,
+    }
+}
+
+fn one_line(error: &dyn fmt::Display) -> String {
+    error.to_string().replace(char::is_control, " ")
+}

@@ -1,0 +1,176 @@
+//! The TLS certificates of a node or client, reloaded when their files change.
+//!
+//! The files are replaced one at a time, so certificate and key may briefly not match. The previous
+//! ones then stay in use. They also stay in use if the new certificate has a kind of defect that they
+//! do not have. A defect that both share does not block a renewal, as it may be harmless: for example,
+//! a client's CA may be known only to the servers.
+
+mod defect;
+mod expiry;
+mod files;
+#[cfg(test)]
+mod tests;
+mod tls_error;
+mod verify;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustls::pki_types::UnixTime;
+
+use defect::Defect;
+pub use files::{CertificateFiles, CredentialsError};
+use files::{Configs, Loaded, Stamps};
+pub(crate) use tls_error::TlsError;
+
+/// Minimum time between two checks for changed files that new connections trigger.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Receives the result of each reload. After an error, the previous certificates stay in use.
+type OnReload = Box<dyn Fn(Result<(), CredentialsError>) + Send + Sync>;
+
+/// The current certificates of a node or client.
+pub struct Credentials {
+    files: CertificateFiles,
+    /// The advertised host of a node; `None` for a client.
+    host: Option<String>,
+    on_reload: OnReload,
+    current: Mutex<Current>,
+}
+
+struct Current {
+    loaded: Arc<Loaded>,
+    checked: Instant,
+    /// Identifies the files that were last loaded or rejected.
+    stamps: Stamps,
+    rejected: Option<CredentialsError>,
+}
+
+/// The state of the certificates at one point in time. Each message is one line that names the file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CertificateStatus {
+    /// Why peers with the same CA file reject the certificate in use.
+    pub defect: Option<String>,
+    /// Why the files on disk have not replaced the certificate in use.
+    pub rejected_renewal: Option<String>,
+    /// Set if the certificate or one of its issuers is due for renewal.
+    pub expiry_warning: Option<String>,
+    /// The earliest expiry of the certificate and its issuers, in seconds since the Unix epoch.
+    pub expires_at: Option<u64>,
+}
+
+impl Credentials {
+    /// Loads the files. Defects do not prevent this; [`Credentials::check`] reports them.
+    ///
+    /// # Errors
+    /// The files cannot be used for any handshake.
+    pub fn read(
+        files: CertificateFiles,
+        on_reload: impl Fn(Result<(), CredentialsError>) + Send + Sync + 'static,
+    ) -> Result<Self, CredentialsError> {
+        let current = Current {
+            checked: Instant::now(),
+            // Taken first, so that a change during loading is noticed later.
+            stamps: files.stamps(),
+            loaded: Arc::new(files.load()?),
+            rejected: None,
+        };
+        Ok(Credentials {
+            files,
+            host: None,
+            on_reload: Box::new(on_reload),
+            current: Mutex::new(current),
+        })
+    }
+
+    /// Also verifies the certificate as that of a server at `address`, which is `HOST:PORT`.
+    #[must_use]
+    pub fn serving_at(mut self, address: &str) -> Self {
+        self.host = Some(crate::dial::host_of(address).to_owned());
+        self
+    }
+
+    /// Reloads changed files and verifies the certificate in use. `now` is the time since the Unix
+    /// epoch. Blocks on file I/O.
+    pub fn check(&self, now: Duration) -> CertificateStatus {
+        let now = now.as_secs();
+        let (loaded, rejected) = {
+            let mut current = self.current.lock();
+            self.reload(&mut current, now);
+            (current.loaded.clone(), current.rejected.clone())
+        };
+        let defect = self.require_none(&self.defects(&loaded, now)).err();
+        CertificateStatus {
+            defect: defect.map(|error| error.to_string()),
+            rejected_renewal: rejected.map(|error| error.to_string()),
+            expiry_warning: expiry::warning(&loaded.lifetimes, now),
+            expires_at: loaded.lifetimes.iter().map(|life| life.not_after).min(),
+        }
+    }
+
+    /// The configurations for a new connection. The files are small, so the caller reloads them.
+    pub(crate) fn current(&self) -> Configs {
+        let mut current = self.current.lock();
+        if current.checked.elapsed() >= RELOAD_INTERVAL {
+            self.reload(&mut current, UnixTime::now().as_secs());
+        }
+        current.loaded.configs.clone()
+    }
+
+    fn reload(&self, current: &mut Current, now: u64) {
+        current.checked = Instant::now();
+        let stamps = self.files.stamps();
+        // Rejected files can become usable unmodified: permissions change, or their validity begins.
+        if stamps == current.stamps && current.rejected.is_none() {
+            return;
+        }
+        current.stamps = stamps;
+        match self.load_renewal(&current.loaded, now) {
+            Ok(loaded) => {
+                current.loaded = Arc::new(loaded);
+                current.rejected = None;
+                (self.on_reload)(Ok(()));
+            }
+            Err(error) if current.rejected.as_ref() == Some(&error) => {}
+            Err(error) => {
+                current.rejected = Some(error.clone());
+                (self.on_reload)(Err(error));
+            }
+        }
+    }
+
+    fn load_renewal(&self, in_use: &Loaded, now: u64) -> Result<Loaded, CredentialsError> {
+        let renewal = self.files.load()?;
+        let tolerated = self.defects(in_use, now);
+        let mut defects = self.defects(&renewal, now);
+        defects.retain(|defect| !tolerated.iter().any(|known| known.is_same_kind(defect)));
+        self.require_none(&defects)?;
+        Ok(renewal)
+    }
+
+    fn defects(&self, loaded: &Loaded, now: u64) -> Vec<Defect> {
+        verify::defects(loaded, self.host.as_deref(), now)
+    }
+
+    fn require_none(&self, defects: &[Defect]) -> Result<(), CredentialsError> {
+        if defects.is_empty() {
+            return Ok(());
+        }
+        let reasons: Vec<_> = defects.iter().map(Defect::to_string).collect();
+        Err(files::unusable(
+            &self.files.certificate,
+            &reasons.join("; "),
+        ))
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_tuple("Credentials")
+            .field(&self.files)
+            .finish()
+    }
+}

@@ -1,0 +1,252 @@
+//! Defects, renewals and expiry, at fixed times.
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
+};
+use tempfile::TempDir;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The year of the checks. Certificates are valid from 2000 to 2020 unless a test changes that.
+const NOW: i32 = 2010;
+
+type Ca = CertifiedIssuer<'static, KeyPair>;
+type Change = fn(&mut CertificateParams);
+
+/// Defects that are independent of each other, and a part of each one's message.
+const DEFECTS: [(Change, &str); 3] = [
+    (
+        |leaf| leaf.not_after = date_time_ymd(2005, 1, 1),
+        "expired at 2005-01-01T00:00:00Z",
+    ),
+    (
+        |leaf| leaf.extended_key_usages = vec![ServerAuth],
+        "add clientAuth",
+    ),
+    (
+        |leaf| leaf.subject_alt_names.clear(),
+        "not valid for name ::1",
+    ),
+];
+
+fn year(year: i32) -> Duration {
+    Duration::from_secs(
+        date_time_ymd(year, 1, 1)
+            .unix_timestamp()
+            .try_into()
+            .unwrap(),
+    )
+}
+
+fn authority(name: &str, expires: i32, parent: Option<&Ca>) -> Ca {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.not_after = date_time_ymd(expires, 1, 1);
+    let key = KeyPair::generate().unwrap();
+    match parent {
+        Some(parent) => Ca::signed_by(params, key, parent).unwrap(),
+        None => Ca::self_signed(params, key).unwrap(),
+    }
+}
+
+struct Setup {
+    ca: Ca,
+    files: CertificateFiles,
+    _folder: TempDir,
+}
+
+impl Setup {
+    fn new() -> Self {
+        let folder = TempDir::new().unwrap();
+        let files = CertificateFiles::in_folder(folder.path());
+        let ca = authority("root", 2030, None);
+        std::fs::write(&files.ca, ca.pem()).unwrap();
+        Setup {
+            ca,
+            files,
+            _folder: folder,
+        }
+    }
+
+    fn issue(&self, changes: &[Change]) {
+        self.issue_by(&self.ca, changes);
+    }
+
+    fn issue_by(&self, ca: &Ca, changes: &[Change]) {
+        let mut leaf = CertificateParams::new(["::1".to_owned()]).unwrap();
+        leaf.not_before = date_time_ymd(2000, 1, 1);
+        leaf.not_after = date_time_ymd(2020, 1, 1);
+        changes.iter().for_each(|change| change(&mut leaf));
+        let key = KeyPair::generate().unwrap();
+        let chain = leaf.signed_by(&key, ca).unwrap().pem() + &ca.pem();
+        // A new inode makes the change visible even if the file's timestamp is the same.
+        let staged = self.files.certificate.with_extension("new");
+        std::fs::write(&staged, chain).unwrap();
+        std::fs::rename(staged, &self.files.certificate).unwrap();
+        std::fs::write(&self.files.key, key.serialize_pem()).unwrap();
+    }
+
+    fn start(&self) -> Credentials {
+        Credentials::read(self.files.clone(), |_| {})
+            .unwrap()
+            .serving_at("[::1]:2379")
+    }
+}
+
+#[track_caller]
+fn assert_names(message: Option<String>, file: &str, cause: &str) {
+    let message = message.expect(cause);
+    assert!(
+        message.contains(file) && message.contains(cause),
+        "{message}"
+    );
+}
+
+fn in_use(credentials: &Credentials) -> Vec<u8> {
+    credentials.current.lock().loaded.chain[0].to_vec()
+}
+
+#[test]
+fn defect_is_reported_at_startup_and_rejected_in_a_renewal() {
+    let more: [(Change, &str); 3] = [
+        (
+            |leaf| leaf.not_before = date_time_ymd(2015, 1, 1),
+            "not valid before 2015",
+        ),
+        (
+            |leaf| leaf.extended_key_usages = vec![ClientAuth],
+            "add serverAuth",
+        ),
+        (
+            |leaf| leaf.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
+            "is a CA certificate",
+        ),
+    ];
+    for (defect, cause) in DEFECTS.into_iter().chain(more) {
+        let setup = Setup::new();
+        setup.issue(&[]);
+        let running = setup.start();
+        setup.issue(&[defect]);
+        let status = running.check(year(NOW));
+        assert_eq!(status.defect, None);
+        assert_names(status.rejected_renewal, "cert.pem", cause);
+        let restarted = setup.start();
+        assert_names(restarted.check(year(NOW)).defect, "cert.pem", cause);
+
+        setup.issue(&[]);
+        for node in [running, restarted] {
+            let status = node.check(year(NOW));
+            assert_eq!((status.defect, status.rejected_renewal), (None, None));
+        }
+    }
+}
+
+#[test]
+fn shared_defect_neither_blocks_a_renewal_nor_hides_a_new_defect() {
+    for (shared, shared_cause) in DEFECTS {
+        let setup = Setup::new();
+        setup.issue(&[shared]);
+        let node = setup.start();
+        let first = in_use(&node);
+        for (added, cause) in DEFECTS
+            .into_iter()
+            .filter(|(_, cause)| *cause != shared_cause)
+        {
+            setup.issue(&[shared, added]);
+            assert_names(node.check(year(NOW)).rejected_renewal, "cert.pem", cause);
+        }
+        setup.issue_by(&authority("stranger", 2030, None), &[shared]);
+        assert_names(
+            node.check(year(NOW)).rejected_renewal,
+            "cert.pem",
+            "not signed by a trusted CA",
+        );
+        assert_eq!(in_use(&node), first);
+
+        setup.issue(&[shared]);
+        assert_eq!(node.check(year(NOW)).rejected_renewal, None);
+        assert_ne!(in_use(&node), first);
+    }
+}
+
+#[test]
+fn early_renewal_is_reported_once_and_loaded_when_it_becomes_valid() {
+    let setup = Setup::new();
+    setup.issue(&[]);
+    let (sender, reloads) = std::sync::mpsc::channel();
+    let on_reload = move |result: Result<(), _>| sender.send(result.is_ok()).unwrap();
+    let client = Credentials::read(setup.files.clone(), on_reload).unwrap();
+    setup.issue(&[|leaf| leaf.not_before = date_time_ymd(2015, 1, 1)]);
+    for now in 2013..2017 {
+        assert_eq!(
+            client.check(year(now)).rejected_renewal.is_some(),
+            now < 2015
+        );
+    }
+    assert_eq!(reloads.try_iter().collect::<Vec<_>>(), [false, true]);
+}
+
+#[test]
+fn warning_begins_two_weeks_ahead_or_in_the_last_fifth() {
+    let ten_days: Change = |leaf| leaf.not_before = leaf.not_after - 10 * DAY;
+    for (changes, ahead) in [(&[][..], 14 * DAY), (&[ten_days], 2 * DAY)] {
+        let setup = Setup::new();
+        setup.issue(changes);
+        let (node, end) = (setup.start(), year(2020));
+        let healthy = CertificateStatus {
+            expires_at: Some(end.as_secs()),
+            ..CertificateStatus::default()
+        };
+        assert_eq!(node.check(end - ahead - SECOND), healthy);
+        assert_names(
+            node.check(end - ahead).expiry_warning,
+            "cert.pem",
+            "expires at 2020-01-01",
+        );
+        assert_eq!(node.check(end).defect, None);
+        assert_names(
+            node.check(end + SECOND).defect,
+            "cert.pem",
+            "expired at 2020-01-01",
+        );
+    }
+}
+
+#[test]
+fn expiry_covers_issuers_but_not_other_certificates_in_a_bundle() {
+    let setup = Setup::new();
+    let [unrelated, superseded] = ["other", "root"].map(|name| authority(name, 2001, None).pem());
+    std::fs::write(&setup.files.ca, unrelated + &superseded + &setup.ca.pem()).unwrap();
+    for (intermediate_ends, first_end, file, role) in [
+        (2025, 2025, "cert.pem", "intermediate"),
+        (2035, 2030, "ca.pem", "CA certificate"),
+    ] {
+        let issuer = authority("intermediate", intermediate_ends, Some(&setup.ca));
+        setup.issue_by(
+            &issuer,
+            &[|leaf| leaf.not_after = date_time_ymd(2040, 1, 1)],
+        );
+        let status = setup.start().check(year(first_end) - DAY);
+        assert_eq!(status.defect, None);
+        assert_eq!(status.expires_at, Some(year(first_end).as_secs()));
+        assert_names(status.expiry_warning, file, role);
+    }
+}
+
+#[test]
+fn mismatched_key_is_named() {
+    let setup = Setup::new();
+    setup.issue(&[]);
+    let node = setup.start();
+    setup.issue(&[]);
+    std::fs::write(&setup.files.key, setup.ca.key().serialize_pem()).unwrap();
+    assert_names(
+        node.check(year(NOW)).rejected_renewal,
+        "key.pem",
+        "does not match",
+    );
+}

@@ -1,0 +1,126 @@
+//! Host name resolution that tolerates a slow resolver.
+//!
+//! If the first name server is down, every lookup takes five seconds, which is longer than a
+//! connection attempt may take. A lookup therefore outlives the attempt that started it, and later
+//! attempts fall back on its result. Every attempt still starts or joins a lookup, so that a fast
+//! resolver's address changes take effect immediately.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long to wait for a lookup before falling back on the previous result. It is below the shortest
+/// connection timeout that a node can be configured with.
+const FALLBACK_DELAY: Duration = Duration::from_millis(50);
+/// Maximum age of a result that is used as a fallback.
+const RESULT_AGE_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of remembered names, and thus of lookup threads.
+const NAMES_MAX: usize = 4096;
+
+type Addresses = Vec<SocketAddr>;
+type Lookup = dyn Fn(&str) -> io::Result<Addresses> + Send + Sync;
+
+/// Resolves `HOST:PORT`. The caller sets the timeout; a cancelled call still benefits later ones.
+///
+/// # Errors
+/// The address is malformed, or the resolver reports an error.
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    static SYSTEM: LazyLock<Resolver> =
+        LazyLock::new(|| Resolver::new(|name| Ok(name.to_socket_addrs()?.collect())));
+    match address.parse() {
+        Ok(literal) => Ok(vec![literal]),
+        Err(_) => SYSTEM.resolve(address, Instant::now()).await,
+    }
+}
+
+struct Resolver {
+    lookup: Arc<Lookup>,
+    names: Mutex<BTreeMap<String, watch::Sender<Entry>>>,
+}
+
+#[derive(Default)]
+struct Entry {
+    is_pending: bool,
+    /// The latest result and when it arrived. Errors are kept too, so that callers report them
+    /// instead of a timeout.
+    latest: Option<(Instant, io::Result<Addresses>)>,
+}
+
+impl Entry {
+    fn result(&self, now: Instant) -> Option<io::Result<Addresses>> {
+        let (arrived, result) = self.latest.as_ref()?;
+        (now.duration_since(*arrived) < RESULT_AGE_MAX).then(|| match result {
+            Ok(addresses) => Ok(addresses.clone()),
+            Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+        })
+    }
+}
+
+impl Resolver {
+    fn new(lookup: impl Fn(&str) -> io::Result<Addresses> + Send + Sync + 'static) -> Self {
+        Resolver {
+            lookup: Arc::new(lookup),
+            names: Mutex::default(),
+        }
+    }
+
+    async fn resolve(&self, name: &str, now: Instant) -> io::Result<Addresses> {
+        let mut entry = self.start(name)?;
+        // If the lookup takes longer, the previous result is used below.
+        let _ = timeout(FALLBACK_DELAY, entry.changed()).await;
+        loop {
+            if let Some(result) = entry.borrow_and_update().result(now) {
+                return result;
+            }
+            entry.changed().await.map_err(io::Error::other)?;
+        }
+    }
+
+    /// Starts a lookup unless one is pending. The receiver is notified when it ends.
+    fn start(&self, name: &str) -> io::Result<watch::Receiver<Entry>> {
+        let mut names = self.names.lock();
+        if names.len() >= NAMES_MAX && !names.contains_key(name) {
+            names.retain(|_, entry| entry.borrow().is_pending);
+            if names.len() >= NAMES_MAX {
+                return Err(io::Error::other("too many host name lookups are pending"));
+            }
+        }
+        let entry = names.entry(name.to_owned()).or_default().clone();
+        let receiver = entry.subscribe();
+        let mut was_pending = false;
+        entry.send_if_modified(|entry| {
+            was_pending = std::mem::replace(&mut entry.is_pending, true);
+            // Receivers are notified only of results.
+            false
+        });
+        if was_pending {
+            return Ok(receiver);
+        }
+        let (lookup, owned_name) = (self.lookup.clone(), name.to_owned());
+        let run = move || {
+            let result = lookup(&owned_name);
+            entry.send_replace(Entry {
+                is_pending: false,
+                latest: Some((Instant::now(), result)),
+            });
+        };
+        // Not `spawn_blocking`: the runtime would wait for the lookup when the process exits.
+        if let Err(error) = std::thread::Builder::new()
+            .name("resolver".into())
+            .spawn(run)
+        {
+            names.remove(name);
+            return Err(error);
+        }
+        Ok(receiver)
+    }
+}
