@@ -456,15 +456,23 @@ impl Directory {
             .then_some(entry)
     }
 
+    /// Regions with keys in `[start, end)`, in compared form. An empty `end` is the end of all keys.
+    pub(crate) fn between<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: &'a [u8],
+    ) -> impl Iterator<Item = &'a Arc<DirectoryEntry>> {
+        let later = self
+            .by_start
+            .range::<_, [u8]>((Bound::Excluded(start), Bound::Unbounded));
+        let later = later.take_while(move |(start, _)| end.is_empty() || &start[..] < end);
+        let later = later.filter_map(|(_, id)| self.by_id.get(id));
+        self.covering(start).into_iter().chain(later)
+    }
+
     /// Regions that have keys in common with this one, other than itself.
     pub fn overlapping<'a>(&'a self, region: &'a Region) -> impl Iterator<Item = &'a Region> + 'a {
-        let start = &region.start_key;
-        let before = self.by_start.get_prev(start).map(|(_, id)| id);
-        let (from, end) = (Bound::Excluded(start), &region.end_key);
-        let behind = self.by_start.range::<_, Bytes>((from, Bound::Unbounded));
-        let behind = behind.take_while(move |(start, _)| end.is_empty() || *start < end);
-        let ids = before.into_iter().chain(behind.map(|(_, id)| id));
-        ids.filter_map(|id| self.by_id.get(id))
+        self.between(&region.start_key, &region.end_key)
             .map(|entry| &*entry.region)
             .filter(move |other| other.id != region.id && overlaps(region, other))
     }

@@ -42,7 +42,7 @@ pub use directory::{
 };
 pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
-pub use level::{ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, SPLIT_LEVEL};
+pub use level::{ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, SPLIT_LEVEL};
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,
 };
@@ -56,6 +56,7 @@ pub use metrics::write_stages::{WriteSample, WriteStages, WriteTimes};
 pub use metrics::{Counter, StoreMetrics};
 pub use options::StoreOptions;
 pub use peer::Peer;
+pub use region::change_peers::is_joint;
 pub use region::split::{
     BusyRegion, BusyRegions, MAX_SPLIT_KEYS, NewPeer, SplitCause, SplitProposal, split_ids,
 };
@@ -77,7 +78,7 @@ pub use snapshot_transfer::{
 };
 pub use store::core::{StoreCore, Workers};
 pub use store::events::{ApplyWork, DataWrite, StoreEffect, StoreEvent};
-pub use store::expiry::RegionClocks;
+pub use store::expiry::{ClockPublisher, RegionClocks};
 pub use store::{LoadError, LoadedStore, StoreFsm};
 pub use system::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 pub use time::{DueTicks, Now, Ticker, WALL_AHEAD_MAX, WallOffset, wall_offset};

@@ -12,7 +12,7 @@ pub struct StoreOptions {
     pub raft_shards: usize,
     /// Apply shards, chosen the same way.
     pub apply_shards: usize,
-    /// Threads that serve scans, checksums and reads by ReadIndex.
+    /// Most threads that serve scans and checksums; as many serve large batch gets.
     pub read_threads: usize,
     /// Length of a tick.
     pub tick_interval: Duration,
@@ -86,9 +86,7 @@ pub struct StoreOptions {
     pub max_answer_bytes: usize,
     /// How often a leader reports its region to the scheduler.
     pub report_interval: Duration,
-    /// How often the kv engine learns which values have expired, if a region's clock has
-    /// moved. Each time costs a sync of the kv engine; one without a log learns what it has
-    /// flushed by itself.
+    /// How often the store looks for expired and deleted data, and frees its space.
     pub expiry_interval: Duration,
     /// Longest time until a kv engine that has no log of its own is flushed, so that compacted
     /// entries may go.
@@ -134,7 +132,7 @@ impl Default for StoreOptions {
         StoreOptions {
             raft_shards: 2,
             apply_shards: 1,
-            read_threads: 1,
+            read_threads: 4,
             tick_interval: Duration::from_millis(50),
             heartbeat_ticks: 2,
             election_ticks: 8,
@@ -166,7 +164,7 @@ impl Default for StoreOptions {
             max_write_wait: Duration::from_secs(2),
             max_answer_bytes: 256 << 20,
             report_interval: Duration::from_secs(5),
-            expiry_interval: Duration::from_secs(60),
+            expiry_interval: Duration::from_secs(10),
             flush_interval: Duration::from_secs(30),
             flush_log_bytes: 96 << 20,
             log_gc_tick_interval: Duration::from_secs(3),

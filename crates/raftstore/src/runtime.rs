@@ -1,9 +1,10 @@
 //! Threads, channels and clocks around the stepped core.
 //!
 //! Tasks     One per raft shard, on the network's runtime (see `shard_task`).
-//! Threads   One log writer per raft shard, one per apply shard, and a few readers. A request
+//! Threads   One log writer per raft shard, one per apply shard, and pools of readers. A request
 //!           goes caller, shard, log writer, shard, reply: small batches are applied by the
-//!           shard's task. A read under the lease stays on the caller's thread if it is small.
+//!           shard's task. A read under the lease stays on the caller's thread if it is small and
+//!           needs no disk.
 //! Queues    From outside into a shard: bounded by count, refused or dropped beyond it.
 //!           Between threads: bounded by the shards' credits, so sending never blocks.
 //! Time      Each event is stamped after it was received: a promise that hangs on its time
@@ -21,6 +22,9 @@ mod inbox;
 mod log_gc;
 mod log_writer;
 mod mailbox;
+mod pool;
+mod readers;
+mod reclaim;
 mod region_jobs;
 mod running;
 mod shard_task;

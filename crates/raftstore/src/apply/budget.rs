@@ -3,8 +3,8 @@
 //! Bytes   A batch takes no further entry once its writes and answers have `batch_bytes`.
 //! Quick   A batch that is built on a shard's task, which must not block, also ends before the first entry
 //!         whose size does not tell its work: an append of a byte writes a whole value, a compare-and-swap
-//!         reads one, the first command of a session reads the region's table, and an install or a
-//!         removal of the peer is synced.
+//!         reads one, a range deletion looks up its keys, the first command of a session reads the region's
+//!         table, and an install or a removal of the peer is synced.
 
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::stratapb::data_command::Body;
@@ -51,6 +51,6 @@ impl BatchBudget {
 
 /// Whether a command writes its own data without reading.
 fn writes_only(command: &DataCommand) -> bool {
-    let blind = matches!(command.body, Some(Body::Write(_) | Body::DeleteRange(_)));
+    let blind = matches!(command.body, Some(Body::Write(_)));
     blind && command.session.is_none()
 }

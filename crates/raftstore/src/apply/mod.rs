@@ -25,6 +25,7 @@ pub(crate) mod admin;
 pub(crate) mod budget;
 pub(crate) mod command;
 pub(crate) mod overlay;
+pub(crate) mod prefetch;
 pub(crate) mod sessions;
 
 use std::collections::BTreeMap;

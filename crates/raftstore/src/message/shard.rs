@@ -6,8 +6,8 @@ use std::sync::Arc;
 use strata_proto::metapb::{self, Region};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_storage::WriteBatch;
 use strata_storage::snapshot::SnapshotError;
+use strata_storage::{FetchedLog, LogFetch, WriteBatch};
 
 use crate::directory::PeerView;
 use crate::error::{DiskShortage, Error};
@@ -45,6 +45,13 @@ pub enum ShardEvent {
         /// Progress of the regions of this shard.
         regions: Vec<Applied>,
     },
+    /// Values of a region have expired by the wall clock: its leader proposes a clock entry.
+    AdvanceClock {
+        /// The region.
+        region_id: u64,
+    },
+    /// Response to [`ShardAction::FetchLog`].
+    LogFetched(Box<FetchedLog>),
     /// Messages to a store did not arrive.
     Unreachable {
         /// The store.
@@ -134,6 +141,8 @@ pub enum ShardAction {
     /// Serve a read on a snapshot taken from now on. Answer: [`ShardEvent::NeedsClockEntry`],
     /// or none.
     Read(ReadTask),
+    /// Read log entries on another thread. Response: [`ShardEvent::LogFetched`].
+    FetchLog(LogFetch),
     /// Deliver a result. No answer.
     Reply {
         /// Takes the result.

@@ -144,6 +144,8 @@ store_metrics! {
     stale_checks,
     /// Reads served under a lease.
     reads_lease,
+    /// Point reads among those that missed the block cache and went to a reader thread.
+    reads_cache_miss_total,
     /// Reads served after a read index.
     reads_index,
     /// Reads of those that a replica which does not lead served.
@@ -170,6 +172,10 @@ store_metrics! {
     log_compactions_proposed,
     /// Deletions of compacted entries, one a region.
     logs_deleted,
+    /// Reads of log entries that the entry cache had evicted, for a lagging follower or for apply.
+    log_fetches_total,
+    /// Compactions started to free the space of expired or deleted values.
+    reclaim_compactions_total,
     /// Snapshots made.
     snapshots_generated,
     /// Snapshots that could not be made.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_storage::WriteBatch;
+use strata_storage::{LogFetch, WriteBatch};
 
 use crate::error::{DiskShortage, Error};
 use crate::held_logs::HeldLogs;
@@ -49,6 +49,8 @@ pub(crate) struct Outbox {
     pub messages_expected: usize,
     pub replies: Vec<(Reply, Result<Answer, Error>)>,
     pub reads: Vec<ReadTask>,
+    /// Filled and emptied within one flush.
+    pub fetches: Vec<LogFetch>,
     pub reports: Vec<RegionHeartbeatRequest>,
     pub log: WriteBatch,
     pub log_sync: bool,

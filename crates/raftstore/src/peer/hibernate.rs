@@ -10,7 +10,7 @@
 //! checks miss the processor's caches and cost more than the work itself.
 //!
 //! Invariant: a skipped tick would have had no effect but to raise Raft's tick count. (`leader_heard_at` of
-//! a leader may lag by the ticks between two heartbeats, which does not matter: it is compared with hours.)
+//! a leader may lag by the ticks between two heartbeats, which does not matter: it is compared with seconds.)
 //!
 //! Whatever [`Peer::on_tick`] checks must be checked here, too.
 
@@ -21,6 +21,7 @@ use strata_storage::Engine;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::region::change_peers::is_joint;
+use crate::region::stale_peer::stale_time;
 
 /// How long the shard may skip a peer's ticks.
 #[derive(Debug, Clone, Copy)]
@@ -67,7 +68,10 @@ impl<E: Engine> Peer<E> {
 
     /// Begins to hibernate if the peer is idle. All ticks up to `ticks` must be counted.
     pub(crate) fn maybe_hibernate(&mut self, options: &StoreOptions, ticks: u64) {
-        let until = match self.is_idle() && !self.awaits_measure(options) {
+        let is_watching = self
+            .leader_heard_at
+            .is_some_and(|tick| self.awaits_catch_up(tick, options));
+        let until = match self.is_idle() && !is_watching && !self.awaits_measure(options) {
             true => self.next_due(options),
             false => None,
         };
@@ -105,7 +109,7 @@ impl<E: Engine> Peer<E> {
         } else if self.log_gc.has_led() {
             None
         } else {
-            Some(self.leader_heard_at? + options.peer_stale_time)
+            Some(self.leader_heard_at? + stale_time(options))
         }
     }
 }

@@ -90,7 +90,8 @@ pub struct Peer<E: Engine> {
     /// Index of the last entry handed to apply.
     pub(crate) applying_index: u64,
     /// Index of the last entry that may be applied: committed, and synced here. Invariant: not below
-    /// `applying_index`; above it only while the backlog is full or a snapshot is installed.
+    /// `applying_index`; above it only while the backlog is full, a snapshot is installed, or entries are
+    /// fetched.
     pub(crate) applicable_index: u64,
     /// Commit index on disk at the start. Until it is applied again, the region may lack changes that are
     /// known to be committed.
@@ -105,6 +106,8 @@ pub struct Peer<E: Engine> {
     pub(crate) fresh: Vec<FreshProposal>,
     /// Reads that need a clock entry, which is not proposed yet.
     pub(crate) needs_clock_entry: Vec<ReadTask>,
+    /// The next flush proposes a clock entry even if no read needs one.
+    pub(crate) advance_clock: bool,
     /// Proposals whose entries are not handed to apply yet, by ascending index.
     pub(crate) proposals: VecDeque<Proposal>,
     pub(crate) reads: Reads,
@@ -118,9 +121,13 @@ pub struct Peer<E: Engine> {
     /// the latest.
     pub(crate) lost_leadership_at: Option<Duration>,
     pub(crate) reported_at: Option<Duration>,
+    /// The pending peers in that report.
+    pub(crate) reported_pending: Vec<u64>,
     pub(crate) clock_proposed_at: Option<Duration>,
     /// When it last heard from a leader, or last asked the other members whether it still is one.
     pub(crate) leader_heard_at: Option<Duration>,
+    /// Time without a leader before that, since the other members were last asked.
+    pub(crate) leaderless_for: Duration,
     /// True: the next flush begins to destroy this peer.
     pub(crate) destroy_scheduled: bool,
     pub(crate) log_gc: LogGc,
@@ -188,6 +195,7 @@ impl<E: Engine> Peer<E> {
             window: WriteWindow::default(),
             fresh: Vec::new(),
             needs_clock_entry: Vec::new(),
+            advance_clock: false,
             proposals: VecDeque::new(),
             reads: Reads::new(nonce),
             transfer: None,
@@ -196,8 +204,10 @@ impl<E: Engine> Peer<E> {
             parked: VecDeque::new(),
             lost_leadership_at: None,
             reported_at: None,
+            reported_pending: Vec::new(),
             clock_proposed_at: None,
             leader_heard_at: None,
+            leaderless_for: Duration::ZERO,
             destroy_scheduled: false,
             log_gc: LogGc::new(apply_state.truncated_index),
             size: RegionSize::default(),
@@ -384,6 +394,9 @@ impl<E: Engine> Peer<E> {
                 break;
             }
         }
+        self.raft
+            .storage_mut()
+            .take_fetches(&mut context.out.fetches);
         self.maybe_generate(context);
         self.publish(context.now.monotonic);
     }

@@ -111,6 +111,7 @@ impl<E: Engine> Peer<E> {
             // They would be applied after the split, and refused for its new epoch.
             && !self.changes.is_splitting()
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
+            && !self.has_deferred()
             && !self.window.is_full(context.now.monotonic)
         {
             let group = self.take_group(context);
@@ -220,7 +221,8 @@ impl<E: Engine> Peer<E> {
 
     fn propose_clock(&mut self, context: &mut StepContext<'_>) {
         let reads = std::mem::take(&mut self.needs_clock_entry);
-        if reads.is_empty() {
+        let is_requested = std::mem::take(&mut self.advance_clock) && self.leads();
+        if reads.is_empty() && !is_requested {
             return;
         }
         let entry = self.entry(context, Vec::new());

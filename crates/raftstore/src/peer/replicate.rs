@@ -19,7 +19,7 @@
 use strata_proto::eraftpb::{Entry, Message, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raft::{EntryId, Ready, Role, Storage as _, planted};
-use strata_storage::Engine;
+use strata_storage::{Engine, FetchedLog};
 
 use crate::directory::find_peer;
 use crate::message::apply::{Applied, ApplyTask, EntriesTask, Proposal, RegionChange};
@@ -320,15 +320,34 @@ impl<E: Engine> Peer<E> {
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
         {
             let range = (self.applying_index + 1, self.applicable_index + 1);
-            let entries = self
-                .raft
-                .storage()
+            let storage = self.raft.storage();
+            // No more than the backlog can take: the rest would be dropped and read again.
+            let room = context.options.max_apply_backlog_bytes - self.apply_backlog_bytes;
+            if !storage.request_fetch(self.peer.id, range.0, room as u64) {
+                return;
+            }
+            let entries = storage
                 .entries(range.0, range.1, MAX_COMMITTED_BYTES_PER_READY)
                 .unwrap_or_else(|error| {
                     panic!("region {}: cannot read {range:?}: {error}", self.region.id)
                 });
             self.hand_to_apply(context, entries);
         }
+    }
+
+    /// Entries were read from the log for a follower, or for [`Peer::resume_apply`].
+    pub(crate) fn on_log_fetched(&mut self, context: &mut StepContext<'_>, log: FetchedLog) {
+        let fetch = log.fetch;
+        if fetch.peer_id != self.peer.id {
+            // Requested by a peer that was destroyed since.
+            return;
+        }
+        context.metrics.log_fetches_total.increment();
+        if let Err(error) = self.raft.storage_mut().on_fetched(log) {
+            panic!("region {}: cannot read {fetch:?}: {error}", self.region.id);
+        }
+        self.raft.on_entries_fetched(fetch.reader);
+        self.resume_apply(context);
     }
 
     /// True while entries that may be applied are not handed to apply.

@@ -3,14 +3,20 @@
 //! A leader reports when it is elected, when the region changes, when a new leader of the system region asks
 //! for all reports, and otherwise every `report_interval`. A lost report does no harm, as each is complete.
 //!
-//! Peers that are down or lag behind are not reported, only published on this node.
+//! Peers that are silent or far behind are reported as pending. Moves wait for them, so a leader also
+//! reports as soon as one has caught up.
 
+use std::time::Duration;
+
+use strata_proto::metapb;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_storage::Engine;
 
 use crate::directory::{LaggingPeer, find_peer};
+use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
+use crate::peer::transfer_leader::LAG_ENTRIES_MAX;
 
 impl<E: Engine> Peer<E> {
     /// Reports the region if this peer leads it.
@@ -20,13 +26,31 @@ impl<E: Engine> Peer<E> {
             return;
         }
         self.reported_at = Some(context.now.monotonic);
+        let pending_peers = self.pending_peers(context);
+        self.reported_pending = pending_peers.iter().map(|peer| peer.id).collect();
         context.out.reports.push(RegionHeartbeatRequest {
             region: Some((*self.region).clone()),
             leader: Some(self.peer),
             term: self.term,
-            approximate_size: self.size.bytes.unwrap_or(0),
+            // 0 means that the region is not measured yet.
+            approximate_size: self.size.bytes.map_or(0, |bytes| bytes.max(1)),
+            pending_peers,
             ..RegionHeartbeatRequest::default()
         });
+    }
+
+    /// True if a peer that was reported as pending responds, and so may catch up at any time.
+    pub(crate) fn awaits_catch_up(&self, now: Duration, options: &StoreOptions) -> bool {
+        self.reported_pending
+            .iter()
+            .any(|id| self.leads() && self.log_gc.is_live(*id, now, options))
+    }
+
+    fn pending_peers(&self, context: &StepContext<'_>) -> Vec<metapb::Peer> {
+        let is_pending =
+            |lag: &LaggingPeer| !lag.is_live || lag.needs_snapshot || lag.entries > LAG_ENTRIES_MAX;
+        let pending = self.lagging(context).into_iter().filter(is_pending);
+        pending.map(|lag| lag.peer).collect()
     }
 
     /// The other replicas that lack committed entries, or were not heard from lately.
@@ -53,7 +77,11 @@ impl<E: Engine> Peer<E> {
         let due = self
             .reported_at
             .is_none_or(|at| at + context.options.report_interval <= context.now.monotonic);
-        if due && self.leads() {
+        let has_caught_up = || {
+            self.awaits_catch_up(context.now.monotonic, context.options)
+                && self.pending_peers(context).len() < self.reported_pending.len()
+        };
+        if self.leads() && (due || has_caught_up()) {
             self.view.set_lagging(self.lagging(context));
             self.report_if_leader(context);
         }

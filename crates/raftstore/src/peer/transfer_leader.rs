@@ -18,7 +18,7 @@ use crate::request::Answer;
 use crate::request::pending::PendingRequest;
 
 /// Most entries by which the target may lag. The region accepts no writes until the target has caught up.
-const LAG_ENTRIES_MAX: u64 = 1024;
+pub(super) const LAG_ENTRIES_MAX: u64 = 1024;
 
 /// A leader transfer in progress.
 #[derive(Debug)]

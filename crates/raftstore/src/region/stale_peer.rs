@@ -14,19 +14,29 @@
 //!   a peer, knows an epoch but no membership, and sends none.
 //! * Messages of removed peers do not reach the Raft core, so they do not disturb elections.
 //!
-//! Limit: a peer stays if it was cut off while all members that it knows left one by one, as nobody answers
-//! it. TiKV asks the scheduler in that case.
+//! All members that a peer knows may have left while it was cut off. So after [`stale_time`] it asks the
+//! scheduler, by a report without a leader, and gets the same tombstone message from there.
 
 use std::time::Duration;
 
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::metapb::{Peer as PeerMeta, RegionEpoch};
+use strata_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_storage::Engine;
 
 use crate::directory::find_peer;
+use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
+
+/// A stale peer keeps its disk space, and may block a new peer in its range.
+const STALE_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Time without a leader after which a peer asks the scheduler whether it is a member.
+pub(crate) fn stale_time(options: &StoreOptions) -> Duration {
+    options.peer_stale_time.min(STALE_TIME_MAX)
+}
 
 /// True for messages that are no responses themselves: their sender is told if it was removed.
 pub(crate) fn expects_reply(message: &RaftMessage) -> bool {
@@ -87,10 +97,11 @@ impl<E: Engine> Peer<E> {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         ) {
             self.leader_heard_at = Some(now);
+            self.leaderless_for = Duration::ZERO;
         }
     }
 
-    /// Asks the other members if it has not heard from a leader for `peer_stale_time`.
+    /// Asks the scheduler, and less often the other members, while it hears from no leader.
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if self.leads() {
@@ -98,10 +109,23 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let since = *self.leader_heard_at.get_or_insert(now);
-        if now < since + context.options.peer_stale_time {
+        if now < since + stale_time(context.options) {
             return;
         }
         self.leader_heard_at = Some(now);
+        context.out.reports.push(RegionHeartbeatRequest {
+            region: Some((*self.region).clone()),
+            down_peers: vec![PeerStats {
+                peer: Some(self.peer),
+                down_seconds: (now - since).as_secs(),
+            }],
+            ..RegionHeartbeatRequest::default()
+        });
+        self.leaderless_for += now - since;
+        if self.leaderless_for < context.options.peer_stale_time {
+            return;
+        }
+        self.leaderless_for = Duration::ZERO;
         context.metrics.stale_checks.increment();
         let others: Vec<PeerMeta> = if self.is_initialized() {
             self.region.peers.clone()

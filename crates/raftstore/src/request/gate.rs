@@ -5,7 +5,7 @@
 //!         view of the peer.
 //! Read    On a leader with a lease that has applied all it knows to be committed: note the view's
 //!         generation, take an engine snapshot, check that generation and range version are unchanged,
-//!         serve. Small reads are served on the calling thread.
+//!         serve. The calling thread also runs Raft, so it serves only point reads that need no disk.
 //! Route   Writes and all other requests go to the region's shard, which checks the address again: the
 //!         published view may be out of date by then.
 //!
@@ -19,20 +19,17 @@ use std::time::Duration;
 
 use strata_proto::metapb::Region;
 use strata_raft::planted;
-use strata_storage::{Engine, keys, raw_value};
+use strata_storage::{Cached, Engine, keys, raw_value};
 
 use crate::directory::{DirectoryCell, DirectoryEntry, range_version};
 use crate::error::Error;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::request::check::{PeerFacts, Route, check_address, check_form, check_store};
-use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadTask};
-use crate::request::serve::{ReadFault, Served, serve};
+use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
+use crate::request::serve::{ReadFault, Served, serve, serve_raw};
 use crate::request::{Answer, ReadCommand, Reply, Request, RequestBody, RequestToken};
 use crate::time::Now;
-
-/// Most keys of a batch get that the calling thread serves itself.
-const SMALL_BATCH_KEYS: usize = 16;
 
 /// The driver's next step for a request.
 #[derive(Debug)]
@@ -245,36 +242,51 @@ impl<E: Engine> Gate<E> {
             view.generation() == generation && view.range_version() == version
                 || planted!(ReadWithoutSecondCheck)
         };
-        if let Some(answer) = self.get_plain(&entry.region, body)? {
-            return Ok(if is_unchanged() {
-                LeaseRead::Answer(answer)
-            } else {
-                LeaseRead::ToShard
-            });
-        }
+        let is_cache_miss = match self.get_plain(&entry.region, body) {
+            Ok(Some(answer)) if is_unchanged() => return Ok(LeaseRead::Answer(answer)),
+            Ok(Some(_)) => return Ok(LeaseRead::ToShard),
+            Ok(None) => false,
+            Err(fault) if fault.is_cache_miss() => true,
+            Err(fault) => return Err(fault),
+        };
         let snapshot = self.kv.snapshot();
         if !is_unchanged() {
             return Ok(LeaseRead::ToShard);
         }
-        if !is_small(body) {
+        if body.class() != ReadClass::Point {
             return Ok(LeaseRead::Snapshot(snapshot));
         }
+        if !is_cache_miss {
+            match self.serve_cached(now, entry, &snapshot, body) {
+                Err(fault) if fault.is_cache_miss() => {}
+                served => return served,
+            }
+        }
+        self.metrics.reads_cache_miss_total.increment();
+        Ok(LeaseRead::Snapshot(snapshot))
+    }
+
+    /// Serves a point read from memory.
+    fn serve_cached(
+        &self,
+        now: Now,
+        entry: &DirectoryEntry,
+        snapshot: &E::Snapshot,
+        body: &ReadBody,
+    ) -> Result<LeaseRead<E::Snapshot>, ReadFault> {
         let expiry = Expiry::Leader {
             time_ms: entry.view.region_time_ms(now),
         };
-        Ok(
-            match serve::<E>(
-                &snapshot,
-                &entry.region,
-                body,
-                expiry,
-                self.options.max_answer_bytes,
-            )? {
-                Served::Answer(answer) => LeaseRead::Answer(answer),
-                Served::ClockBehind => LeaseRead::ClockBehind,
-                Served::TooLarge => LeaseRead::TooLarge,
-            },
-        )
+        let (region, bytes_max) = (&entry.region, self.options.max_answer_bytes);
+        let served = match body {
+            ReadBody::Raw(read) => serve_raw(&Cached(snapshot), region, read, expiry, bytes_max),
+            ReadBody::System => serve::<E>(snapshot, region, body, expiry, bytes_max),
+        };
+        Ok(match served? {
+            Served::Answer(answer) => LeaseRead::Answer(answer),
+            Served::ClockBehind => LeaseRead::ClockBehind,
+            Served::TooLarge => LeaseRead::TooLarge,
+        })
     }
 
     fn read_task(
@@ -308,7 +320,7 @@ impl<E: Engine> Gate<E> {
             return Ok(None);
         };
         let (cf, engine_key) = (keys::raw_cf(*space), keys::raw_key(*space, key));
-        let Some(stored) = self.kv.get(cf, &engine_key)? else {
+        let Some(stored) = self.kv.get_cached(cf, &engine_key)? else {
             return Ok(Some(Answer::Value(None)));
         };
         let decoded = raw_value::decode_bytes(&stored).map_err(|fault| ReadFault::RawValue {
@@ -319,18 +331,6 @@ impl<E: Engine> Gate<E> {
             .expires_at_ms
             .is_none()
             .then_some(Answer::Value(Some(decoded.value))))
-    }
-}
-
-/// True for reads that the calling thread may serve itself.
-fn is_small(body: &ReadBody) -> bool {
-    match body {
-        ReadBody::System => true,
-        ReadBody::Raw(ReadCommand::Get { .. } | ReadCommand::Ttl { .. }) => true,
-        ReadBody::Raw(ReadCommand::BatchGet { keys, .. }) => keys.len() <= SMALL_BATCH_KEYS,
-        ReadBody::Raw(
-            ReadCommand::Scan { .. } | ReadCommand::BatchScan { .. } | ReadCommand::Checksum { .. },
-        ) => false,
     }
 }
 

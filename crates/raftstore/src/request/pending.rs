@@ -51,6 +51,37 @@ pub enum ReadBody {
     System,
 }
 
+/// Most keys of a batch get that counts as a point read.
+const POINT_KEYS_MAX: usize = 16;
+
+/// How much work a read may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadClass {
+    /// A few keys. The calling thread serves it if they are in memory.
+    Point,
+    /// Many keys.
+    Batch,
+    /// Ranges.
+    Scan,
+}
+
+impl ReadBody {
+    pub(crate) fn class(&self) -> ReadClass {
+        let ReadBody::Raw(command) = self else {
+            return ReadClass::Point;
+        };
+        match command {
+            ReadCommand::BatchGet { keys, .. } if keys.len() > POINT_KEYS_MAX => ReadClass::Batch,
+            ReadCommand::Get { .. } | ReadCommand::Ttl { .. } | ReadCommand::BatchGet { .. } => {
+                ReadClass::Point
+            }
+            ReadCommand::Scan { .. }
+            | ReadCommand::BatchScan { .. }
+            | ReadCommand::Checksum { .. } => ReadClass::Scan,
+        }
+    }
+}
+
 /// How a read may judge the expiry of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {

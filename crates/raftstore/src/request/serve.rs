@@ -59,6 +59,13 @@ pub enum ReadFault {
     },
 }
 
+impl ReadFault {
+    /// True if nothing has failed: a read that must not block needs the disk.
+    pub(crate) fn is_cache_miss(&self) -> bool {
+        *self == strata_storage::EngineError::NotCached.into()
+    }
+}
+
 impl From<strata_storage::EngineError> for ReadFault {
     fn from(error: strata_storage::EngineError) -> Self {
         ReadFault::Storage(error.into())
@@ -86,7 +93,8 @@ pub fn serve<E: Engine>(
     }
 }
 
-fn serve_raw(
+/// As [`serve`], for raw data.
+pub(crate) fn serve_raw(
     view: &impl ReadView,
     region: &Region,
     command: &ReadCommand,

@@ -13,14 +13,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam::channel::{Receiver, Sender};
+use crossbeam::channel::Receiver;
 use parking_lot::Mutex;
 use slog::Logger;
 use strata_storage::Engine;
 
 use super::clock;
 use super::inbox::Inbox;
-use super::threads::{GATHER_BYTES, ReadMail, send_read, stop_process};
+use super::readers::Readers;
+use super::threads::{GATHER_BYTES, stop_process};
 use crate::apply::{ApplyFault, ApplyShard};
 use crate::message::apply::{Applied, ApplyOutput, ApplyTask};
 use crate::message::shard::{ShardEvent, shard_of};
@@ -61,7 +62,7 @@ pub(super) struct Applier<E: Engine> {
     /// Limit of an inline batch in bytes.
     pub inline_batch_bytes: usize,
     pub kv: E,
-    pub readers: Sender<ReadMail<E::Snapshot>>,
+    pub readers: Arc<Readers<E>>,
     pub metrics: Arc<StoreMetrics>,
     pub logger: Logger,
 }
@@ -90,9 +91,10 @@ impl<E: Engine> Applier<E> {
         }
     }
 
-    fn compute(&self, shard: &mut ApplyShard, tasks: Vec<ApplyTask>) -> Computed {
+    fn compute(&self, tasks: Vec<ApplyTask>) -> Computed {
         let begun = clock::monotonic();
-        let result = shard.apply(&self.kv, tasks);
+        self.readers.prefetch(&tasks);
+        let result = self.shard.lock().apply(&self.kv, tasks);
         self.computed(begun, result)
     }
 
@@ -128,7 +130,7 @@ impl<E: Engine> Applier<E> {
             stages.record_batch(&output.writes, &times);
         }
         for task in output.reads {
-            send_read(&self.readers, None, task);
+            self.readers.read(None, task);
         }
         (output.applied, output.rest)
     }
@@ -187,9 +189,7 @@ impl<E: Engine> ApplyThread<E> {
         let none = vec![0; batches.len()];
         loop {
             let computed = match work {
-                ThreadWork::Tasks(tasks) => {
-                    self.applier.compute(&mut self.applier.shard.lock(), tasks)
-                }
+                ThreadWork::Tasks(tasks) => self.applier.compute(tasks),
                 ThreadWork::Write(computed) => *computed,
             };
             self.applier.metrics.apply_batches_on_threads.increment();

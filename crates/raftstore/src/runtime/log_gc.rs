@@ -197,16 +197,29 @@ mod tests {
             let logger = Logger::root(Discard, o!());
             run_log_gc_worker(&shared, &taken, limits, &[inbox], &logger);
         });
-        Running {
+        let running = Running {
             folder,
             engines,
             jobs,
             answers,
             thread,
-        }
+        };
+        // Growth counts from the worker's first measurement, which must precede the test's writes.
+        running.wait_until_logs_are_measured();
+        running
     }
 
     impl Running {
+        /// The worker completes a job for an unknown region at once, and measures the logs as it does.
+        fn wait_until_logs_are_measured(&self) {
+            let job = RegionJob::GcLog {
+                region_id: 99,
+                to_index: 1,
+            };
+            self.jobs.send(job).unwrap();
+            assert_eq!(self.answered(1, PATIENCE), 1);
+        }
+
         /// Compacts the log of a region, as apply does, and asks for its entries to go.
         fn compact(&self, region_id: u64) {
             let to_index = 1_000;
@@ -308,7 +321,6 @@ mod tests {
         running.compact(1);
         running.fill_log(1, 3);
         assert_eq!(running.answered(1, A_WHILE), 0);
-        // Whatever of the first was there before the worker looked.
         running.fill_log(2, 5);
         assert_eq!(running.answered(1, PATIENCE), 1);
         let key = keys::raft_log(1, 0);
@@ -357,7 +369,9 @@ mod tests {
     fn files_of_a_destroyed_region_go_back_to_the_disk() {
         let running = run(NEVER);
         running.fill_log(1, 20);
-        std::thread::sleep(2 * IDLE_INTERVAL);
+        running.wait_until_logs_are_measured();
+        // Lets the worker go idle, so that only the shrinking log makes it reclaim files.
+        std::thread::sleep(IDLE_INTERVAL);
         let (start, end) = keys::raft_log_range(1);
         let mut batch = WriteBatch::new();
         batch.delete_range(Cf::RaftLog, start, end);

@@ -19,9 +19,11 @@ use super::inbox::{Inbox, ShardMail, message_weight, request_clock_entry, reques
 use super::log_gc::{FlushLimits, run_log_gc_worker};
 use super::log_writer::{LogMail, run_log_writer};
 use super::mailbox::{MailReceiver, mailbox};
+use super::readers::Readers;
+use super::reclaim::ReclaimThread;
 use super::region_jobs::{SnapshotPace, run_region_worker};
 use super::shard_task::{ApplyLane, ShardTask};
-use super::threads::{PanicGuard, ReadMail, run_expiry, run_reader, send_read, stop_process};
+use super::threads::{PanicGuard, stop_process};
 use super::{Dependencies, RegionState, RegionSummary, StartError, StoreApi, Transport};
 use crate::apply::ApplyShard;
 use crate::directory::{DirectoryEntry, find_peer};
@@ -40,9 +42,6 @@ use crate::store::{LoadedStore, StoreFsm};
 use crate::time::WallOffset;
 use crate::worker::region::RegionWorker;
 
-/// Most reads that wait for a reader thread.
-const READ_QUEUE_CAPACITY: usize = 16 << 10;
-
 /// A store and its threads.
 pub(super) struct Running<E: SnapshotEngine> {
     clock: Clock,
@@ -50,15 +49,17 @@ pub(super) struct Running<E: SnapshotEngine> {
     engines: Engines<E>,
     gate: Gate<E>,
     inboxes: Vec<Inbox>,
-    readers: Sender<ReadMail<E::Snapshot>>,
+    readers: Arc<Readers<E>>,
     snapshots: SnapshotManager<E::Files>,
     /// Taken when the threads start.
     ways: Mutex<Option<Ways>>,
     metrics: Arc<StoreMetrics>,
     held_logs: Arc<HeldLogs>,
     logger: Logger,
-    /// Ends the expiry thread when it is dropped.
-    expiry_stop: Mutex<Option<Sender<()>>>,
+    /// Ends the reclaim thread when it is dropped.
+    reclaim_stop: Mutex<Option<Sender<()>>>,
+    /// Joined last, when the compaction that it may wait for is cancelled.
+    reclaim_thread: Mutex<Option<JoinHandle<()>>>,
     /// Closes when the tasks of all shards have ended.
     shards_ended: Receiver<()>,
     /// Threads in the order of their start.
@@ -66,10 +67,9 @@ pub(super) struct Running<E: SnapshotEngine> {
 }
 
 /// The receiving ends of all channels, until the threads take them.
-struct Ends<S> {
+struct Ends {
     mails: Vec<MailReceiver<ShardMail>>,
     works: Vec<(Sender<ApplyMail>, Receiver<ApplyMail>)>,
-    reads: Receiver<ReadMail<S>>,
     requests: Receiver<StoreRequest>,
     region_jobs: Receiver<RegionJob>,
     log_gc: Receiver<RegionJob>,
@@ -117,10 +117,11 @@ impl<E: SnapshotEngine> Running<E> {
             engines.kv.clone(),
             metrics.clone(),
         );
-        let (inboxes, mails) = (0..options.raft_shards)
+        let (inboxes, mails): (Vec<_>, _) = (0..options.raft_shards)
             .map(|_| Inbox::new(options.inbox_capacity))
             .unzip();
-        let (readers, reads) = bounded(READ_QUEUE_CAPACITY);
+        let logger = dependencies.logger.clone();
+        let readers = Readers::start(&engines, options.read_threads, &inboxes, &logger)?;
         let (store, requests) = unbounded();
         let (region_jobs_in, region_jobs) = unbounded();
         let (log_gc_in, log_gc) = unbounded();
@@ -132,28 +133,26 @@ impl<E: SnapshotEngine> Running<E> {
             ended,
         };
         let works = (0..options.apply_shards).map(|_| unbounded()).collect();
-        let logger = dependencies.logger.clone();
-        let (expiry_stop, threads) = (Mutex::default(), Mutex::default());
         let running = Running {
             clock,
             options,
             engines,
             gate,
             inboxes,
-            readers,
+            readers: Arc::new(readers),
             snapshots,
             ways: Mutex::new(Some(ways)),
             metrics,
             held_logs,
             logger,
-            expiry_stop,
+            reclaim_stop: Mutex::default(),
+            reclaim_thread: Mutex::default(),
             shards_ended,
-            threads,
+            threads: Mutex::default(),
         };
         let ends = Ends {
             mails,
             works,
-            reads,
             requests,
             region_jobs,
             log_gc,
@@ -171,7 +170,7 @@ impl<E: SnapshotEngine> Running<E> {
         shards: Vec<Shard<E>>,
         apply_shards: Vec<ApplyShard>,
         fsm: StoreFsm<E>,
-        ends: Ends<E::Snapshot>,
+        ends: Ends,
         dependencies: &Dependencies,
     ) -> std::io::Result<()> {
         let ways = self.ways.lock().take().expect("threads are started once");
@@ -219,14 +218,7 @@ impl<E: SnapshotEngine> Running<E> {
         }
         self.start_store_fsm(fsm, ends.requests)?;
         self.start_workers(ends.region_jobs, ends.log_gc)?;
-        for index in 0..self.options.read_threads {
-            let (kv, reads) = (self.engines.kv.clone(), ends.reads.clone());
-            let (inboxes, logger) = (self.inboxes.clone(), self.logger.clone());
-            self.spawn(format!("read-{index}"), move || {
-                run_reader(&kv, &reads, &inboxes, &logger);
-            })?;
-        }
-        self.start_expiry()
+        self.start_reclaim()
     }
 
     fn applier(&self, shard: ApplyShard) -> Arc<Applier<E>> {
@@ -286,14 +278,22 @@ impl<E: SnapshotEngine> Running<E> {
         })
     }
 
-    fn start_expiry(&self) -> std::io::Result<()> {
+    fn start_reclaim(&self) -> std::io::Result<()> {
         let (stop, stopped) = bounded(0);
-        *self.expiry_stop.lock() = Some(stop);
-        let (kv, directory) = (self.engines.kv.clone(), self.gate.directory().clone());
-        let (interval, logger) = (self.options.expiry_interval, self.logger.clone());
-        self.spawn("expiry".to_owned(), move || {
-            run_expiry(&kv, &directory, interval, &stopped, &logger);
-        })
+        *self.reclaim_stop.lock() = Some(stop);
+        let thread = ReclaimThread {
+            kv: self.engines.kv.clone(),
+            directory: self.gate.directory().clone(),
+            inboxes: self.inboxes.clone(),
+            clock: self.clock.clone(),
+            interval: self.options.expiry_interval,
+            stop: stopped,
+            metrics: self.metrics.clone(),
+            logger: self.logger.clone(),
+        };
+        self.spawn("reclaim".to_owned(), move || thread.run())?;
+        *self.reclaim_thread.lock() = self.threads.lock().pop();
+        Ok(())
     }
 
     fn start_log_writer(
@@ -339,6 +339,10 @@ impl<E: SnapshotEngine> Running<E> {
             }
             engine.end_background_work();
         }
+        if let Some(thread) = self.reclaim_thread.lock().take() {
+            // A thread that panicked has ended the process.
+            let _ = thread.join();
+        }
     }
 
     /// Ends all tasks and threads. Shards end first; log writers and apply shards follow when no
@@ -348,10 +352,8 @@ impl<E: SnapshotEngine> Running<E> {
             // Refused where the shard has ended already.
             let _ = inbox.sender.send(ShardMail::Stop);
         }
-        drop(self.expiry_stop.lock().take());
-        for _ in 0..self.options.read_threads {
-            let _ = self.readers.send(ReadMail::Stop);
-        }
+        drop(self.reclaim_stop.lock().take());
+        self.readers.stop();
         // Nothing is ever sent: it closes when the last task is gone.
         let _ = self.shards_ended.recv();
         for thread in self.threads.lock().drain(..) {
@@ -393,7 +395,7 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         match action {
             GateAction::Reply { reply, result } => reply.deliver(result),
             GateAction::ToShard { shard, pending } => self.to_shard(shard, pending),
-            GateAction::Read { snapshot, task } => send_read(&self.readers, Some(snapshot), task),
+            GateAction::Read { snapshot, task } => self.readers.read(Some(snapshot), task),
             GateAction::NeedsClockEntry(task) => {
                 request_clock_entry(&self.inboxes[task.shard], task)
             }

@@ -10,8 +10,9 @@
 //! Why a task and no thread: a write passes a shard twice on the leader and once on each follower, each time
 //! from the network and back to it. Every switch to another thread needs a wake-up, and with three nodes on
 //! two processors these cost as much as the work itself. So nothing here may block for long: log writes,
-//! clients' reads and large apply batches have threads of their own. The only reads here are of the log,
-//! for entries that the cache no longer has, and of the few records of a peer that is created.
+//! clients' reads, reads of old log entries and large apply batches have threads of their own. The only reads
+//! here are of single terms, of newly committed entries that the cache has evicted, and of the few records of
+//! a peer that is created.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use super::clock::Clock;
 use super::inbox::{ShardMail, request_weight};
 use super::log_writer::LogMail;
 use super::mailbox::{MailReceiver, MailSender};
-use super::threads::{PanicGuard, ReadMail, send_read};
+use super::readers::Readers;
+use super::threads::PanicGuard;
 use super::{ReportSink, Transport, clock};
 use crate::message::apply::ApplyTask;
 use crate::message::job::RegionJob;
@@ -62,7 +64,7 @@ pub(super) struct ShardTask<E: Engine> {
     pub inline_apply_bytes: usize,
     pub log: MailSender<LogMail>,
     pub apply: Vec<ApplyLane<E>>,
-    pub readers: Sender<ReadMail<E::Snapshot>>,
+    pub readers: Arc<Readers<E>>,
     pub store: Sender<StoreRequest>,
     pub region_jobs: Sender<RegionJob>,
     pub log_gc: Sender<RegionJob>,
@@ -241,7 +243,8 @@ impl<E: Engine> ShardTask<E> {
                     tasks.len()
                 )
             }
-            ShardAction::Read(task) => send_read(&self.readers, None, task),
+            ShardAction::Read(task) => self.readers.read(None, task),
+            ShardAction::FetchLog(fetch) => self.readers.fetch_log(fetch),
             ShardAction::Reply { reply, result } => reply.deliver(result),
             ShardAction::Report(reports) => self.reports.report(reports),
             ShardAction::ProposeSplit(split) => self.reports.request_split(split),

@@ -11,8 +11,8 @@
 //! Invariants
 //! * Each peer is owned by exactly one shard.
 //! * Ticks and heartbeats never wait for a write. When the log writer or an apply shard has as many
-//!   batches in flight as allowed (`emit`), work queues here and messages still leave. Reads of the log, for followers that are far behind and for
-//!   entries dropped from memory, do happen here.
+//!   batches in flight as allowed (`emit`), work queues here and messages still leave. Log entries for
+//!   lagging followers and for deferred apply are read elsewhere.
 //! * A message that depends on this store's log leaves after the log batch is synced.
 //! * A peer's view is published before any message of the same flush leaves.
 //!
@@ -146,6 +146,14 @@ impl<E: Engine> Shard<E> {
             } => {
                 self.on_applied(now, apply_shard, batches, regions);
             }
+            ShardEvent::AdvanceClock { region_id } => {
+                self.step(now, region_id, |peer, _| peer.advance_clock = true);
+            }
+            ShardEvent::LogFetched(log) => {
+                self.step(now, log.fetch.region_id, |peer, context| {
+                    peer.on_log_fetched(context, *log)
+                });
+            }
             ShardEvent::Unreachable { store_id } => self.on_unreachable(now, store_id),
             ShardEvent::Admitted(admitted) => {
                 // The Raft cores of a store that is not admitted do not tick.
@@ -223,6 +231,7 @@ impl<E: Engine> Shard<E> {
         actions.extend(out.store.drain(..).map(ShardAction::Store));
         actions.extend(out.jobs.drain(..).map(ShardAction::Job));
         actions.extend(out.splits.drain(..).map(ShardAction::ProposeSplit));
+        actions.extend(out.fetches.drain(..).map(ShardAction::FetchLog));
         actions.extend(out.reads.drain(..).map(ShardAction::Read));
         actions.extend(
             out.replies

@@ -206,6 +206,12 @@ impl<E: SnapshotEngine> StoreCore<E> {
                 let snapshot = self.engines.kv.snapshot();
                 self.serve(now, &snapshot, task, effects);
             }
+            StoreEvent::AdvanceClock { region_id } => {
+                self.hand_to_shard(now, region_id, ShardEvent::AdvanceClock { region_id });
+            }
+            StoreEvent::LogFetched(log) => {
+                self.hand_to_shard(now, log.fetch.region_id, ShardEvent::LogFetched(log));
+            }
             StoreEvent::Unreachable { store_id } => {
                 self.each_shard(now, || ShardEvent::Unreachable { store_id });
             }
@@ -417,6 +423,7 @@ fn to_effect(shard: usize, action: ShardAction) -> Option<StoreEffect> {
             tasks,
         }),
         ShardAction::Read(task) => StoreEffect::Read(task),
+        ShardAction::FetchLog(fetch) => StoreEffect::FetchLog(fetch),
         ShardAction::Reply { reply, result } => StoreEffect::Reply { reply, result },
         ShardAction::Report(reports) => StoreEffect::Report(reports),
         ShardAction::ProposeSplit(split) => StoreEffect::ProposeSplit(split),

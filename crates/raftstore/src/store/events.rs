@@ -7,6 +7,7 @@
 //! | `Apply` | nothing yet; in order per shard and apply shard | `Apply` with the same work |
 //! | `WriteData` | writes to the kv engine, in order per apply shard | `DataWritten`; after it `WriteData` of the rest, where it has one, before other work |
 //! | `Read` | nothing yet | `Serve` with the same task |
+//! | `FetchLog` | runs it on the raft engine, in any order | `LogFetched`, always |
 //! | `Reply` | delivers the result | none |
 //! | `Job` | lets the worker of its kind get to it, jobs in order | `JobDone` |
 //! | `SendSnapshot` | takes files and message to a store, or loses them | `SnapshotSent`, always |
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_storage::{Durability, Engine, EngineError, WriteBatch};
+use strata_storage::{Durability, Engine, EngineError, FetchedLog, LogFetch, WriteBatch};
 
 use crate::error::{DiskShortage, Error};
 use crate::message::apply::{ApplyOutput, ApplyTask};
@@ -58,6 +59,13 @@ pub enum StoreEvent {
     DataWritten(DataWrite),
     /// Answer to [`StoreEffect::Read`]: a reader gets to it.
     Serve(ReadTask),
+    /// Values of a region have expired by the wall clock: its leader proposes a clock entry.
+    AdvanceClock {
+        /// The region.
+        region_id: u64,
+    },
+    /// Response to [`StoreEffect::FetchLog`].
+    LogFetched(Box<FetchedLog>),
     /// Messages to a store did not arrive.
     Unreachable {
         /// The store.
@@ -115,6 +123,8 @@ pub enum StoreEffect {
     WriteData(DataWrite),
     /// Let a reader get to a read.
     Read(ReadTask),
+    /// Read log entries from the raft engine.
+    FetchLog(LogFetch),
     /// Deliver a result.
     Reply {
         /// Takes the result.

@@ -2,20 +2,73 @@
 //!
 //! Collect   Takes the clocks that the peers have published, which are those of applied entries. If the
 //!           engine flushes by itself, takes those in its tables.
-//! Sync      The driver makes the kv engine durable, unless the clocks were read from tables. So no clock
+//! Sync      The kv engine is made durable, unless the clocks were read from tables. So no clock
 //!           can go back after a crash.
 //! Publish   The engine gets a function from engine key to clock. It uses it once all older snapshots are
 //!           closed.
+//! Advance   The clock of an idle region stands still. If that keeps expired values on disk, its leader
+//!           proposes a clock entry.
 //!
 //! Invariant: a key has no clock, and is kept, if no region of this store covers it, or if its region is
 //! installing a snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use strata_storage::{Cf, Engine, Error, keys, read_durable_apply_state};
+use strata_storage::{Cf, Engine, Error, ExpiredRange, keys, read_durable_apply_state};
 
 use crate::directory::{Directory, SYSTEM_REGION_ID, range_version};
+
+/// Keeps the kv engine's region clocks current.
+#[derive(Debug, Default)]
+pub struct ClockPublisher {
+    published: Option<Arc<RegionClocks>>,
+}
+
+impl ClockPublisher {
+    /// Publishes the clocks if one has moved. The engine is flushed for that only if a compaction of
+    /// `expired` waits for it. Returns the regions that are led here and need a clock entry.
+    ///
+    /// # Errors
+    /// Errors of the engine, `CorruptRecord`.
+    pub fn publish(
+        &mut self,
+        kv: &impl Engine,
+        directory: Arc<Directory>,
+        expired: &[ExpiredRange],
+    ) -> Result<BTreeSet<u64>, Error> {
+        let applied = RegionClocks::collect(directory.clone());
+        let durable = RegionClocks::collect_durable(directory.clone(), kv)?;
+        let (mut behind, mut needs_flush) = (BTreeSet::new(), false);
+        for expired in expired {
+            // A table may end beyond all data keys, with the end of a range tombstone.
+            let bound = |key| keys::parse_data_key(key).unwrap_or_default();
+            for entry in directory.between(bound(&expired.range.start), bound(&expired.range.end)) {
+                let id = entry.region.id;
+                let [applied, durable] =
+                    [&applied, &durable].map(|c| c.by_region.get(&id).copied());
+                let needed = Some(expired.expired_at_ms);
+                if applied < needed && entry.leads() {
+                    behind.insert(id);
+                }
+                needs_flush |= expired.is_due && durable < applied.min(needed);
+            }
+        }
+        let clocks = Arc::new(if needs_flush { applied } else { durable });
+        if self
+            .published
+            .as_ref()
+            .is_none_or(|older| clocks.differ_from(older))
+        {
+            if needs_flush || !kv.is_durable_by_flush() {
+                kv.make_durable()?;
+            }
+            self.published = Some(clocks.clone());
+            kv.publish_expiry_clocks(Arc::new(move |cf, key| clocks.clock_of(cf, key)));
+        }
+        Ok(behind)
+    }
+}
 
 /// The clocks of all regions of a store at one moment.
 #[derive(Debug)]

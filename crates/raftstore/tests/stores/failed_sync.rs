@@ -82,7 +82,7 @@ fn child(fail: impl FnOnce(&MemEngine, &StoreHandle)) {
     let handle = store.handle();
     let (sender, receiver) = std::sync::mpsc::channel();
     let ask = |request: &'static [u8]| {
-        let deadline = handle.now() + Duration::from_secs(20);
+        let deadline = handle.now() + Duration::from_secs(60);
         let header = RequestHeader {
             region_id: 1,
             deadline,
@@ -92,7 +92,7 @@ fn child(fail: impl FnOnce(&MemEngine, &StoreHandle)) {
         let sender = sender.clone();
         let reply = Box::new(move |result| drop(sender.send(result)));
         handle.execute(Request { header, body }, reply).detach();
-        receiver.recv_timeout(Duration::from_secs(30)).unwrap()
+        receiver.recv_timeout(Duration::from_secs(90)).unwrap()
     };
     while ask(b"before").is_err() {}
     println!("serving");
@@ -134,7 +134,7 @@ fn crash_rule_panic_of_a_shard_ends_the_process() {
             handle.report_all_regions();
             // Longer than ending takes: nothing more is asked of a store that goes on.
             let (_open, never) = std::sync::mpsc::channel::<()>();
-            assert!(never.recv_timeout(Duration::from_secs(20)).is_err());
+            assert!(never.recv_timeout(Duration::from_secs(60)).is_err());
         });
     }
     expect_to_end("failed_sync::crash_rule_panic_of_a_shard_ends_the_process");

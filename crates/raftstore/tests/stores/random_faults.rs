@@ -229,6 +229,15 @@ impl World {
                 let delay = self.rng.random_range(0..3);
                 self.after(delay, id, Step::Event(Box::new(StoreEvent::Serve(task))));
             }
+            StoreEffect::FetchLog(fetch) => {
+                let log = Box::new(fetch.run(&self.nodes[&id].engines.raft));
+                let delay = self.rng.random_range(0..100);
+                self.after(
+                    delay,
+                    id,
+                    Step::Event(Box::new(StoreEvent::LogFetched(log))),
+                );
+            }
             StoreEffect::Reply { reply, result } => reply.deliver(result),
             StoreEffect::ProposeSplit(_) => {}
             StoreEffect::Report(_) => {}

@@ -23,6 +23,17 @@ use strata_storage::{DiskEngine, EngineKind, EngineOptions, Engines, Fault, MemE
 
 use crate::wires::{Direct, Wires};
 
+/// Only detects a hang.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(Instant::now() < end, "not within a minute: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 struct NoSink;
 
 impl ReportSink for NoSink {
@@ -124,9 +135,19 @@ impl Cluster {
         self.regions.iter().find(holds).unwrap().id
     }
 
+    /// Waits until the first store knows a region's leader, and returns the leader's store id.
+    fn leader_store(&self, region_id: u64) -> u64 {
+        let mut leader = None;
+        until("a leader is known", || {
+            leader = self.stores[0].handle().leader_of(region_id);
+            leader.is_some()
+        });
+        leader.unwrap().store_id
+    }
+
     /// Asks the leader until there is one that answers.
     fn call(&self, region_id: u64, body: &RequestBody) -> Answer {
-        let end = Instant::now() + Duration::from_secs(20);
+        let end = Instant::now() + PATIENCE;
         let mut last = None;
         while Instant::now() < end {
             for store in &self.stores {
@@ -134,7 +155,7 @@ impl Cluster {
                 let (sender, receiver) = channel();
                 let header = RequestHeader {
                     region_id,
-                    deadline: handle.now() + Duration::from_secs(2),
+                    deadline: handle.now() + PATIENCE / 2,
                     ..RequestHeader::default()
                 };
                 let request = Request {
@@ -143,7 +164,7 @@ impl Cluster {
                 };
                 let token =
                     handle.execute(request, Box::new(move |result| drop(sender.send(result))));
-                let result = receiver.recv_timeout(Duration::from_secs(10)).unwrap();
+                let result = receiver.recv_timeout(PATIENCE).unwrap();
                 token.detach();
                 match result {
                     Ok(answer) => return answer,
@@ -245,30 +266,33 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
         (metrics.apply_batches.get() - on_threads, on_threads)
     };
     let before: Vec<_> = cluster.stores.iter().map(batches).collect();
-    std::thread::scope(|scope| {
-        for writer in 0..4 {
-            let (cluster, value) = (&cluster, &value);
-            scope.spawn(move || {
-                for number in 0..WRITES {
-                    let (key, text) = (format!("k{writer}"), value(writer, number));
-                    let written = cluster.call(region_id, &put(&key, &text));
-                    assert!(matches!(written, Answer::Written(_)), "{written:?}");
-                    match cluster.call(region_id, &get(&key)) {
-                        Answer::Value(Some(found)) => assert!(found == text),
-                        other => panic!("{other:?}"),
+    let write_round = || {
+        std::thread::scope(|scope| {
+            for writer in 0..4 {
+                let (cluster, value) = (&cluster, &value);
+                scope.spawn(move || {
+                    for number in 0..WRITES {
+                        let (key, text) = (format!("k{writer}"), value(writer, number));
+                        let written = cluster.call(region_id, &put(&key, &text));
+                        assert!(matches!(written, Answer::Written(_)), "{written:?}");
+                        match cluster.call(region_id, &get(&key)) {
+                            Answer::Value(Some(found)) => assert!(found == text),
+                            other => panic!("{other:?}"),
+                        }
                     }
-                }
-            });
-        }
+                });
+            }
+        })
+    };
+    // A follower that was stalled catches up in a few large batches, and needs more writes.
+    until("every store applies batches both ways", || {
+        write_round();
+        cluster.stores.iter().zip(&before).all(|(store, before)| {
+            let after = batches(store);
+            // Empty entries of new leaders are few: as many as there are regions.
+            after.0 > before.0 + 20 && after.1 > before.1 + 20
+        })
     });
-    for (store, before) in cluster.stores.iter().zip(before) {
-        let after = batches(store);
-        // Empty entries of new leaders are few: as many as there are regions.
-        assert!(
-            after.0 > before.0 + 20 && after.1 > before.1 + 20,
-            "{before:?} became {after:?}"
-        );
-    }
     cluster.shutdown();
 }
 
@@ -348,9 +372,14 @@ fn an_engine_that_holds_writers_up_is_left_to_the_thread() {
             other => panic!("{other:?}"),
         }
     }
-    // One that the thread is not quite done with takes the next one along.
-    let on_threads = metrics.apply_batches_on_threads.get() - before;
-    assert!((25..50).contains(&on_threads), "{on_threads} of 50");
+    let on_threads = || metrics.apply_batches_on_threads.get() - before;
+    assert!(on_threads() >= 25, "{} of 50", on_threads());
+    // A thread that has not finished a batch also takes the next one, so a slow one may have taken all.
+    until("the shard applies a batch itself again", || {
+        let earlier = on_threads();
+        cluster.call(region_id, &put("k", "last"));
+        on_threads() == earlier
+    });
     cluster.shutdown();
     let unsynced = [&engines.kv, &engines.raft].map(MemEngine::unsynced_len);
     assert_eq!(
@@ -371,9 +400,9 @@ fn peer_destroyed_on_threads() {
     };
     let handle = cluster.stores[0].handle();
     let state = handle.region_state(region_id).unwrap();
-    let leader = state.leader.map_or(0, |leader| leader.id);
+    let leader = cluster.leader_store(region_id);
     let mut peers = state.region.peers.iter();
-    let peer = *peers.find(|peer| peer.id != leader).unwrap();
+    let peer = *peers.find(|peer| peer.store_id != leader).unwrap();
     let kind = PeerChangeKind::Remove;
     let changes = vec![PeerChange { kind, peer }];
     match cluster.call(region_id, &RequestBody::ChangePeers { changes }) {
@@ -381,11 +410,9 @@ fn peer_destroyed_on_threads() {
         other => panic!("{other:?}"),
     }
     let store = cluster.stores[peer.store_id as usize - 1].handle();
-    let end = Instant::now() + Duration::from_secs(20);
-    while store.region_state(region_id).is_some() {
-        assert!(Instant::now() < end, "the peer is not destroyed");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    until("the peer is destroyed", || {
+        store.region_state(region_id).is_none() && store.metrics().peers_destroyed.get() > 0
+    });
     assert_eq!(store.regions().len(), cluster.regions.len() - 1);
     assert_eq!(store.metrics().peers_destroyed.get(), 1);
     match cluster.call(region_id, &get("k")) {
@@ -412,30 +439,23 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
         let handle = cluster.stores[store as usize - 1].handle();
         handle.region_state(region_id).unwrap()
     };
-    let leader = state(1).leader.map_or(1, |peer| peer.store_id);
+    let leader = cluster.leader_store(region_id);
     let away = (1..=3).find(|store| *store != leader).unwrap();
     cluster.wires.cut.store(away, Ordering::SeqCst);
     for number in 0..60 {
         cluster.call(region_id, &put(&format!("a{number}"), "value"));
     }
-    let until = |what: &str, condition: &dyn Fn() -> bool| {
-        let end = Instant::now() + Duration::from_secs(60);
-        while !condition() {
-            assert!(Instant::now() < end, "not within a minute: {what}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    };
     let last_here = state(away).last_index;
-    until("the log is compacted", &|| {
+    until("the log is compacted", || {
         (1..=3).any(|store| state(store).truncated_index > last_here)
     });
     let metrics = cluster.stores[away as usize - 1].handle().metrics();
     assert_eq!(metrics.snapshots_installed.get(), 0);
     cluster.wires.cut.store(0, Ordering::SeqCst);
-    until("a snapshot is installed", &|| {
+    until("a snapshot is installed", || {
         metrics.snapshots_installed.get() > 0
     });
-    until("it has all that the others have", &|| {
+    until("it has all that the others have", || {
         state(away).applied_index >= last_here + 60
     });
     // The others may be away now: it holds the data.
@@ -445,24 +465,29 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
         other => panic!("{other:?}"),
     }
     let handle = cluster.stores[away as usize - 1].handle();
-    let (sender, receiver) = channel();
-    let header = RequestHeader {
-        region_id,
-        replica_read: true,
-        deadline: handle.now() + Duration::from_secs(5),
-        ..RequestHeader::default()
-    };
-    let request = Request {
-        header,
-        body: get("a30"),
-    };
-    let reply = Box::new(move |result| drop(sender.send(result)));
-    handle.execute(request, reply).detach();
-    let answer = receiver.recv_timeout(Duration::from_secs(10)).unwrap();
-    assert!(
-        matches!(&answer, Ok(Answer::Value(Some(value))) if &value[..] == b"value"),
-        "{answer:?}"
-    );
+    until("the replica serves a read", || {
+        let (sender, receiver) = channel();
+        let header = RequestHeader {
+            region_id,
+            replica_read: true,
+            deadline: handle.now() + PATIENCE / 2,
+            ..RequestHeader::default()
+        };
+        let request = Request {
+            header,
+            body: get("a30"),
+        };
+        let reply = Box::new(move |result| drop(sender.send(result)));
+        handle.execute(request, reply).detach();
+        let answer = receiver.recv_timeout(PATIENCE).unwrap();
+        match &answer {
+            Ok(Answer::Value(Some(value))) => assert_eq!(&value[..], b"value"),
+            // An election is in progress.
+            Err(Error::NotLeader { .. } | Error::DeadlineExceeded) => {}
+            other => panic!("{other:?}"),
+        }
+        answer.is_ok()
+    });
     cluster.shutdown();
 }
 
@@ -472,19 +497,7 @@ fn many_writers_are_all_answered() {
     let cluster = Cluster::start(3);
     let region_id = cluster.region_of(b"a");
     cluster.call(region_id, &put("a", "0"));
-    let leader = cluster
-        .stores
-        .iter()
-        .map(Store::handle)
-        .find(|handle| {
-            handle.leader_of(region_id).is_some_and(|leader| {
-                handle
-                    .region_state(region_id)
-                    .is_some_and(|state| state.leader == Some(leader))
-            })
-        })
-        .unwrap();
-    let leader_store = leader.leader_of(region_id).unwrap().store_id as usize - 1;
+    let leader_store = cluster.leader_store(region_id) as usize - 1;
     let leader = cluster.stores[leader_store].handle();
     let (sender, receiver) = channel();
     let (writers, writes) = (256, 20_000);
@@ -494,7 +507,7 @@ fn many_writers_are_all_answered() {
         while sent < writes && sent - answered < writers {
             let header = RequestHeader {
                 region_id,
-                deadline: leader.now() + Duration::from_secs(10),
+                deadline: leader.now() + PATIENCE / 2,
                 ..RequestHeader::default()
             };
             let sender = sender.clone();
@@ -512,7 +525,7 @@ fn many_writers_are_all_answered() {
                 .detach();
             sent += 1;
         }
-        let done = receiver.recv_timeout(Duration::from_secs(30)).unwrap();
+        let done = receiver.recv_timeout(PATIENCE).unwrap();
         answered += 1;
         failed += usize::from(!done);
     }

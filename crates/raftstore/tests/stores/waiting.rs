@@ -4,7 +4,7 @@
 //! A cluster in memory is cut apart, filled up or stopped while requests are under way; what is
 //! looked at is the answer of each, and what the cluster holds once it is whole again.
 
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use crate::common::*;
@@ -162,6 +162,67 @@ fn writes_beyond_the_uncommitted_limit_are_busy() {
         cluster.release_disk(id);
     }
     written(cluster.put("a", "1"));
+}
+
+/// Sends a put whose deadline is too distant to affect its admission.
+fn send_put(cluster: &mut Cluster, key: &str) -> Receiver<Outcome> {
+    let region_id = cluster.region_of(key.as_bytes());
+    let leader = cluster.leader(region_id).unwrap();
+    let mut header = cluster.header(region_id);
+    header.deadline = cluster.now + Duration::from_secs(60);
+    cluster.send_with(leader, header, write(&[(key, Some("1"), 0)]))
+}
+
+#[test]
+fn write_spike_during_a_short_disk_stall_is_not_refused() {
+    let mut cluster = elected(3);
+    for node in cluster.nodes.values_mut() {
+        node.disk_works = false;
+    }
+    let mut answers = Vec::new();
+    for _ in 0..8 {
+        answers.extend((0..200).map(|_| send_put(&mut cluster, "a")));
+        cluster.run(Duration::from_millis(100));
+    }
+    for id in 1..=3 {
+        cluster.release_disk(id);
+    }
+    for answer in &answers {
+        written(cluster.wait(answer));
+    }
+}
+
+#[test]
+fn queued_write_is_refused_after_max_write_wait_and_never_executed() {
+    let max_write_wait = Duration::from_secs(1);
+    let options = StoreOptions {
+        max_write_wait,
+        ..StoreOptions::default()
+    };
+    let mut cluster = Cluster::new(3, options);
+    cluster.elect_all();
+    for node in cluster.nodes.values_mut() {
+        node.disk_works = false;
+    }
+    // Fills the write window, so that the next write is queued instead of proposed.
+    let proposed: Vec<_> = (0..1000).map(|_| send_put(&mut cluster, "a")).collect();
+    cluster.run(Duration::from_millis(600));
+    let begin = cluster.now;
+    let queued = send_put(&mut cluster, "a2");
+    let error = refused(cluster.wait(&queued));
+    assert!(matches!(error, Error::ServerIsBusy { .. }), "{error:?}");
+    let waited = cluster.now - begin;
+    assert!(
+        (max_write_wait..=max_write_wait + TICK).contains(&waited),
+        "{waited:?}"
+    );
+    for id in 1..=3 {
+        cluster.release_disk(id);
+    }
+    for answer in &proposed {
+        written(cluster.wait(answer));
+    }
+    assert_eq!(cluster.get("a2"), None);
 }
 
 /// Whatever happens to a store, each request gets one answer: dropping it answers too. A

@@ -51,7 +51,7 @@ use crate::request::pending::PendingRequest;
 use crate::request::{PeerChange, PeerChangeKind, Request, RequestBody};
 
 use region::change_region;
-pub(crate) use region::is_joint;
+pub use region::is_joint;
 
 pub(crate) use region::check_changes;
 

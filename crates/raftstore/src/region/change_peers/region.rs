@@ -44,7 +44,7 @@ pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeFaul
 }
 
 /// True while a region has a joint membership.
-pub(crate) fn is_joint(region: &Region) -> bool {
+pub fn is_joint(region: &Region) -> bool {
     region.peers.iter().any(|peer| {
         matches!(
             peer.role(),

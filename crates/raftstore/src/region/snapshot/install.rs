@@ -91,12 +91,12 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Whether the next Ready may be taken. One with a snapshot must wait until all earlier Readys are
-    /// synced and all entries handed to apply are applied.
+    /// synced and all their committed entries are applied.
     pub(crate) fn may_take_ready(&self) -> bool {
         match &self.install {
             Some(install) => !install.bars_readys(),
             None => {
-                let is_applied = self.applying_index == self.apply_state.applied_index;
+                let is_applied = self.applicable_index == self.apply_state.applied_index;
                 !self.raft.has_snapshot() || self.unsynced.is_empty() && is_applied
             }
         }

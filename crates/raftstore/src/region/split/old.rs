@@ -91,6 +91,13 @@ impl<E: Engine> Peer<E> {
                     region: Some((**region).clone()),
                     leader: Some(*peer),
                     term: BOOTSTRAP_TERM,
+                    // Nothing is known of the followers, so no learner may be promoted yet.
+                    pending_peers: region
+                        .peers
+                        .iter()
+                        .filter(|other| other.id != peer.id)
+                        .copied()
+                        .collect(),
                     ..RegionHeartbeatRequest::default()
                 });
             context.out.reports.extend(reports);

@@ -1,8 +1,8 @@
 //! Measures a region, and finds keys to split it at if it is too large.
 //!
-//! Sizes are the engine's estimates, which need no read of the data. A split key is found by bisection: the
-//! range between two existing keys is halved until the part in front of the middle has the wanted size. Both
-//! ends are existing keys, so a common prefix costs no steps.
+//! Sizes are the engine's estimates, which need no read of the data but count deleted data until it is
+//! compacted. So a region that looks too large is measured again by its [`live_spans`]. Their bytes alone
+//! decide whether and where it is split.
 //!
 //! A split key is the encoding of a key wherever there is one between two neighbours, because clients of
 //! transactions decode it. Between two plain keys with the same first eight bytes there is none, and the key
@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
-use strata_storage::{Cf, Direction, Engine, EngineError, keys};
+use strata_storage::{Cf, Engine, EngineError, LiveSpan, keys, live_spans};
 
 use super::region::MAX_SPLIT_KEYS;
 
@@ -20,13 +20,10 @@ const DATA: [Cf; 5] = [Cf::Raw, Cf::Raw2, Cf::Default, Cf::Lock, Cf::Write];
 const KEYED: [Cf; 2] = [Cf::Raw, Cf::Raw2];
 /// Size of the parts in percent of the limit, so that they need no further split soon.
 const PART_PERCENT: u64 = 75;
-/// Most steps of the bisection for a split key.
-const HALVINGS: usize = 256;
-/// Most deleted keys that a search for an existing one skips, because other jobs of the worker wait. If more
-/// are next to each other, the region is measured again later, when the engine may have compacted them.
-const DELETED_MAX: u64 = 1_000_000;
-/// Bytes after the common prefix of two keys that are compared as numbers.
-const COMPARED_BYTES: usize = 15;
+/// No part is smaller than the intended size divided by this: regions are never merged.
+const SMALLEST_PART: u64 = 4;
+/// Live spans for each part, which sets the precision of a split.
+const SPANS_PER_PART: u64 = 16;
 
 /// Size of a region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,53 +44,50 @@ pub(crate) fn measure<E: Engine>(
 ) -> Result<Measured, EngineError> {
     let (start, end) = keys::data_range(&region.start_key, &region.end_key);
     let bytes = bytes_between(kv, &start, &end)?;
-    let mut cuts = Vec::new();
-    let gave_up = match find_cuts(kv, region, (&start, &end), (bytes, bytes_max), &mut cuts) {
-        Err(EngineError::TooManyDeleted { .. }) => true,
-        found => {
-            found?;
-            false
-        }
-    };
-    Ok(Measured {
+    let mut measured = Measured {
         bytes,
-        cuts,
-        gave_up,
-    })
+        ..Measured::default()
+    };
+    if bytes > bytes_max {
+        let spans = parts(bytes, bytes_max) * SPANS_PER_PART;
+        match live_spans(kv, &KEYED, (&start, &end), spans) {
+            Err(EngineError::TooManyDeleted { .. }) => measured.gave_up = true,
+            spans => measured.cuts = find_cuts(&spans?, bytes_max),
+        }
+    }
+    Ok(measured)
 }
 
-fn find_cuts<E: Engine>(
-    kv: &E,
-    region: &Region,
-    (start, end): (&[u8], &[u8]),
-    (bytes, bytes_max): (u64, u64),
-    cuts: &mut Vec<Bytes>,
-) -> Result<(), EngineError> {
-    if bytes <= bytes_max {
-        return Ok(());
+/// Into how many parts a region is split that has more than `bytes_max` bytes.
+fn parts(bytes: u64, bytes_max: u64) -> u64 {
+    let part = (bytes_max * PART_PERCENT / 100).max(1);
+    bytes.div_ceil(part).clamp(2, MAX_SPLIT_KEYS as u64 + 1)
+}
+
+fn find_cuts(spans: &[LiveSpan], bytes_max: u64) -> Vec<Bytes> {
+    let mut rest: u64 = spans.iter().map(|span| span.bytes).sum();
+    if rest <= bytes_max {
+        return Vec::new();
     }
-    // Only once for all split keys, as many deleted keys may be in front of the first one.
-    let first = nearest(kv, (start, end), Direction::Forward)?;
-    let last = nearest(kv, (start, end), Direction::Backward)?;
-    if let (Some(first), Some(last)) = (first, last) {
-        let part = (bytes_max * PART_PERCENT / 100).max(1);
-        let parts = bytes.div_ceil(part).clamp(2, MAX_SPLIT_KEYS as u64 + 1);
-        for number in 1..parts {
-            let place = middle_of(
-                kv,
-                (&first, &last),
-                bytes / parts * number,
-                bytes / parts / 8,
-            )?;
-            let Some(cut) = boundary_at(kv, start, &place, end)? else {
-                continue;
-            };
-            if cut > region.start_key && cuts.last().is_none_or(|last| cut > *last) {
-                cuts.push(cut);
-            }
+    let parts = parts(rest, bytes_max);
+    let smallest = (rest / parts).min(bytes_max) / SMALLEST_PART;
+    let (mut cuts, mut part) = (Vec::new(), 0);
+    for (span, next) in spans.iter().zip(&spans[1..]) {
+        (part, rest) = (part + span.bytes, rest - span.bytes);
+        let parts_left = parts - cuts.len() as u64;
+        let is_full = part + next.bytes / 2 >= (part + rest) / parts_left;
+        if parts_left > 1
+            && is_full
+            && part.min(rest) >= smallest
+            && let Some(before) = keys::parse_data_key(&span.last)
+            && let Some(after) = keys::parse_data_key(&next.first)
+            && let Some(cut) = keys::boundary_between(before, after)
+        {
+            cuts.push(Bytes::from(cut));
+            part = 0;
         }
     }
-    Ok(())
+    cuts
 }
 
 fn bytes_between<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
@@ -102,93 +96,11 @@ fn bytes_between<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> Result<u64, Eng
         .sum()
 }
 
-/// An engine key between `first` and `last` with about `target_bytes` between `first` and itself.
-fn middle_of<E: Engine>(
-    kv: &E,
-    (first, last): (&[u8], &[u8]),
-    target_bytes: u64,
-    tolerance: u64,
-) -> Result<Vec<u8>, EngineError> {
-    let (mut low, mut high) = (first.to_vec(), last.to_vec());
-    for _ in 0..HALVINGS {
-        let Some(middle) = halfway(&low, &high) else {
-            break;
-        };
-        let before = bytes_between(kv, first, &middle)?;
-        if before.abs_diff(target_bytes) <= tolerance {
-            return Ok(middle);
-        }
-        // Moves one end to the existing key next to the middle.
-        if before < target_bytes {
-            let found = nearest(kv, (&middle, &high), Direction::Forward)?;
-            low = found.unwrap_or_else(|| high.clone());
-        } else {
-            let found = nearest(kv, (&low, &middle), Direction::Backward)?;
-            high = found.unwrap_or_else(|| low.clone());
-        }
-    }
-    Ok(high)
-}
-
-/// A key after `low` and not after `high`, halfway between them; `None` if their compared bytes are equal.
-fn halfway(low: &[u8], high: &[u8]) -> Option<Vec<u8>> {
-    let common = low
-        .iter()
-        .zip(high)
-        .take_while(|(one, other)| one == other)
-        .count();
-    let number = |key: &[u8]| {
-        let rest = key[common..].iter().copied().chain(std::iter::repeat(0));
-        rest.take(COMPARED_BYTES)
-            .fold(0u128, |sum, byte| sum << 8 | u128::from(byte))
-    };
-    let (from, to) = (number(low), number(high));
-    let between = from + to.checked_sub(from)?.div_ceil(2);
-    let digits = &between.to_be_bytes()[16 - COMPARED_BYTES..];
-    (between > from).then(|| [&low[..common], digits].concat())
-}
-
-/// The boundary in front of the first key from `place` on; `None` if the range has no key before or after
-/// it.
-fn boundary_at<E: Engine>(
-    kv: &E,
-    start: &[u8],
-    place: &[u8],
-    end: &[u8],
-) -> Result<Option<Bytes>, EngineError> {
-    let Some(behind) = nearest(kv, (place, end), Direction::Forward)? else {
-        return Ok(None);
-    };
-    let Some(before) = nearest(kv, (start, &behind), Direction::Backward)? else {
-        return Ok(None);
-    };
-    let compared = keys::parse_data_key(&before).zip(keys::parse_data_key(&behind));
-    let cut = compared.and_then(|(before, behind)| keys::boundary_between(before, behind));
-    Ok(cut.map(Bytes::from))
-}
-
-/// The first key of a range, or its last one.
-fn nearest<E: Engine>(
-    kv: &E,
-    (start, end): (&[u8], &[u8]),
-    direction: Direction,
-) -> Result<Option<Vec<u8>>, EngineError> {
-    let mut found: Vec<Bytes> = Vec::new();
-    for cf in KEYED.into_iter().filter(|_| start < end) {
-        found.extend(kv.nearest_key(cf, (start, end), direction, DELETED_MAX)?);
-    }
-    let nearest = match direction {
-        Direction::Forward => found.into_iter().min(),
-        Direction::Backward => found.into_iter().max(),
-    };
-    Ok(nearest.map(Vec::from))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use strata_proto::metapb::Peer;
-    use strata_storage::{Durability, MemEngine, WriteBatch};
+    use strata_storage::{Durability, EngineOptions, MemEngine, RocksEngine, WriteBatch};
 
     fn region(start: &str, end: &str) -> Region {
         Region {
@@ -249,6 +161,59 @@ mod tests {
                 "{cut:?}"
             );
         }
+    }
+
+    /// 8 MB in keys 0 to 7,999, of which `deleted` are still in the tables. Returns the numbers of live keys
+    /// in each part after a split at 2 MB.
+    fn parts_after_deleting(deleted: std::ops::Range<usize>) -> Vec<usize> {
+        use rand::{RngCore as _, SeedableRng as _};
+        let directory = tempfile::tempdir().unwrap();
+        let kv = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+        let key = |n: usize| keys::data_key(format!("log/{n:08}").as_bytes());
+        let (mut batch, mut random) =
+            (WriteBatch::new(), rand_chacha::ChaCha8Rng::seed_from_u64(1));
+        for n in 0..8000 {
+            let mut value = vec![0; 1000];
+            random.fill_bytes(&mut value);
+            batch.put(Cf::Raw, key(n), value);
+        }
+        kv.write(&batch, Durability::Synced).unwrap();
+        batch.clear();
+        batch.delete_range(Cf::Raw, key(deleted.start), key(deleted.end));
+        kv.write(&batch, Durability::Unsynced).unwrap();
+        let Measured { bytes, cuts, .. } = measure(&kv, &region("", ""), 2_000_000).unwrap();
+        assert!(bytes > 8_000_000, "{bytes}");
+        let mut parts = vec![0; cuts.len() + 1];
+        for n in (0..8000).filter(|n| !deleted.contains(n)) {
+            parts[cuts.partition_point(|cut| keys::data_key(cut) <= key(n))] += 1;
+        }
+        parts
+    }
+
+    #[test]
+    fn deleted_data_neither_causes_nor_places_a_split() {
+        for deleted in [0..7000, 1..7001, 500..7500, 1000..8000] {
+            assert_eq!(parts_after_deleting(deleted), [1000]);
+        }
+        for deleted in [0..4000, 1..4001, 2000..6000, 3999..7999] {
+            let parts = parts_after_deleting(deleted);
+            let are_even = parts.iter().all(|keys| (1100..1600).contains(keys));
+            assert!(parts.len() == 3 && are_even, "{parts:?}");
+        }
+    }
+
+    #[test]
+    fn small_neighbor_of_a_large_value_gets_no_region_of_its_own() {
+        let kv = engine(["a", "z"].map(str::to_owned).into_iter());
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raw, keys::data_key(b"m"), vec![0; 100_000]);
+        kv.write(&batch, Durability::Unsynced).unwrap();
+        assert!(
+            measure(&kv, &region("", ""), 10_000)
+                .unwrap()
+                .cuts
+                .is_empty()
+        );
     }
 
     #[test]

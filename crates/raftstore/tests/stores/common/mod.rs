@@ -57,6 +57,8 @@ pub struct Node {
     pub apply_works: bool,
     /// The kv engine is written only while this holds.
     pub data_works: bool,
+    /// Log entries are fetched only while this holds.
+    pub fetches_work: bool,
     pub held: VecDeque<StoreEffect>,
     pub workers: Workers<MemEngine>,
     /// Jobs are done only while this holds.
@@ -143,6 +145,7 @@ impl Cluster {
             disk_works: true,
             apply_works: true,
             data_works: true,
+            fetches_work: true,
             held: VecDeque::new(),
             workers,
             jobs_work: true,
@@ -253,6 +256,11 @@ impl Cluster {
                 queue.push_back((id, StoreEvent::DataWritten(write)));
             }
             StoreEffect::Read(task) => queue.push_back((id, StoreEvent::Serve(task))),
+            StoreEffect::FetchLog(_) if !node.fetches_work => node.held.push_back(effect),
+            StoreEffect::FetchLog(fetch) => {
+                let log = Box::new(fetch.run(&node.engines.raft));
+                queue.push_back((id, StoreEvent::LogFetched(log)));
+            }
             StoreEffect::Reply { reply, result } => reply.deliver(result),
             StoreEffect::Report(reports) => self.reports.extend(reports),
             StoreEffect::ProposeSplit(split) => self.splits.push(split),
@@ -360,7 +368,7 @@ impl Cluster {
         self.release(id);
     }
 
-    fn release(&mut self, id: u64) {
+    pub fn release(&mut self, id: u64) {
         let mut queue = VecDeque::new();
         while let Some(effect) = self.nodes.get_mut(&id).unwrap().held.pop_front() {
             self.carry_out(id, effect, &mut queue);

@@ -117,6 +117,12 @@ fn leaders_report_their_regions() {
             .iter()
             .all(|one| one.leader.is_some() && one.term > 5)
     );
+    assert_eq!(cluster.reports[0].pending_peers.len(), 2);
+    cluster.run(Duration::from_millis(200));
+    cluster
+        .reports
+        .retain(|report| report.pending_peers.is_empty());
+    assert_eq!(leaders(&cluster), all, "when the followers have caught up");
     cluster.reports.clear();
     cluster.run(Duration::from_secs(4));
     assert!(cluster.reports.is_empty(), "nothing changed");

@@ -13,6 +13,7 @@ use strata_raftstore::{
 use strata_storage::Engines;
 
 mod leaders;
+mod log_fetch;
 mod reads;
 mod time_to_live;
 mod write_stages;

@@ -235,3 +235,52 @@ fn clock_entry_does_not_meet_a_newer_leader_in_one_drain() {
         other => panic!("{other:?}"),
     }
 }
+
+#[test]
+fn expired_data_advances_the_clock_of_an_idle_region_once() {
+    use strata_storage::{ExpiredRange, KeyRange, keys, read_durable_apply_state};
+    let mut cluster = cluster(3);
+    let region_id = cluster.region_of(b"a");
+    written(cluster.call(region_id, write(&[("a", Some("1"), 1)])));
+    let leader = cluster.leader(region_id).unwrap();
+    let follower = leader % 3 + 1;
+    let expired_at_ms = clock_of(&cluster, leader, region_id) + 1000;
+    cluster.run(Duration::from_secs(2));
+    // Returns the regions that need a clock entry, and whether the expiry is durable.
+    let round = |cluster: &Cluster, id: u64, is_due| {
+        let (start, end) = keys::data_range(b"a", b"b");
+        let range = KeyRange { start, end };
+        let expired = [ExpiredRange {
+            range,
+            expired_at_ms,
+            is_due,
+        }];
+        let (kv, core) = (&cluster.nodes[&id].engines.kv, &cluster.nodes[&id].core);
+        let behind = strata_raftstore::ClockPublisher::default().publish(
+            kv,
+            core.directory().load(),
+            &expired,
+        );
+        let state = read_durable_apply_state(kv, region_id).unwrap().unwrap();
+        (
+            Vec::from_iter(behind.unwrap()),
+            state.region_clock_ms >= expired_at_ms,
+        )
+    };
+    assert_eq!(round(&cluster, leader, true), (vec![region_id], false));
+    assert_eq!(round(&cluster, follower, true), (vec![], false));
+    for id in [follower, leader] {
+        cluster.event(id, StoreEvent::AdvanceClock { region_id });
+        cluster.run(Duration::from_millis(300));
+        let proposals = cluster.nodes[&id].core.metrics().clock_proposals.get();
+        assert_eq!(proposals, u64::from(id == leader));
+    }
+    for id in 1..=3 {
+        assert_eq!(
+            round(&cluster, id, false),
+            (vec![], false),
+            "not worth a flush"
+        );
+        assert_eq!(round(&cluster, id, true), (vec![], true));
+    }
+}

@@ -1,0 +1,190 @@
+//! A pool of threads for jobs that wait for the disk.
+//!
+//! Most such jobs hit the page cache and take less time than a context switch. So only one thread is being
+//! woken at a time, and it wakes the next if jobs remain once it runs. While the processors are busy, few
+//! threads take many jobs each; while threads wait for the disk, the whole pool is soon at work. Threads are
+//! started on demand, and the one that went idle last is woken first.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use slog::Logger;
+
+use super::threads::PanicGuard;
+
+/// Name and limits of a pool.
+pub(super) struct PoolOptions {
+    pub name: &'static str,
+    pub threads_max: usize,
+    /// Most jobs that wait for a thread.
+    pub queue_max: usize,
+}
+
+/// See the module. Dropping it stops it.
+pub(super) struct Pool<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    options: PoolOptions,
+    run: Box<dyn Fn(T) + Send + Sync>,
+    logger: Logger,
+    state: Mutex<State<T>>,
+}
+
+struct State<T> {
+    queue: VecDeque<T>,
+    threads: Vec<JoinHandle<()>>,
+    /// What each idle thread waits on.
+    idle: Vec<Arc<Condvar>>,
+    /// A thread was woken or started, and has not looked at the queue yet.
+    is_waking: bool,
+    is_stopped: bool,
+}
+
+impl<T: Send + 'static> Pool<T> {
+    /// Starts the first thread, so that jobs run even if the system refuses further ones.
+    pub fn start(
+        options: PoolOptions,
+        logger: &Logger,
+        run: impl Fn(T) + Send + Sync + 'static,
+    ) -> std::io::Result<Self> {
+        let shared = Arc::new(Shared {
+            options,
+            run: Box::new(run),
+            logger: logger.clone(),
+            state: Mutex::new(State {
+                queue: VecDeque::new(),
+                threads: Vec::new(),
+                idle: Vec::new(),
+                is_waking: false,
+                is_stopped: false,
+            }),
+        });
+        shared.spawn(&mut shared.state.lock())?;
+        Ok(Pool(shared))
+    }
+
+    /// Queues a job, or returns it if the queue is full. A stopped pool drops it.
+    pub fn push(&self, job: T) -> Result<(), T> {
+        let mut state = self.0.state.lock();
+        if state.queue.len() >= self.0.options.queue_max {
+            return Err(job);
+        }
+        if !state.is_stopped {
+            state.queue.push_back(job);
+            self.0.wake_one(state);
+        }
+        Ok(())
+    }
+}
+
+impl<T> Pool<T> {
+    /// Drops the queued jobs, and waits for the running ones.
+    pub fn stop(&self) {
+        let mut state = self.0.state.lock();
+        state.is_stopped = true;
+        for idle in state.idle.drain(..) {
+            idle.notify_one();
+        }
+        let queue = std::mem::take(&mut state.queue);
+        let threads = std::mem::take(&mut state.threads);
+        // A dropped job may respond to its client, which may push another one.
+        drop(state);
+        drop(queue);
+        for thread in threads {
+            // A thread that panicked has ended the process.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl<T> Drop for Pool<T> {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl<T: Send + 'static> Shared<T> {
+    fn wake_one(self: &Arc<Self>, mut state: MutexGuard<'_, State<T>>) {
+        if state.is_waking || state.queue.is_empty() {
+            return;
+        }
+        if let Some(idle) = state.idle.pop() {
+            state.is_waking = true;
+            drop(state);
+            idle.notify_one();
+        } else if state.threads.len() < self.options.threads_max {
+            // On failure the existing threads take the job.
+            let _ = self.spawn(&mut state);
+        }
+    }
+
+    fn spawn(self: &Arc<Self>, state: &mut State<T>) -> std::io::Result<()> {
+        let name = format!("{}-{}", self.options.name, state.threads.len());
+        let (shared, logger) = (self.clone(), self.logger.clone());
+        let thread = std::thread::Builder::new().name(name.clone());
+        state.threads.push(thread.spawn(move || {
+            let _guard = PanicGuard { logger, name };
+            shared.work();
+        })?);
+        state.is_waking = true;
+        Ok(())
+    }
+
+    fn work(self: &Arc<Self>) {
+        let woken = Arc::new(Condvar::new());
+        let mut state = self.state.lock();
+        state.is_waking = false;
+        while !state.is_stopped {
+            if let Some(job) = state.queue.pop_front() {
+                self.wake_one(state);
+                (self.run)(job);
+                state = self.state.lock();
+            } else {
+                state.idle.push(woken.clone());
+                // This condition variable has no spurious wakeups.
+                woken.wait(&mut state);
+                state.is_waking = false;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crossbeam::channel::unbounded;
+
+    use super::*;
+
+    const HANG: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn blocked_jobs_get_a_thread_each_up_to_the_limits() {
+        let ((started, starts), (release, released)) = (unbounded(), unbounded());
+        let options = PoolOptions {
+            name: "test",
+            threads_max: 8,
+            queue_max: 8,
+        };
+        let logger = Logger::root(slog::Discard, slog::o!());
+        let pool = Pool::start(options, &logger, move |job: u32| {
+            started.send(job).unwrap();
+            released.recv_timeout(HANG).unwrap()
+        })
+        .unwrap();
+        let eight_starts = || (0..8).map(|_| starts.recv_timeout(HANG).unwrap()).max();
+        // The first round starts threads, the others wake them.
+        for _ in 0..20 {
+            (0..8).for_each(|job| pool.push(job).unwrap());
+            assert_eq!(eight_starts(), Some(7));
+            (8..16).for_each(|job| pool.push(job).unwrap());
+            assert_eq!(pool.push(16), Err(16));
+            (0..16).for_each(|_| release.send(()).unwrap());
+            assert_eq!(eight_starts(), Some(15));
+        }
+        assert_eq!(pool.0.state.lock().threads.len(), 8);
+    }
+}

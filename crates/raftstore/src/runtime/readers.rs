@@ -1,0 +1,213 @@
+//! The threads that read from disk, so that the threads that run Raft do not.
+//!
+//! Each kind of read has its own pool: long scans cannot starve gets, and clients cannot starve replication
+//! or apply.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use crossbeam::sync::WaitGroup;
+use slog::Logger;
+use strata_storage::{Cf, Engine, Engines, LogFetch};
+
+use super::clock;
+use super::inbox::{Inbox, request_clock_entry};
+use super::pool::{Pool, PoolOptions};
+use super::threads::stop_process;
+use crate::apply::prefetch::{PREFETCH_KEYS_MAX, keys_to_read};
+use crate::error::Error;
+use crate::message::apply::ApplyTask;
+use crate::message::shard::{ShardEvent, shard_of};
+use crate::request::gate::{ReadOutcome, serve_task};
+use crate::request::pending::{ReadClass, ReadTask};
+
+/// Most reads of one class that wait for a thread.
+const READ_QUEUE_MAX: usize = 16 << 10;
+/// Threads for gets: about 30,000 reads a second from a disk that takes a millisecond.
+const POINT_THREADS: usize = 32;
+const PREFETCH_THREADS: usize = 16;
+const LOG_THREADS: usize = 4;
+/// The prefetch for a batch ends after this many bytes of values, or it would evict its own blocks.
+const PREFETCH_BYTES_MAX: usize = 8 << 20;
+
+/// A key that apply will read.
+struct Prefetch {
+    cf: Cf,
+    key: Vec<u8>,
+    /// Bytes read for its batch so far.
+    bytes: Arc<AtomicUsize>,
+    _done: WaitGroup,
+}
+
+/// A read, with its engine snapshot if one was taken already.
+type Read<E> = (Option<<E as Engine>::Snapshot>, Box<ReadTask>);
+
+pub(super) struct Readers<E: Engine> {
+    kv: E,
+    points: Pool<Read<E>>,
+    batches: Pool<Read<E>>,
+    scans: Pool<Read<E>>,
+    prefetches: Pool<Prefetch>,
+    logs: Pool<LogFetch>,
+}
+
+impl<E: Engine> Readers<E> {
+    /// `read_threads` serve scans, and as many serve large batch gets.
+    pub fn start(
+        engines: &Engines<E>,
+        read_threads: usize,
+        inboxes: &[Inbox],
+        logger: &Logger,
+    ) -> std::io::Result<Self> {
+        let options = |name, threads_max, queue_max| PoolOptions {
+            name,
+            threads_max,
+            queue_max,
+        };
+        let client_pool = |name, threads| {
+            let (kv, inboxes, log) = (engines.kv.clone(), inboxes.to_vec(), logger.clone());
+            let run = move |read| serve(&kv, read, &inboxes, &log);
+            Pool::start(options(name, threads, READ_QUEUE_MAX), logger, run)
+        };
+        let (Engines { kv, raft }, shards) = (engines.clone(), inboxes.to_vec());
+        let prefetch = move |job: Prefetch| {
+            // Apply reads the key again, and handles a failure.
+            if job.bytes.load(Relaxed) < PREFETCH_BYTES_MAX
+                && let Ok(Some(value)) = kv.get(job.cf, &job.key)
+            {
+                job.bytes.fetch_add(value.len(), Relaxed);
+            }
+        };
+        let fetch = move |fetch: LogFetch| {
+            let event = ShardEvent::LogFetched(Box::new(fetch.run(&raft)));
+            shards[shard_of(fetch.region_id, shards.len())].event(event);
+        };
+        let prefetches = options("read-apply", PREFETCH_THREADS, PREFETCH_KEYS_MAX);
+        Ok(Readers {
+            kv: engines.kv.clone(),
+            points: client_pool("read-point", POINT_THREADS)?,
+            batches: client_pool("read-batch", read_threads)?,
+            scans: client_pool("read-scan", read_threads)?,
+            prefetches: Pool::start(prefetches, logger, prefetch)?,
+            // The peers bound this queue: one fetch for each member of a region.
+            logs: Pool::start(options("read-log", LOG_THREADS, usize::MAX), logger, fetch)?,
+        })
+    }
+
+    /// Queues a client's read, or refuses it if too many wait.
+    pub fn read(&self, snapshot: Option<E::Snapshot>, task: ReadTask) {
+        let pool = match task.body.class() {
+            ReadClass::Point => &self.points,
+            ReadClass::Batch => &self.batches,
+            ReadClass::Scan => &self.scans,
+        };
+        if let Err((_, task)) = pool.push((snapshot, Box::new(task))) {
+            task.reply.deliver(Err(Error::ServerIsBusy {
+                reason: "too many reads wait for a reader",
+                backoff_ms: 100,
+            }));
+        }
+    }
+
+    /// Reads log entries, and sends them to the region's shard.
+    pub fn fetch_log(&self, fetch: LogFetch) {
+        self.logs.push(fetch).expect("the queue takes every fetch");
+    }
+
+    /// Loads the values that `tasks` will read into the block cache, in parallel, and waits for them.
+    pub fn prefetch(&self, tasks: &[ApplyTask]) {
+        let keys = keys_to_read(tasks);
+        if keys.len() < 2 {
+            return;
+        }
+        let (done, bytes) = (WaitGroup::new(), Arc::new(AtomicUsize::new(0)));
+        for (cf, key) in keys
+            .into_iter()
+            .take_while(|_| bytes.load(Relaxed) < PREFETCH_BYTES_MAX)
+        {
+            if let Ok(value) = self.kv.get_cached(cf, &key) {
+                bytes.fetch_add(value.map_or(0, |value| value.len()), Relaxed);
+                continue;
+            }
+            // If the queue is full, apply reads the key from disk itself.
+            let _ = self.prefetches.push(Prefetch {
+                cf,
+                key,
+                bytes: bytes.clone(),
+                _done: done.clone(),
+            });
+        }
+        done.wait();
+    }
+
+    pub fn stop(&self) {
+        for pool in [&self.points, &self.batches, &self.scans] {
+            pool.stop();
+        }
+        self.prefetches.stop();
+        self.logs.stop();
+    }
+}
+
+fn serve<E: Engine>(kv: &E, (snapshot, task): Read<E>, inboxes: &[Inbox], logger: &Logger) {
+    let snapshot = snapshot.unwrap_or_else(|| kv.snapshot());
+    match serve_task::<E>(clock::monotonic(), &snapshot, *task) {
+        ReadOutcome::Reply { reply, result } => reply.deliver(result),
+        ReadOutcome::NeedsClockEntry(task) => request_clock_entry(&inboxes[task.shard], task),
+        ReadOutcome::Fatal(fault) => stop_process(logger, &fault.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use slog::{Discard, o};
+    use strata_storage::{Cf, Durability, EngineKind, MemEngine, WriteBatch, keys, raw_value};
+
+    use super::*;
+    use crate::request::pending::{Expiry, ReadBody};
+    use crate::request::{Answer, Cancellation, ReadCommand, Reply};
+
+    /// The lease, or the read index, held when the snapshot was taken, and may not hold any more.
+    #[test]
+    fn reader_looks_at_the_snapshot_that_came_with_the_read() {
+        let kv = MemEngine::new(EngineKind::Kv);
+        let put = |value: &[u8]| {
+            let mut batch = WriteBatch::new();
+            let key = keys::raw_key(Default::default(), b"k");
+            batch.put(Cf::Raw, key, raw_value::encode(value, None));
+            kv.write(&batch, Durability::Unsynced).unwrap();
+        };
+        put(b"before");
+        let snapshot = kv.snapshot();
+        put(b"after");
+        let (results, answers) = channel();
+        let task = ReadTask {
+            region: Arc::default(),
+            shard: 0,
+            body: ReadBody::Raw(ReadCommand::BatchGet {
+                space: Default::default(),
+                keys: vec!["k".into()],
+            }),
+            expiry: Expiry::RegionClock,
+            answer_bytes_max: 1 << 20,
+            deadline: Duration::MAX,
+            cancellation: Cancellation::default(),
+            view: Arc::default(),
+            data_epoch: 0,
+            reply: Reply::new(move |result| drop(results.send(result))),
+        };
+        serve(
+            &kv,
+            (Some(snapshot), Box::new(task)),
+            &[],
+            &Logger::root(Discard, o!()),
+        );
+        match answers.recv().unwrap().unwrap() {
+            Answer::Pairs(pairs) => assert_eq!(pairs, [("k".into(), "before".into())]),
+            other => panic!("{other:?}"),
+        }
+    }
+}

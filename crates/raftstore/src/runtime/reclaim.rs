@@ -1,0 +1,84 @@
+//! The thread that frees the space of expired and deleted values, in a round every `expiry_interval`.
+//!
+//! A round finds garbage, advances the region clocks that hold it back, publishes the clocks, and compacts.
+//! A clock that it advances takes effect in the next round. The decisions are in
+//! [`expiry`](crate::store::expiry) and in the engine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, RecvTimeoutError};
+use slog::{Logger, warn};
+use strata_storage::{Engine, Error};
+
+use super::clock::{self, Clock};
+use super::inbox::Inbox;
+use super::threads::stop_process;
+use crate::directory::DirectoryCell;
+use crate::message::shard::{ShardEvent, shard_of};
+use crate::metrics::StoreMetrics;
+use crate::store::expiry::ClockPublisher;
+
+/// Sampling may take this fraction of the interval, so that a start with many tables does not load the disk.
+const SURVEY_PART: u32 = 10;
+/// No compaction starts after this time in a round, so that clocks and samples stay current.
+const COMPACTION_TIME: Duration = Duration::from_secs(60);
+
+pub(super) struct ReclaimThread<E> {
+    pub kv: E,
+    pub directory: Arc<DirectoryCell>,
+    pub inboxes: Vec<Inbox>,
+    pub clock: Clock,
+    pub interval: Duration,
+    /// Closes when the store stops.
+    pub stop: Receiver<()>,
+    pub metrics: Arc<StoreMetrics>,
+    pub logger: Logger,
+}
+
+impl<E: Engine> ReclaimThread<E> {
+    pub fn run(self) {
+        let mut publisher = ClockPublisher::default();
+        while self.runs_after(self.interval) {
+            match self.round(&mut publisher) {
+                Ok(()) => {}
+                // A stopping store cancels flushes and compactions.
+                Err(_) if !self.runs_after(Duration::ZERO) => return,
+                Err(Error::Engine(error)) if !error.is_fatal() => {
+                    warn!(self.logger, "cannot reclaim disk space, will retry"; "reason" => %error);
+                }
+                Err(error) => stop_process(&self.logger, &error.to_string()),
+            }
+        }
+    }
+
+    fn round(&self, publisher: &mut ClockPublisher) -> Result<(), Error> {
+        let mut proceed = self.proceed_for(self.interval / SURVEY_PART);
+        let expired = self
+            .kv
+            .find_garbage(self.clock.now().wall_ms, &mut proceed)?;
+        for region_id in publisher.publish(&self.kv, self.directory.load(), &expired)? {
+            let shard = shard_of(region_id, self.inboxes.len());
+            self.inboxes[shard].event(ShardEvent::AdvanceClock { region_id });
+        }
+        let compactions = self
+            .kv
+            .compact_garbage(&mut self.proceed_for(COMPACTION_TIME))?;
+        self.metrics.reclaim_compactions_total.add(compactions);
+        Ok(())
+    }
+
+    /// True for `time` after its first call, unless the store stops.
+    fn proceed_for(&self, time: Duration) -> impl FnMut() -> bool {
+        let mut end = None;
+        move || {
+            let now = clock::monotonic();
+            now <= *end.get_or_insert(now + time) && self.runs_after(Duration::ZERO)
+        }
+    }
+
+    /// Waits. False as soon as the store stops.
+    fn runs_after(&self, time: Duration) -> bool {
+        self.stop.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
+    }
+}
