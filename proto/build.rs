@@ -28,6 +28,7 @@ fn main() {
         prost_types::FileDescriptorSet::decode(&bytes[..]).expect("descriptors decode");
     tonic_prost_build::configure()
         .bytes(".")
+        .btree_map(".stratapb")
         .codec_path("crate::codec::BoundedCodec")
         // Servers of tests and benchmarks answer few calls.
         .generate_default_stubs(true)

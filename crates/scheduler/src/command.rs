@@ -5,7 +5,7 @@ use prost::Message;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
     AllocateIds, DecideVersion1, PutStore, ReportRegion, ReportRegions, ReserveTimestamps,
-    SystemRequest, SystemResponse, Version1Use, system_request::Body,
+    StoreList, SystemRequest, SystemResponse, Version1Use, system_request::Body,
 };
 
 /// Why a command had no effect.
@@ -40,6 +40,11 @@ pub fn reserve_timestamps(until_ms: u64) -> Bytes {
 /// Records a store.
 pub fn put_store(store: Store) -> Bytes {
     request(Body::PutStore(PutStore { store: Some(store) }))
+}
+
+/// Replaces the store list of the preceding version; the response holds the list in force.
+pub(crate) fn replace_stores(list: StoreList) -> Bytes {
+    request(Body::ReplaceStores(list))
 }
 
 /// Records a region whose range or peers changed.

@@ -3,10 +3,11 @@
 //! Load     [`Lead::new`] starts with the replicated state of region 1.
 //! Report   [`Lead::on_reports`] takes the reports of a store. Differences from the replicated state are
 //!          returned as [`Update`]s, each to be replicated as one command.
-//! Written  [`Lead::written`] takes the outcome of each. Only then does the directory change, so that
+//! Written  [`Lead::on_response`] takes the outcome of each. Only then does the directory change, so that
 //!          look-ups find replicated regions only. A failed update is repeated with the next report of the
 //!          region or store. Changes that were reported during a successful write are written next, at
 //!          once.
+//! Tick     [`Lead::tick`] updates the store list and runs the scheduling policies.
 //! End      The object is dropped at the end of the term, as another leader may write then.
 //!
 //! Invariants
@@ -21,15 +22,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::stratapb::{ClusterDecisions, RegionReports, Version1Use};
-use strata_raftstore::SPLIT_LEVEL;
+use strata_proto::stratapb::{
+    ClusterDecisions, RegionReports, RegionReportsReply, StalePeer, StoreList, Version1Use,
+};
+use strata_raftstore::{MEMBERSHIP_LEVEL, SPLIT_LEVEL};
 
-use crate::command::{decide_version1, put_store, report_region, report_regions};
+use crate::command::{
+    Response, allocate_ids, decide_version1, put_store, replace_stores, report_region,
+    report_regions,
+};
 use crate::directory::{Directory, ReportRefused, ReportVerdict};
 use crate::level::{decisions, is_left_out, record_of};
 use crate::lookup::choose_leader;
-use crate::records::SystemState;
+use crate::records::{SYSTEM_REGION_ID, SystemState};
 use crate::reports::Reports;
+use crate::schedule::{Schedule, Settings};
+use crate::stores::Stores;
 
 /// Most regions that are replicated in one step.
 const REGIONS_IN_UPDATE: usize = 256;
@@ -43,6 +51,10 @@ pub enum Update {
     Store(Box<Store>),
     /// What keys of API v1 are.
     Version1(Version1Use),
+    /// The next store list.
+    Stores(StoreList),
+    /// One peer id for each mention of an operator, by its region and number.
+    PeerIds(Vec<(u64, u64)>),
 }
 
 impl Update {
@@ -56,6 +68,8 @@ impl Update {
             },
             Update::Store(store) => put_store((**store).clone()),
             Update::Version1(requested) => decide_version1(*requested),
+            Update::Stores(list) => replace_stores(list.clone()),
+            Update::PeerIds(operators) => allocate_ids(operators.len() as u32),
         }
     }
 }
@@ -69,6 +83,8 @@ impl fmt::Display for Update {
             }
             Update::Store(store) => write!(f, "store {}", store.id),
             Update::Version1(_) => f.write_str("what keys of API v1 are"),
+            Update::Stores(list) => write!(f, "version {} of the store list", list.version),
+            Update::PeerIds(_) => f.write_str("peer ids"),
         }
     }
 }
@@ -82,6 +98,8 @@ pub struct ReportOutcome {
     pub updates: Vec<Update>,
     /// The decisions for all stores.
     pub decisions: ClusterDecisions,
+    /// The response, to which the driver adds the decisions and its term.
+    pub reply: RegionReportsReply,
 }
 
 /// Result of an update that was replicated or failed.
@@ -97,9 +115,12 @@ pub struct UpdateOutcome {
 #[derive(Debug)]
 pub struct Lead {
     own_store: u64,
-    directory: Directory,
-    stores: BTreeMap<u64, Store>,
-    reports: Reports,
+    pub(crate) directory: Directory,
+    /// Region 1 as of the last tick.
+    pub(crate) system: Option<Region>,
+    pub(crate) stores: Stores,
+    pub(crate) reports: Reports,
+    pub(crate) schedule: Schedule,
     /// The level that each store reports to follow.
     followed: BTreeMap<u64, u64>,
     /// What keys of API v1 are.
@@ -122,7 +143,9 @@ impl Lead {
         Lead {
             own_store,
             directory: system.directory,
-            stores: system.stores,
+            system: None,
+            stores: Stores::new(system.stores, system.list),
+            schedule: Schedule::default(),
             reports: Reports::new(now, down_time),
             followed: BTreeMap::new(),
             v1: system.v1,
@@ -144,9 +167,26 @@ impl Lead {
         known: &ClusterDecisions,
     ) -> ReportOutcome {
         let (store_id, requested_v1) = (told.store_id, told.wished_v1());
+        let questions = told.regions.iter();
+        let mut reply = RegionReportsReply {
+            stale_peers: questions
+                .filter_map(|report| self.stale_peer(report))
+                .collect(),
+            ..RegionReportsReply::default()
+        };
+        if !self.stores.accepts(store_id, told.condition) {
+            let decisions = self.decisions(members, known);
+            return ReportOutcome {
+                decisions,
+                reply,
+                ..ReportOutcome::default()
+            };
+        }
         let mut updates = Vec::new();
-        if let Some(store) = told.store.as_ref().filter(|store| store.id == store_id) {
-            let before = self.stores.get(&store_id);
+        if let Some(store) = told.store.as_ref().filter(|store| store.id == store_id)
+            && !self.stores.has_list()
+        {
+            let before = self.stores().get(&store_id);
             let record = record_of(before, store, known.level);
             // A store that may have been left out is alive: its record is written again.
             let is_news = before != Some(&record) || self.leaving.contains(&store_id);
@@ -159,6 +199,19 @@ impl Lead {
         let fresh = self
             .reports
             .on_report(now, store_id, store, stats, told.regions);
+        self.reports.on_condition(store_id, told.condition);
+        for pin in told.pinned {
+            if self.directory.by_id(pin.region_id).is_some() {
+                self.schedule.pin(now, pin);
+            }
+        }
+        (reply.steps, reply.is_scheduling) = self.schedule.take_steps(now, store_id);
+        if told
+            .condition
+            .is_some_and(|condition| condition.catching_up)
+        {
+            reply.lagging_region_id = self.lagging_region(now, store_id).unwrap_or(0);
+        }
         let mut changed = Vec::new();
         for region in fresh.iter().filter_map(|report| report.region.as_ref()) {
             if self.begin_region(region) {
@@ -180,30 +233,70 @@ impl Lead {
             fresh,
             updates,
             decisions,
+            reply,
         }
     }
 
-    /// A store requests a use of API v1 keys. The first request decides.
-    fn decide_v1(&mut self, requested: Version1Use) -> Option<Update> {
-        let undecided = Version1Use::Undecided;
-        if requested == undecided || self.v1 != undecided || self.writing_v1 {
-            return None;
-        }
-        if self.proposed_v1 == undecided {
-            self.proposed_v1 = requested;
-        }
-        self.writing_v1 = true;
-        Some(Update::Version1(self.proposed_v1))
+    fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
+        self.unreported_region(now)
+            .or_else(|| self.reports.lagging_region(now, store_id))
     }
 
-    /// Takes the outcome of an update. `is_done`: it was replicated in this term; false: it failed, or its
-    /// outcome is unknown.
+    /// A region whose first report of this term is still expected.
+    pub(crate) fn unreported_region(&self, now: Duration) -> Option<u64> {
+        let mut ids = self.directory.iter().map(|region| region.id);
+        self.reports
+            .is_new(now)
+            .then(|| ids.find(|id| self.reports.region(*id).is_none()))?
+    }
+
+    /// Responds to a peer without a leader, if a newer membership excludes it.
+    fn stale_peer(&self, question: &RegionHeartbeatRequest) -> Option<StalePeer> {
+        let asked = question
+            .region
+            .as_ref()
+            .filter(|_| question.leader.is_none())?;
+        let peer = question.down_peers.first()?.peer?;
+        let known = match asked.id {
+            SYSTEM_REGION_ID => self.system.as_ref(),
+            id => self.directory.by_id(id),
+        }?;
+        let is_newer = known.region_epoch?.conf_ver > asked.region_epoch?.conf_ver;
+        (is_newer && known.peers.iter().all(|member| member.id != peer.id)).then_some(StalePeer {
+            region_id: known.id,
+            epoch: known.region_epoch,
+            peer: Some(peer),
+        })
+    }
+
+    /// Does the periodic work. `system`: region 1 as this store has applied it; `in_use`: the cluster's level.
+    pub fn tick(
+        &mut self,
+        now: Duration,
+        settings: &Settings,
+        system: Region,
+        in_use: u64,
+    ) -> Vec<Update> {
+        self.system = Some(system);
+        let may_list =
+            in_use >= MEMBERSHIP_LEVEL && self.writing_stores.is_empty() && self.leaving.is_empty();
+        let ids = self.run_round(now, settings);
+        let list = may_list.then(|| self.maintain_stores(now, settings));
+        ids.into_iter().chain(list.flatten()).collect()
+    }
+
+    /// Takes the response to an update; `None`: it failed, or its outcome is unknown.
     ///
     /// # Panics
-    /// If the update is not one under way.
-    pub fn written(&mut self, update: Update, is_done: bool) -> UpdateOutcome {
+    /// If the update is not in flight.
+    pub fn on_response(&mut self, update: Update, response: Option<Response>) -> UpdateOutcome {
         let mut written = UpdateOutcome::default();
+        let is_done = response.is_some();
         match update {
+            Update::Stores(_) => self.stores.on_response(response),
+            Update::PeerIds(operators) => self
+                .schedule
+                .on_ids(&operators, response.map(|response| response.first_id)),
             Update::Regions(regions) => {
                 let ids: Vec<u64> = regions.iter().map(|region| region.id).collect();
                 for region in regions {
@@ -226,7 +319,7 @@ impl Lead {
                 assert!(was_written, "store {} was not being written", store.id);
                 if is_done {
                     self.leaving.remove(&store.id);
-                    self.stores.insert(store.id, *store);
+                    self.stores.put(*store);
                 }
             }
             Update::Version1(requested) => {
@@ -243,6 +336,19 @@ impl Lead {
             }
         }
         written
+    }
+
+    /// A store requests a use of API v1 keys. The first request decides.
+    fn decide_v1(&mut self, requested: Version1Use) -> Option<Update> {
+        let undecided = Version1Use::Undecided;
+        if requested == undecided || self.v1 != undecided || self.writing_v1 {
+            return None;
+        }
+        if self.proposed_v1 == undecided {
+            self.proposed_v1 = requested;
+        }
+        self.writing_v1 = true;
+        Some(Update::Version1(self.proposed_v1))
     }
 
     /// The newest reports of these regions, if they differ from the directory and are not being written.
@@ -273,7 +379,7 @@ impl Lead {
         members: impl IntoIterator<Item = u64>,
         known: &ClusterDecisions,
     ) -> ClusterDecisions {
-        let decided = decisions(members, &self.stores, &self.followed);
+        let decided = decisions(members, self.stores(), &self.followed);
         ClusterDecisions {
             level: decided.level.max(known.level),
             in_use: decided.in_use.max(known.in_use),
@@ -281,6 +387,7 @@ impl Lead {
                 Version1Use::Undecided => known.v1,
                 decided => decided.into(),
             },
+            stores: self.stores.list().cloned(),
             ..decided
         }
     }
@@ -305,7 +412,7 @@ impl Lead {
     /// The stores as they are replicated, by id.
     #[must_use]
     pub fn stores(&self) -> &BTreeMap<u64, Store> {
-        &self.stores
+        self.stores.by_id()
     }
 
     /// What stores have reported in this term.
@@ -336,7 +443,7 @@ impl Lead {
 
     /// Whether a store is left out, or may be.
     pub(crate) fn may_be_left_out(&self, store_id: u64) -> bool {
-        self.leaving.contains(&store_id) || self.stores.get(&store_id).is_some_and(is_left_out)
+        self.leaving.contains(&store_id) || self.stores().get(&store_id).is_some_and(is_left_out)
     }
 
     pub(crate) fn own_store(&self) -> u64 {
@@ -348,9 +455,15 @@ impl Lead {
 pub(crate) mod tests {
     use super::*;
     use crate::directory::tests::region;
-    use crate::leave_out::LeaveOutRefused;
     use crate::level::set_level;
     use crate::machine::tests::Records;
+    use crate::stores::LeaveOutRefused;
+
+    impl Lead {
+        fn written(&mut self, update: Update, is_done: bool) -> UpdateOutcome {
+            self.on_response(update, is_done.then(Response::default))
+        }
+    }
 
     const NOW: Duration = Duration::from_secs(5);
 

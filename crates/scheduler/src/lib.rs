@@ -7,6 +7,9 @@
 //!              both anew.
 //! Look-ups     [`Directory`] finds regions by key or id; [`Lead::leader`] returns the leader for a client,
 //!              or none if the client has to wait.
+//! Stores       `stores` keeps the store list: joins, drains, silence and removal.
+//! Schedule     In `schedule`, policies turn a view of the cluster into operators, whose steps reach each
+//!              store's [`Agent`] in the responses to its reports.
 //!
 //! Invariants
 //! * The directory begins as the bootstrap layout, so that it covers the key space before
@@ -15,30 +18,36 @@
 //!
 //! Elsewhere: the calls that clients make, and forwarding to the leader (crate `server`).
 
+mod agent;
 mod command;
 mod directory;
 mod lead;
-mod leave_out;
 mod level;
 mod lookup;
 mod machine;
 mod oracle;
 mod records;
 mod reports;
+mod schedule;
+mod stores;
 
+pub use agent::{Action, Agent};
 pub use command::{
     CommandError, Response, allocate_ids, decide_version1, put_store, read_response, report_region,
     report_regions, reserve_timestamps,
 };
 pub use directory::{Directory, ReportRefused, ReportVerdict};
 pub use lead::{Lead, ReportOutcome, Update, UpdateOutcome};
-pub use leave_out::{LEFT_OUT_MAX, LeaveOutRefused};
 pub use level::{decisions, is_left_out, level_of, record_of, set_level};
 pub use lookup::choose_leader;
 pub use machine::SchedulerMachine;
 pub use oracle::{Grant, OracleError, TimestampOracle};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState};
 pub use reports::{Reports, StoreReport};
+pub use schedule::{Settings, spread_leaders};
+pub use stores::{
+    ChangeRefused, LEFT_OUT_MAX, LeaveOutRefused, PLACEMENT_LABELS, check_labels, find_record,
+};
 
 #[cfg(test)]
 mod fuzz_tests;

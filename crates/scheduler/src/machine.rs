@@ -7,13 +7,15 @@
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store, StoreState};
-use strata_proto::stratapb::{SystemRequest, SystemResponse, Version1Use, system_request::Body};
+use strata_proto::stratapb::{
+    StoreList, SystemRequest, SystemResponse, Version1Use, system_request::Body,
+};
 use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 
 use crate::directory::{Change, ReportVerdict};
 use crate::records::{
-    FIRST_ID, NEXT_ID_KEY, TIMESTAMP_KEY, VERSION1_KEY, has_ranges, load_directory,
-    load_neighbours, range_key, read_number, read_version1, region_key, store_key,
+    FIRST_ID, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, VERSION1_KEY, has_ranges, load_directory,
+    load_neighbours, range_key, read_number, read_store_list, read_version1, region_key, store_key,
 };
 
 /// The deterministic part of the scheduler.
@@ -44,6 +46,7 @@ impl SchedulerMachine {
             Some(Body::AllocateIds(command)) => allocate_ids(view, command.count, writes),
             Some(Body::ReserveTimestamps(command)) => reserve(view, command.until_ms, writes),
             Some(Body::PutStore(command)) => Ok(put_store(command.store, writes)),
+            Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),
             Some(Body::ReportRegion(command)) => self.report_region(view, command.region, writes),
             Some(Body::DecideVersion1(command)) => decide_version1(view, command.wish(), writes),
             Some(Body::ReportRegions(command)) => {
@@ -177,6 +180,22 @@ fn decide_version1(
         writes.put(VERSION1_KEY, (requested as u64).to_be_bytes().to_vec());
     }
     Ok(SystemResponse::default())
+}
+
+fn replace_stores(
+    view: &dyn SystemView,
+    list: StoreList,
+    writes: &mut SystemWrites,
+) -> Result<SystemResponse, SystemViewError> {
+    let mut stores = read_store_list(view)?;
+    if list.version.checked_sub(1) == Some(stores.as_ref().map_or(0, |known| known.version)) {
+        writes.put(STORE_LIST_KEY, list.encode_to_vec());
+        stores = Some(list);
+    }
+    Ok(SystemResponse {
+        stores,
+        ..Default::default()
+    })
 }
 
 fn put_store(store: Option<Store>, writes: &mut SystemWrites) -> SystemResponse {

@@ -5,7 +5,8 @@
 //! | `i` | the next id to give out, 8 bytes big-endian |
 //! | `t` | the timestamp mark in milliseconds since 1970, 8 bytes big-endian |
 //! | `v` | what keys of API v1 are, 8 bytes big-endian |
-//! | `s` store id | metapb.Store |
+//! | `s` store id | metapb.Store; ignored once `m` exists |
+//! | `m` | the store list, from level 3 of the cluster on |
 //! | `r` region id | metapb.Region as reported; empty: the region is gone |
 //! | `k` start key | metapb.Region with the range that begins there, from level 2 of the cluster on |
 //!
@@ -21,7 +22,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
-use strata_proto::stratapb::Version1Use;
+use strata_proto::stratapb::{StoreList, Version1Use};
 pub use strata_raftstore::SYSTEM_REGION_ID;
 use strata_raftstore::{SystemView, SystemViewError};
 
@@ -33,6 +34,7 @@ pub const FIRST_ID: u64 = 1_000_000;
 pub(crate) const NEXT_ID_KEY: &[u8] = b"i";
 pub(crate) const TIMESTAMP_KEY: &[u8] = b"t";
 pub(crate) const VERSION1_KEY: &[u8] = b"v";
+pub(crate) const STORE_LIST_KEY: &[u8] = b"m";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';
@@ -85,6 +87,8 @@ pub struct SystemState {
     pub reserved_until_ms: u64,
     /// Stores that have registered, by id.
     pub stores: BTreeMap<u64, Store>,
+    /// Supersedes `stores`.
+    pub list: Option<StoreList>,
     /// The regions.
     pub directory: Directory,
     /// What keys of API v1 are.
@@ -101,6 +105,7 @@ impl SystemState {
             next_id: read_number(view, NEXT_ID_KEY)?.unwrap_or(FIRST_ID),
             reserved_until_ms: read_number(view, TIMESTAMP_KEY)?.unwrap_or(0),
             stores: load_stores(view)?,
+            list: read_store_list(view)?,
             directory: load_directory(view, bootstrap)?,
             v1: read_version1(view)?,
         })
@@ -114,6 +119,11 @@ pub(crate) fn read_version1(view: &dyn SystemView) -> Result<Version1Use, System
         .ok()
         .and_then(|found| Version1Use::try_from(found).ok());
     known.ok_or_else(|| SystemViewError(format!("keys of API v1 are of unknown kind {found}")))
+}
+
+pub(crate) fn read_store_list(view: &dyn SystemView) -> Result<Option<StoreList>, SystemViewError> {
+    let list = view.get(STORE_LIST_KEY)?.map(StoreList::decode).transpose();
+    list.map_err(|error| SystemViewError(format!("the store list: {error}")))
 }
 
 fn load_stores(view: &dyn SystemView) -> Result<BTreeMap<u64, Store>, SystemViewError> {

@@ -5,13 +5,14 @@
 //!
 //! Invariants
 //! * A report of an older term never replaces one of a newer term.
-//! * Region 1 is not kept: clients do not know it.
+//! * Only scheduling sees the report of region 1: clients do not know that region.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use strata_proto::metapb::{Peer, Store};
-use strata_proto::pdpb::{RegionHeartbeatRequest, StoreStats};
+use strata_proto::metapb::{Peer, PeerRole, Store};
+use strata_proto::pdpb::{PeerStats, RegionHeartbeatRequest, StoreStats};
+use strata_proto::stratapb::StoreCondition;
 
 use crate::records::SYSTEM_REGION_ID;
 
@@ -24,6 +25,12 @@ pub struct StoreReport {
     pub stats: Option<StoreStats>,
     /// When it came in, on the driver's clock.
     pub at: Duration,
+    /// Absent if its version executes no steps.
+    pub condition: Option<StoreCondition>,
+    /// Since when it has been up, caught up, and with a sound disk.
+    pub healthy_since: Duration,
+    /// When this leader saw it restart; zero if it has not.
+    pub restarted_at: Duration,
 }
 
 /// Reports of all stores since this store leads region 1.
@@ -32,7 +39,8 @@ pub struct Reports {
     /// A store without a report for so long counts as down.
     down_time: Duration,
     led_since: Duration,
-    regions: BTreeMap<u64, RegionHeartbeatRequest>,
+    /// With the time of their arrival.
+    regions: BTreeMap<u64, (RegionHeartbeatRequest, Duration)>,
     stores: BTreeMap<u64, StoreReport>,
     /// Stores whose machine refuses connections, with the time of the first refusal.
     refusing: BTreeMap<u64, Duration>,
@@ -59,29 +67,57 @@ impl Reports {
         stats: Option<StoreStats>,
         regions: Vec<RegionHeartbeatRequest>,
     ) -> Vec<RegionHeartbeatRequest> {
+        let was_down = self.is_down(now, store_id);
         self.refusing.remove(&store_id);
         let known = self.stores.entry(store_id).or_insert(StoreReport {
             store: None,
             stats: None,
             at: now,
+            condition: None,
+            healthy_since: now,
+            restarted_at: Duration::ZERO,
         });
+        let both = known.store.as_ref().zip(store.as_ref());
+        if both.is_some_and(|(old, new)| old.start_timestamp != new.start_timestamp) {
+            known.restarted_at = now;
+        }
+        if was_down || known.restarted_at == now {
+            known.healthy_since = now;
+        }
         known.at = now;
         known.store = store.or(known.store.take());
         known.stats = stats.or(known.stats.take());
         regions
             .into_iter()
-            .filter(|report| self.take_region(report))
+            .filter(|report| self.take_region(now, report))
             .collect()
     }
 
-    fn take_region(&mut self, report: &RegionHeartbeatRequest) -> bool {
+    /// Takes the condition that came with a store's latest report.
+    pub(crate) fn on_condition(&mut self, store_id: u64, condition: Option<StoreCondition>) {
+        if let Some(known) = self.stores.get_mut(&store_id) {
+            known.condition = condition;
+            if condition.is_some_and(|is| is.stopping || is.disk_slow || is.catching_up) {
+                known.healthy_since = known.at;
+            }
+        }
+    }
+
+    /// Another store has taken this one's address, so its last report is no sign of life.
+    pub(crate) fn on_displaced(&mut self, store_id: u64) {
+        self.stores.remove(&store_id);
+    }
+
+    /// True if the report is news for clients.
+    fn take_region(&mut self, now: Duration, report: &RegionHeartbeatRequest) -> bool {
         let Some(region) = &report.region else {
             return false;
         };
-        if region.id == SYSTEM_REGION_ID || report.leader.is_none() {
+        if report.leader.is_none() {
             return false;
         }
-        if let Some(known) = self.regions.get(&region.id) {
+        let mut kept = report.clone();
+        if let Some((known, _)) = self.regions.get(&region.id) {
             let epoch = region.region_epoch.unwrap_or_default();
             let known_epoch = known
                 .region
@@ -93,9 +129,13 @@ impl Reports {
             if report.term < known.term || older_epoch {
                 return false;
             }
+            // A new leader has not measured the region yet.
+            if kept.approximate_size == 0 && epoch.version == known_epoch.version {
+                kept.approximate_size = known.approximate_size;
+            }
         }
-        self.regions.insert(region.id, report.clone());
-        true
+        self.regions.insert(region.id, (kept, now));
+        region.id != SYSTEM_REGION_ID
     }
 
     /// A connection to a store was refused by its machine: no process listens there.
@@ -116,26 +156,82 @@ impl Reports {
 
     /// True if the store has not reported for too long: it is not just being restarted.
     pub fn is_silent(&self, now: Duration, store_id: u64) -> bool {
+        self.silence(now, store_id) > self.down_time
+    }
+
+    /// Time since the store's last report, or since this term began.
+    pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
         let heard = self
             .stores
             .get(&store_id)
             .map_or(self.led_since, |report| report.at);
-        now.saturating_sub(heard) > self.down_time
+        now.saturating_sub(heard)
+    }
+
+    /// True until every region that has a leader must have reported in this term.
+    pub(crate) fn is_new(&self, now: Duration) -> bool {
+        now.saturating_sub(self.led_since) <= self.down_time
+    }
+
+    /// The report of any region with its arrival, unless it is so old that the region has lost its leader.
+    pub(crate) fn recent(
+        &self,
+        now: Duration,
+        region_id: u64,
+    ) -> Option<&(RegionHeartbeatRequest, Duration)> {
+        self.regions
+            .get(&region_id)
+            .filter(|(_, at)| now.saturating_sub(*at) <= self.down_time)
+    }
+
+    /// A region whose leader has not confirmed, since the store's restart, that the store has caught up.
+    pub(crate) fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
+        let restarted_at = self.stores.get(&store_id)?.restarted_at;
+        let includes = |peers: &[Peer]| {
+            peers
+                .iter()
+                .any(|peer| peer.store_id == store_id && peer.role() != PeerRole::Learner)
+        };
+        self.regions.iter().find_map(|(id, (report, at))| {
+            let is_outdated = *at < restarted_at && includes(&report.region.as_ref()?.peers);
+            let is_led = now.saturating_sub(*at) <= self.down_time;
+            (is_led && (is_outdated || includes(&report.pending_peers))).then_some(*id)
+        })
     }
 
     /// The last report of a region's leader, whether its store lives or not.
     pub fn region(&self, region_id: u64) -> Option<&RegionHeartbeatRequest> {
-        self.regions.get(&region_id)
+        let (report, _) = self.regions.get(&region_id)?;
+        (region_id != SYSTEM_REGION_ID).then_some(report)
+    }
+
+    /// The last report of a region, with its pending peers on silent stores as down peers.
+    pub fn with_down_peers(&self, now: Duration, region_id: u64) -> Option<RegionHeartbeatRequest> {
+        let report = self.region(region_id)?;
+        let silent = report
+            .pending_peers
+            .iter()
+            .filter(|peer| self.is_silent(now, peer.store_id));
+        let down = silent.map(|peer| PeerStats {
+            peer: Some(*peer),
+            down_seconds: self.silence(now, peer.store_id).as_secs(),
+        });
+        Some(RegionHeartbeatRequest {
+            down_peers: down.collect(),
+            ..report.clone()
+        })
     }
 
     /// The reported leader of a region, whether its store lives or not.
     pub fn leader(&self, region_id: u64) -> Option<&Peer> {
-        self.regions.get(&region_id)?.leader.as_ref()
+        self.region(region_id)?.leader.as_ref()
     }
 
     /// All reports of regions, by id.
     pub fn regions(&self) -> impl Iterator<Item = &RegionHeartbeatRequest> {
-        self.regions.values()
+        self.regions
+            .range(SYSTEM_REGION_ID + 1..)
+            .map(|(_, (report, _))| report)
     }
 
     /// The last report of a store about itself.
@@ -145,8 +241,7 @@ impl Reports {
 
     /// Regions that a store leads by the last reports.
     pub fn leader_count(&self, store_id: u64) -> u64 {
-        self.regions
-            .values()
+        self.regions()
             .filter(|report| {
                 report
                     .leader

@@ -1,12 +1,13 @@
 //! Leaves a store that is lost for good out of the cluster.
 //!
 //! It would block every upgrade, as it cannot report a newer level. Its replicas stay members of their
-//! regions, so each of these must have a majority without it.
+//! regions until they are repaired, so each of these must have a majority without it.
 
 use std::time::Duration;
 
-use strata_proto::metapb::{PeerRole, Region, Store, StoreState};
+use strata_proto::metapb::{NodeState, PeerRole, Region, Store, StoreState};
 
+use super::set_state;
 use crate::lead::{Lead, Update};
 use crate::level::is_left_out;
 
@@ -45,6 +46,14 @@ pub enum LeaveOutRefused {
 }
 
 impl Lead {
+    /// Number of stores, other than this one, that are removed or about to be.
+    pub(super) fn leaving_stores(&self, store_id: u64) -> usize {
+        let others = self.stores().values().filter(|store| store.id != store_id);
+        others
+            .filter(|store| self.may_be_left_out(store.id) || store.state() == StoreState::Offline)
+            .count()
+    }
+
     /// Leaves a store out. `None`: it is left out already. `address`: its address from the command line,
     /// for a store without a record; `system`: region 1, which the directory does not hold.
     ///
@@ -71,8 +80,7 @@ impl Lead {
         if store_id == self.own_store() || !self.reports().is_silent(now, store_id) {
             return Err(LeaveOutRefused::Alive(store_id));
         }
-        let left_out = self.stores().keys().filter(|id| self.may_be_left_out(**id));
-        if left_out.count() >= LEFT_OUT_MAX {
+        if self.leaving_stores(store_id) >= LEFT_OUT_MAX {
             return Err(LeaveOutRefused::TooMany);
         }
         let regions = self.directory().iter().chain(system);
@@ -82,6 +90,11 @@ impl Lead {
                 region_id,
                 store_id,
             });
+        }
+        if self.stores.has_list() {
+            let mut list = self.stores.editable().ok_or(LeaveOutRefused::Busy)?;
+            set_state(&mut list, store_id, NodeState::Removed);
+            return Ok(self.stores.propose(list));
         }
         if !self.begin_to_leave_out(store_id) {
             return Err(LeaveOutRefused::Busy);
@@ -99,13 +112,18 @@ fn needs<'a>(
     is_gone: impl Fn(u64) -> bool,
     store_id: u64,
 ) -> Option<u64> {
-    let found = regions.find(|region| {
+    let lacks_majority = |region: &Region, other_half: PeerRole| {
         let voters = region.peers.iter();
-        let voters = voters.filter(|peer| peer.role() != PeerRole::Learner);
+        let voters = voters.filter(|peer| ![PeerRole::Learner, other_half].contains(&peer.role()));
         let (gone, there): (Vec<u64>, Vec<u64>) = voters
             .map(|peer| peer.store_id)
             .partition(|id| is_gone(*id));
         gone.contains(&store_id) && there.len() <= gone.len()
+    };
+    // A joint configuration needs a majority of both its halves.
+    let found = regions.find(|region| {
+        lacks_majority(region, PeerRole::IncomingVoter)
+            || lacks_majority(region, PeerRole::DemotingVoter)
     });
     found.map(|region| region.id)
 }

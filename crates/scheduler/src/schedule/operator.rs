@@ -1,0 +1,361 @@
+//! An operator: the steps that change one region.
+//!
+//! A move adds a learner, waits until it has caught up, swaps it with the old voter by joint consensus, and
+//! removes the old one. Only reports advance an operator; a step may be lost or executed late.
+//!
+//! Invariants
+//! * Each step applies at one epoch. Any other change of the region cancels the operator.
+//! * No step lowers the number of healthy voters, unless all remaining voters are healthy.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use strata_proto::eraftpb::ConfChangeType;
+use strata_proto::metapb::{Peer, PeerRole, RegionEpoch};
+use strata_proto::raft_cmdpb::ChangePeerRequest;
+use strata_proto::stratapb::{OperatorStatus, RegionStep};
+use strata_raft::planted;
+use strata_raftstore::is_joint;
+
+use super::view::{RegionView, View};
+
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+/// Each attempt stalls the region's writes, so a transfer that fails is not tried for long.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Transfers within a move, after which the leader is demoted in place if that is possible.
+const TRANSFERS_MAX: u32 = 3;
+/// A move is cancelled after this time, plus that for its data at [`MOVE_BYTES_PER_SECOND`].
+const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
+const MOVE_BYTES_PER_SECOND: u64 = 256 << 10;
+
+/// Why a region is changed, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reason {
+    Repair,
+    Drain,
+    Surplus,
+    Placement,
+    BalanceReplicas,
+    BalanceLeaders,
+}
+
+/// What a policy decides: replicas to add and one to remove, or the old and new leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub reason: Reason,
+    pub from: Option<u64>,
+    pub to: Vec<u64>,
+}
+
+impl Plan {
+    pub fn moves_leader(&self) -> bool {
+        self.reason == Reason::BalanceLeaders
+    }
+}
+
+/// Peers are named by their stores.
+#[derive(Clone, Debug)]
+enum Step {
+    TransferLeader(u64),
+    AddLearner(u64),
+    ChangeVoters {
+        promote: Vec<u64>,
+        demote: Option<u64>,
+    },
+    RemoveLearner(u64),
+}
+
+impl Step {
+    fn is_done(&self, region: &RegionView) -> bool {
+        let has = |store: &u64, role| {
+            region
+                .peer_on(*store)
+                .is_some_and(|peer| peer.role() == role)
+        };
+        match self {
+            Step::TransferLeader(to) => region.leader == *to,
+            Step::AddLearner(store) => has(store, PeerRole::Learner),
+            Step::ChangeVoters { promote, demote } => {
+                promote.iter().all(|store| has(store, PeerRole::Voter))
+                    && demote.iter().all(|store| has(store, PeerRole::Learner))
+            }
+            Step::RemoveLearner(store) => region.peer_on(*store).is_none(),
+        }
+    }
+
+    /// By how much it raises `conf_ver`. A joint change counts when it is entered and when it is left.
+    fn conf_changes(&self) -> u64 {
+        match self {
+            Step::TransferLeader(_) => 0,
+            Step::AddLearner(_) | Step::RemoveLearner(_) => 1,
+            Step::ChangeVoters { promote, demote } => {
+                match promote.len() as u64 + u64::from(demote.is_some()) {
+                    1 => 1,
+                    joint => 2 * joint,
+                }
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Running,
+    Done,
+    Cancelled,
+    TimedOut,
+}
+
+#[derive(Debug)]
+pub(super) struct Operator {
+    pub plan: Plan,
+    /// Tells it from earlier operators of the region.
+    pub number: u64,
+    /// For its new peers. They are allocated after the operator was planned, because a store accepts only
+    /// a higher id than its earlier peers of the region had.
+    pub peer_ids: Vec<u64>,
+    /// The store to which its steps go.
+    pub leader: u64,
+    steps: VecDeque<Step>,
+    /// At which the first of them applies.
+    epoch: RegionEpoch,
+    started: Duration,
+    due: Option<RegionStep>,
+    resend_at: Duration,
+    /// Leader transfers that were sent.
+    transfers: u32,
+}
+
+impl Operator {
+    pub fn new(now: Duration, number: u64, region: &RegionView, plan: Plan) -> Self {
+        Operator {
+            steps: steps_of(region, &plan),
+            plan,
+            number,
+            peer_ids: Vec::new(),
+            leader: region.leader,
+            epoch: region.region.region_epoch.unwrap_or_default(),
+            started: now,
+            due: None,
+            resend_at: now,
+            transfers: 0,
+        }
+    }
+
+    pub fn new_peers(&self) -> usize {
+        self.steps
+            .iter()
+            .filter(|step| matches!(step, Step::AddLearner(_)))
+            .count()
+    }
+
+    /// Follows the region, and decides what its leader has to do now.
+    pub fn advance(&mut self, now: Duration, view: &View, region: &RegionView) -> Progress {
+        self.due = None;
+        if std::mem::replace(&mut self.leader, region.leader) != region.leader {
+            self.resend_at = now;
+        }
+        if let Some(step) = self.steps.front().filter(|step| step.is_done(region)) {
+            self.epoch.conf_ver += step.conf_changes();
+            self.steps.pop_front();
+            self.resend_at = now;
+        }
+        let Some(step) = self.steps.front() else {
+            return Progress::Done;
+        };
+        let timeout = if self.plan.moves_leader() {
+            TRANSFER_TIMEOUT
+        } else {
+            MOVE_TIMEOUT + Duration::from_secs(region.bytes / MOVE_BYTES_PER_SECOND)
+        };
+        let is_usable = |to: &u64| view.store(*to).takes_replicas;
+        if now > self.started + timeout {
+            return Progress::TimedOut;
+        }
+        if region.leader == 0 || !self.plan.to.iter().all(is_usable) {
+            return Progress::Cancelled;
+        }
+        // The region's leader leaves a joint configuration by itself.
+        if !region.is_current || is_joint(region.region) {
+            return Progress::Running;
+        }
+        if region.region.region_epoch != Some(self.epoch) {
+            return Progress::Cancelled;
+        }
+        match self.request(step, view, region) {
+            Ok(request) => self.due = Some(request),
+            Err(progress) => return progress,
+        }
+        Progress::Running
+    }
+
+    /// The request for a step. `Err(Running)`: it has to wait.
+    fn request(
+        &self,
+        step: &Step,
+        view: &View,
+        region: &RegionView,
+    ) -> Result<RegionStep, Progress> {
+        let request = |changes, to_store_id| {
+            Ok(RegionStep {
+                region_id: region.region.id,
+                epoch: Some(self.epoch),
+                changes,
+                to_store_id,
+            })
+        };
+        let change = |kind: ConfChangeType, peer| ChangePeerRequest {
+            change_type: kind.into(),
+            peer,
+        };
+        match *step {
+            Step::TransferLeader(to)
+                if view.store(to).takes_leaders && view.is_healthy(region, to) =>
+            {
+                request(Vec::new(), to)
+            }
+            Step::TransferLeader(_) => Err(Progress::Cancelled),
+            Step::AddLearner(store_id) => {
+                let id = *self
+                    .peer_ids
+                    .get(self.new_peers() - 1)
+                    .ok_or(Progress::Running)?;
+                let peer = Peer {
+                    id,
+                    store_id,
+                    ..Peer::default()
+                };
+                request(vec![change(ConfChangeType::AddLearnerNode, Some(peer))], 0)
+            }
+            Step::RemoveLearner(store) => request(
+                vec![change(ConfChangeType::RemoveNode, region.peer_on(store))],
+                0,
+            ),
+            Step::ChangeVoters {
+                ref promote,
+                demote,
+            } => {
+                if !promote
+                    .iter()
+                    .all(|store| view.is_healthy(region, *store) || planted!(PromotedBeforeCatchUp))
+                {
+                    return Err(Progress::Running);
+                }
+                if demote.is_some_and(|store| promote.is_empty() && !can_spare(view, region, store))
+                {
+                    return Err(Progress::Cancelled);
+                }
+                // Without a successor, the leader steps down when the joint configuration ends.
+                let is_worth = |to: &u64| {
+                    promote.is_empty() || (view.store(*to).is_fit && self.transfers < TRANSFERS_MAX)
+                };
+                if demote == Some(region.leader)
+                    && let Some(to) = successor(view, region).filter(is_worth)
+                {
+                    return request(Vec::new(), to);
+                }
+                let promoted = promote
+                    .iter()
+                    .map(|store| change(ConfChangeType::AddNode, region.peer_on(*store)));
+                let demoted = demote
+                    .map(|store| change(ConfChangeType::AddLearnerNode, region.peer_on(store)));
+                request(promoted.chain(demoted).collect(), 0)
+            }
+        }
+    }
+
+    pub fn take_step(&mut self, now: Duration) -> Option<RegionStep> {
+        let step = self.due.take_if(|_| now >= self.resend_at)?;
+        self.transfers += u32::from(step.changes.is_empty());
+        self.resend_at = now + RESEND_INTERVAL * self.transfers.max(1);
+        Some(step)
+    }
+
+    pub fn status(&self, now: Duration, region_id: u64) -> OperatorStatus {
+        let reason = match self.plan.reason {
+            Reason::Repair => "repair",
+            Reason::Drain => "drain",
+            Reason::Surplus => "surplus",
+            Reason::Placement => "placement",
+            Reason::BalanceReplicas => "balance-replicas",
+            Reason::BalanceLeaders => "balance-leaders",
+        };
+        let step = match self.steps.front() {
+            Some(Step::TransferLeader(_)) => "transfer-leader",
+            Some(Step::AddLearner(_)) => "add-learner",
+            Some(Step::ChangeVoters { promote, .. }) if promote.is_empty() => "demote",
+            Some(Step::ChangeVoters { .. }) => "catch-up-and-promote",
+            Some(Step::RemoveLearner(_)) => "remove",
+            None => "done",
+        };
+        OperatorStatus {
+            region_id,
+            reason: reason.into(),
+            from_stores: self.plan.from.into_iter().collect(),
+            to_stores: self.plan.to.clone(),
+            step: step.into(),
+            age_ms: now.saturating_sub(self.started).as_millis() as u64,
+        }
+    }
+}
+
+fn steps_of(region: &RegionView, plan: &Plan) -> VecDeque<Step> {
+    let targets = plan.to.iter().copied();
+    if plan.moves_leader() {
+        return targets.map(Step::TransferLeader).collect();
+    }
+    let mut steps: VecDeque<_> = targets
+        .filter(|to| region.peer_on(*to).is_none())
+        .map(Step::AddLearner)
+        .collect();
+    let mut promote = plan.to.clone();
+    let mut demote = plan
+        .from
+        .filter(|from| region.voters().any(|voter| voter == *from));
+    if planted!(RemovedBeforeAdded) && demote.is_some() {
+        steps.push_front(Step::ChangeVoters {
+            promote: Vec::new(),
+            demote: demote.take(),
+        });
+    }
+    if demote.is_some() && region.voters().count() == 1 {
+        // A sole voter needs a second one to hand its leadership to.
+        steps.push_back(Step::ChangeVoters {
+            promote: std::mem::take(&mut promote),
+            demote: None,
+        });
+    }
+    if demote.is_some() || !promote.is_empty() {
+        steps.push_back(Step::ChangeVoters { promote, demote });
+    }
+    steps.extend(plan.from.map(Step::RemoveLearner));
+    steps
+}
+
+/// Whether a voter can leave without a replacement.
+pub(super) fn can_spare(view: &View, region: &RegionView, store_id: u64) -> bool {
+    let remaining = region.voters().filter(|voter| *voter != store_id);
+    let healthy = remaining
+        .clone()
+        .filter(|voter| view.is_healthy(region, *voter))
+        .count();
+    let remaining = remaining.count();
+    let is_surplus = Some(remaining) >= view.wanted_voters(region) || planted!(RemovedBeforeAdded);
+    is_surplus
+        && healthy > remaining / 2
+        && (healthy == remaining || !view.is_healthy(region, store_id))
+}
+
+/// The best follower to take over from a leader that has to leave.
+fn successor(view: &View, region: &RegionView) -> Option<u64> {
+    let followers = region
+        .voters()
+        .filter(|id| *id != region.leader && view.is_healthy(region, *id));
+    followers.min_by_key(|id| {
+        (
+            !view.store(*id).is_fit,
+            !view.store(*id).stays,
+            view.store(*id).leaders,
+        )
+    })
+}

@@ -1,0 +1,39 @@
+//! Moves replicas of healthy regions: into distinct zones and hosts first, then to even out the stores' sizes.
+
+use super::{best_target, is_worth_moving};
+use crate::schedule::operator::{Plan, Reason};
+use crate::schedule::view::{RegionView, View};
+
+/// `smallest` is the size of the smallest store, which spares most searches in a balanced cluster.
+pub(in crate::schedule) fn plan(view: &View, region: &RegionView, smallest: u64) -> Option<Plan> {
+    view.wanted_voters(region)?;
+    if !region.voters().all(|id| view.is_healthy(region, id)) {
+        return None;
+    }
+    let moves = region.voters().filter_map(|id| {
+        let (from, staying) = (
+            view.store(id),
+            region.voters().filter(move |other| *other != id),
+        );
+        let evens_out = |to| !region.is_system() && is_worth_moving(from.bytes, to, region.bytes);
+        let before = view.neighbours(from, staying.clone());
+        if before == [0, 0] && !evens_out(smallest) {
+            return None;
+        }
+        let to = best_target(view, region, staying.clone(), |store| !store.is_settled)
+            .filter(|to| to.is_settled)?;
+        let reason = match view.neighbours(to, staying) {
+            after if after < before => Reason::Placement,
+            after if after == before && evens_out(to.bytes) => Reason::BalanceReplicas,
+            _ => return None,
+        };
+        Some((reason, from, to))
+    });
+    let (reason, from, to) =
+        moves.max_by_key(|(reason, from, _)| (*reason == Reason::Placement, from.bytes))?;
+    Some(Plan {
+        reason,
+        from: Some(from.id),
+        to: vec![to.id],
+    })
+}

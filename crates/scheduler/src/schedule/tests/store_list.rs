@@ -1,0 +1,182 @@
+//! Joins, silence and removal.
+
+use super::*;
+
+#[test]
+fn silence_adds_up_over_terms_and_starts_repair_without_removal() {
+    let mut model = Model::balanced(4);
+    model.down.insert(4);
+    for _ in 0..3 {
+        model.run(190);
+        model.new_term();
+    }
+    assert_eq!(model.moves(), 0);
+    model.run(120);
+    assert_eq!(model.count(PeerRole::Voter), [12, 12, 12, 0]);
+    assert_eq!(model.state(4), NodeState::Serving);
+    model.down.clear();
+    model.converge();
+    assert_eq!(model.count(PeerRole::Voter), [9; 4]);
+}
+
+#[test]
+fn an_outage_of_the_whole_cluster_starts_no_repair() {
+    let mut model = Model::balanced(4);
+    model.down.insert(4);
+    model.run(100);
+    model.now += 86_400 * SECOND;
+    model.new_term();
+    model.run(300);
+    assert_eq!(model.moves(), 0);
+}
+
+#[test]
+fn a_join_at_a_known_address_starts_repair_at_once() {
+    let mut model = Model::balanced(3);
+    model.down.insert(3);
+    let wiped = Store {
+        id: 0,
+        ..store(3).0
+    };
+    // The first attempt is interrupted, and the second takes over its id.
+    for incarnation in [77, 4] {
+        let update = model.lead.join(model.now, &wiped, incarnation).unwrap();
+        model.replicate(update);
+        assert_eq!(model.lead.join(model.now, &wiped, incarnation), Ok(None));
+    }
+    assert!(model.lead.stores().keys().eq(&[1, 2, 3, 4]));
+    model
+        .stores
+        .insert(4, (Store { id: 4, ..wiped }, store(4).1));
+    model.run(30);
+    assert_eq!(model.count(PeerRole::Voter), [12, 12, 0, 12]);
+}
+
+#[test]
+fn a_store_that_never_starts_gets_nothing_and_its_id_is_not_reused() {
+    let mut model = Model::balanced(3);
+    model.join(4);
+    model.down.insert(4);
+    model.run(60);
+    assert!(model.change(Change::Drain(1)).is_err());
+    model.change(Change::Drain(4)).unwrap();
+    model.run(2);
+    // Reports do not bring it back.
+    model.down.clear();
+    model.run(30);
+    assert_eq!(
+        (model.state(4), model.executed.len()),
+        (NodeState::Removed, 0)
+    );
+    assert!(model.change(Change::CancelDrain(4)).is_err());
+    assert!(
+        model
+            .lead
+            .join(model.now, &store(4).0, 99)
+            .unwrap_err()
+            .to_string()
+            .contains("never reused")
+    );
+}
+
+#[test]
+fn bad_input_second_drain_is_refused_even_if_the_first_has_an_unknown_outcome() {
+    let mut model = Model::balanced(4);
+    let first = model
+        .lead
+        .change_cluster(model.now, Change::Drain(1))
+        .unwrap()
+        .unwrap();
+    model.apply(&first);
+    model.lead.on_response(first, None);
+    assert_eq!(
+        model.lead.change_cluster(model.now, Change::Drain(2)),
+        Err(ChangeRefused::Busy)
+    );
+    model.run(1);
+    assert!(
+        model
+            .change(Change::Drain(2))
+            .unwrap_err()
+            .contains("nowhere to go")
+    );
+}
+
+#[test]
+fn a_late_change_of_an_earlier_leader_has_no_effect() {
+    let mut model = Model::balanced(4);
+    let late = model
+        .lead
+        .change_cluster(model.now, Change::Drain(1))
+        .unwrap()
+        .unwrap();
+    model.new_term();
+    model.run(1);
+    model.change(Change::Drain(2)).unwrap();
+    model.apply(&late);
+    model.new_term();
+    assert_eq!(
+        [model.state(1), model.state(2)],
+        [NodeState::Serving, NodeState::Removing]
+    );
+}
+
+#[test]
+fn a_store_forgotten_at_any_level_is_repaired() {
+    for level in [2, KNOWN_LEVEL] {
+        let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
+        model.level = level;
+        model.run(2);
+        model.down.insert(3);
+        model.run(20);
+        let update = model.lead.leave_out(model.now, 3, None, None).unwrap();
+        model.replicate(update);
+        model.level = KNOWN_LEVEL;
+        model.run(60);
+        assert_eq!(
+            (model.state(3), model.count(PeerRole::Voter)),
+            (NodeState::Removed, vec![12, 12, 0, 12])
+        );
+    }
+}
+
+#[test]
+fn forget_needs_both_majorities_of_a_joint_configuration() {
+    let mut model = Model::balanced(4);
+    model.down.insert(3);
+    model.run(20);
+    let mut joint = region(1, "", "", 3, 1);
+    joint.peers[..2]
+        .iter_mut()
+        .for_each(|peer| peer.set_role(PeerRole::IncomingVoter));
+    let refused = model.lead.leave_out(model.now, 3, None, Some(&joint));
+    assert_eq!(
+        refused,
+        Err(LeaveOutRefused::Needed {
+            region_id: 1,
+            store_id: 3
+        })
+    );
+}
+
+#[test]
+fn reports_of_another_incarnation_are_no_sign_of_life() {
+    let mut model = Model::balanced(3);
+    model.stores.get_mut(&3).unwrap().1.incarnation = 77;
+    model.run(20);
+    assert!(model.lead.reports().is_silent(model.now, 3));
+}
+
+#[test]
+fn a_restarted_store_lags_until_its_leaders_confirm_it() {
+    let mut model = Model::balanced(3);
+    let (store, condition) = model.stores.get_mut(&3).unwrap();
+    (store.start_timestamp, condition.catching_up) = (9, true);
+    model.now += SECOND;
+    for lagging in [vec![3], vec![]] {
+        assert_ne!(model.send(3, Vec::new()).reply.lagging_region_id, 0);
+        model.lagging = BTreeSet::from_iter(lagging);
+        model.run(1);
+    }
+    assert_eq!(model.send(3, Vec::new()).reply.lagging_region_id, 0);
+}

@@ -1,0 +1,251 @@
+//! The cluster as the policies see it in one round.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
+
+use super::Settings;
+use super::operator::Plan;
+use crate::lead::Lead;
+use crate::level::is_left_out;
+use crate::records::SYSTEM_REGION_ID;
+use crate::stores::{PLACEMENT_LABELS, find_record};
+
+/// Least weight of a region, so that empty regions spread by their number.
+const REGION_BYTES_MIN: u64 = 1 << 20;
+/// Keeps sums of reported sizes from overflowing.
+const REGION_BYTES_MAX: u64 = 1 << 40;
+
+/// A store. Its figures count running operators as done.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StoreView {
+    pub id: u64,
+    /// It is up and not lost, so its replicas stay.
+    pub stays: bool,
+    pub is_draining: bool,
+    /// It reports.
+    pub is_live: bool,
+    pub executes_steps: bool,
+    /// It is neither stopping nor lagging, and its disk is neither slow nor full.
+    pub is_fit: bool,
+    pub takes_replicas: bool,
+    pub takes_leaders: bool,
+    /// It has been healthy for long enough to be a target of balancing.
+    pub is_settled: bool,
+    /// Numbers of its zone and host; 0: not labelled.
+    pub place: [usize; 2],
+    pub spare_bytes: u64,
+    pub bytes: u64,
+    pub leaders: u64,
+    pub snapshots_in: usize,
+    pub snapshots_out: usize,
+    pub transfers_in: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RegionView<'a> {
+    pub region: &'a Region,
+    /// The store that leads it, by a recent report; 0: none.
+    pub leader: u64,
+    /// That report is of the epoch that the directory has replicated.
+    pub is_current: bool,
+    pub pending: &'a [Peer],
+    pub bytes: u64,
+}
+
+impl<'a> RegionView<'a> {
+    pub fn new(lead: &'a Lead, now: Duration, region: &'a Region) -> Self {
+        let report = lead
+            .reports
+            .recent(now, region.id)
+            .map(|(report, _)| report);
+        let epoch = report.and_then(|report| report.region.as_ref()?.region_epoch);
+        RegionView {
+            region,
+            leader: report
+                .and_then(|report| report.leader)
+                .map_or(0, |peer| peer.store_id),
+            is_current: epoch.is_some() && epoch == region.region_epoch,
+            pending: report.map_or(&[], |report| &report.pending_peers),
+            bytes: report
+                .map_or(0, |report| report.approximate_size)
+                .clamp(REGION_BYTES_MIN, REGION_BYTES_MAX),
+        }
+    }
+
+    pub fn is_system(&self) -> bool {
+        self.region.id == SYSTEM_REGION_ID
+    }
+
+    pub fn peer_on(&self, store_id: u64) -> Option<Peer> {
+        self.region
+            .peers
+            .iter()
+            .find(|peer| peer.store_id == store_id)
+            .copied()
+    }
+
+    /// The stores of its voters.
+    pub fn voters(&self) -> impl Iterator<Item = u64> + Clone + use<'a> {
+        self.region
+            .peers
+            .iter()
+            .filter(|peer| peer.role() != PeerRole::Learner)
+            .map(|peer| peer.store_id)
+    }
+
+    pub fn learners(&self) -> impl Iterator<Item = u64> + use<'a> {
+        self.region
+            .peers
+            .iter()
+            .filter(|peer| peer.role() == PeerRole::Learner)
+            .map(|peer| peer.store_id)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct View {
+    /// By ascending id, without removed stores.
+    pub stores: Vec<StoreView>,
+    /// Stands for removed and unknown stores.
+    absent: StoreView,
+    /// Voters of a user region, and of region 1. `None` below the level at which replicas move.
+    replicas: Option<(usize, usize)>,
+}
+
+impl View {
+    /// The stores, without regions.
+    pub fn new(lead: &Lead, now: Duration, settings: &Settings) -> Self {
+        let list = lead.stores.list();
+        let state = |store: &Store| list.map_or(NodeState::Serving, |_| store.node_state());
+        let members = lead.stores().values().filter(|store| !is_left_out(store));
+        let mut places = BTreeMap::new();
+        let view = |store: &Store| {
+            let report = lead.reports.store(store.id);
+            let condition = report.and_then(|report| report.condition);
+            let is_lost = list
+                .and_then(|list| find_record(list, store.id))
+                .is_some_and(|(_, record)| record.lost);
+            let stays = state(store) == NodeState::Serving && !is_lost;
+            let is_live = report.is_some() && !lead.reports.is_down(now, store.id);
+            let takes_replicas =
+                stays && is_live && condition.is_some_and(|is| !is.stopping && is.spare_bytes > 0);
+            let is_fit = is_live
+                && condition.is_some_and(|is| {
+                    !is.stopping && !is.disk_slow && !is.catching_up && is.spare_bytes > 0
+                });
+            StoreView {
+                id: store.id,
+                stays,
+                is_draining: state(store) == NodeState::Removing,
+                is_live,
+                executes_steps: is_live && condition.is_some(),
+                takes_replicas,
+                is_fit,
+                takes_leaders: stays && is_fit,
+                is_settled: report
+                    .is_some_and(|report| now >= report.healthy_since + settings.balance_delay),
+                place: PLACEMENT_LABELS.map(|key| {
+                    let next = places.len() + 1;
+                    let label = store.labels.iter().find(|label| label.key == key);
+                    label.map_or(0, |label| {
+                        *places.entry(label.value.clone()).or_insert(next)
+                    })
+                }),
+                spare_bytes: condition.unwrap_or_default().spare_bytes,
+                ..StoreView::default()
+            }
+        };
+        let stores: Vec<_> = members.clone().map(view).collect();
+        let staying = stores.iter().filter(|store| store.stays).count();
+        let up = members
+            .filter(|store| state(store) == NodeState::Serving)
+            .count();
+        let is_draining = stores.iter().any(|store| store.is_draining);
+        let replicas = list.map(|list| match list.replicas as usize {
+            replicas if staying >= 5 => (replicas, 5),
+            // Losing one of three stores must not leave region 1 with a single copy.
+            replicas if staying >= 3 || replicas >= 3 || (up >= 3 && !is_draining) => (replicas, 3),
+            replicas => (replicas, 1),
+        });
+        View {
+            stores,
+            replicas,
+            ..View::default()
+        }
+    }
+
+    pub fn store(&self, id: u64) -> &StoreView {
+        let found = self.stores.binary_search_by_key(&id, |store| store.id);
+        found.map_or(&self.absent, |index| &self.stores[index])
+    }
+
+    fn change(&mut self, id: u64, change: impl FnOnce(&mut StoreView)) {
+        if let Ok(index) = self.stores.binary_search_by_key(&id, |store| store.id) {
+            change(&mut self.stores[index]);
+        }
+    }
+
+    /// The number of voters that a region should have; `None` if replicas cannot move yet.
+    pub fn wanted_voters(&self, region: &RegionView) -> Option<usize> {
+        self.replicas
+            .map(|(user, system)| if region.is_system() { system } else { user })
+    }
+
+    pub fn is_healthy(&self, region: &RegionView, store_id: u64) -> bool {
+        self.store(store_id).is_live && region.pending.iter().all(|peer| peer.store_id != store_id)
+    }
+
+    /// How many of `others` share a store's zone, and its host.
+    pub fn neighbours(
+        &self,
+        store: &StoreView,
+        others: impl Iterator<Item = u64> + Clone,
+    ) -> [usize; 2] {
+        [0, 1].map(|level| match store.place[level] {
+            0 => 0,
+            place => others
+                .clone()
+                .filter(|id| *id != store.id && self.store(*id).place[level] == place)
+                .count(),
+        })
+    }
+
+    /// Adds a region to the figures of its stores. Region 1 is not balanced, so it has no weight.
+    pub fn count_region(&mut self, region: &RegionView) {
+        if !region.is_system() {
+            self.change(region.leader, |store| store.leaders += 1);
+            for peer in &region.region.peers {
+                self.change(peer.store_id, |store| store.bytes += region.bytes);
+            }
+        }
+    }
+
+    /// Adds what remains of a plan for a region that is counted already.
+    pub fn count_plan(&mut self, region: &RegionView, plan: &Plan) {
+        let weight = if region.is_system() { 0 } else { region.bytes };
+        for &to in &plan.to {
+            if plan.moves_leader() {
+                self.change(region.leader, |store| store.leaders -= 1);
+                self.change(to, |store| {
+                    store.leaders += 1;
+                    store.transfers_in += 1;
+                });
+            } else if region.voters().all(|voter| voter != to) {
+                self.change(region.leader, |store| store.snapshots_out += 1);
+                self.change(to, |store| {
+                    store.snapshots_in += 1;
+                    store.spare_bytes = store.spare_bytes.saturating_sub(region.bytes);
+                    store.bytes += region.peer_on(to).map_or(weight, |_| 0);
+                });
+            }
+        }
+        if let Some(from) = plan
+            .from
+            .filter(|from| !plan.moves_leader() && region.peer_on(*from).is_some())
+        {
+            self.change(from, |store| store.bytes -= weight);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The stores of the cluster.
+//!
+//! ```text
+//!        first report      drain            no replica left
+//! joining ----------> up <-------> draining ---------------> removed
+//!                          cancel                  forget --^
+//! ```
+//! In PD's terms: `Preparing`, `Serving`, `Removing`, `Removed`. In any state a store may also be *lost*:
+//! it was silent for too long, or another store has joined at its address.
+//!
+//! Below cluster level 3, each store has its own record. These seed the store list, which replaces them.
+//!
+//! Invariants
+//! * One change is in flight at a time, and applies only to the version that it was checked against.
+//! * A joining store has no replica. A removed store stays removed.
+
+mod leave_out;
+mod requests;
+mod upkeep;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strata_proto::metapb::{NodeState, Store, StoreLabel, StoreState};
+use strata_proto::stratapb::{StoreCondition, StoreList, StoreRecord};
+
+use crate::command::Response;
+use crate::lead::Update;
+use crate::level::is_left_out;
+
+pub use leave_out::{LEFT_OUT_MAX, LeaveOutRefused};
+pub use requests::ChangeRefused;
+
+/// The labels by which replicas are kept apart, the wider one first.
+pub const PLACEMENT_LABELS: [&str; 2] = ["zone", "host"];
+const LABEL_BYTES_MAX: usize = 63;
+
+/// Checks the labels that a user gives a store.
+///
+/// # Errors
+/// What is wrong, in one line.
+pub fn check_labels(labels: &[StoreLabel]) -> Result<(), String> {
+    for (index, StoreLabel { key, value }) in labels.iter().enumerate() {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if !PLACEMENT_LABELS.contains(&key.as_str()) {
+            return Err(format!("unknown label {key:?}: expected zone or host"));
+        }
+        if labels[..index].iter().any(|other| other.key == *key) {
+            return Err(format!("the label {key} is given twice"));
+        }
+        if !(1..=LABEL_BYTES_MAX).contains(&value.len()) || !value.bytes().all(is_plain) {
+            return Err(format!(
+                "the label {key} must be 1 to {LABEL_BYTES_MAX} letters, digits, '-', '_' or '.'"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// A store of a list, with its record.
+#[must_use]
+pub fn find_record(list: &StoreList, store_id: u64) -> Option<(&Store, &StoreRecord)> {
+    entries(list).find(|(store, _)| store.id == store_id)
+}
+
+fn entries(list: &StoreList) -> impl Iterator<Item = (&Store, &StoreRecord)> {
+    list.records
+        .iter()
+        .filter_map(|record| Some((record.store.as_ref()?, record)))
+}
+
+fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
+    let stores = list.records.iter_mut().flat_map(|record| &mut record.store);
+    for store in stores.filter(|store| store.id == store_id) {
+        assert!(
+            !is_left_out(store) || state == NodeState::Removed,
+            "removed store {store_id} would become {state:?}"
+        );
+        store.set_node_state(state);
+        store.set_state(match state {
+            NodeState::Preparing | NodeState::Serving => StoreState::Up,
+            NodeState::Removing => StoreState::Offline,
+            NodeState::Removed => StoreState::Tombstone,
+        });
+    }
+}
+
+/// The replicated stores, and the change in flight.
+#[derive(Debug, Default)]
+pub(crate) struct Stores {
+    by_id: BTreeMap<u64, Store>,
+    list: Option<StoreList>,
+    /// It is written again until its outcome is known.
+    proposed: Option<StoreList>,
+    is_writing: bool,
+    /// What earlier leaders have counted.
+    inherited_silence: BTreeMap<u64, Duration>,
+}
+
+impl Stores {
+    pub(crate) fn new(by_id: BTreeMap<u64, Store>, list: Option<StoreList>) -> Self {
+        let silence = |(store, record): (&Store, &StoreRecord)| {
+            (store.id, Duration::from_millis(record.silent_ms))
+        };
+        let mut stores = Stores {
+            by_id,
+            inherited_silence: list.iter().flat_map(entries).map(silence).collect(),
+            ..Stores::default()
+        };
+        stores.adopt(list);
+        stores
+    }
+
+    pub(crate) fn by_id(&self) -> &BTreeMap<u64, Store> {
+        &self.by_id
+    }
+
+    pub(crate) fn list(&self) -> Option<&StoreList> {
+        self.list.as_ref()
+    }
+
+    /// True if the list exists, or may exist.
+    pub(crate) fn has_list(&self) -> bool {
+        self.list.is_some() || self.proposed.is_some()
+    }
+
+    /// Takes a record that was replicated below level 3.
+    pub(crate) fn put(&mut self, store: Store) {
+        assert!(
+            !self.has_list(),
+            "store {} was written beside {:?}",
+            store.id,
+            self.list
+        );
+        self.by_id.insert(store.id, store);
+    }
+
+    /// False for reports of a removed store, and of another data directory under a known id.
+    pub(crate) fn accepts(&self, store_id: u64, condition: Option<StoreCondition>) -> bool {
+        let incarnation = condition.unwrap_or_default().incarnation;
+        let is_same = |list| {
+            find_record(list, store_id)
+                .is_some_and(|(_, record)| [0, incarnation].contains(&record.incarnation))
+        };
+        !self.by_id.get(&store_id).is_some_and(is_left_out) && self.list().is_none_or(is_same)
+    }
+
+    /// A copy to change, unless another change is in flight.
+    fn editable(&self) -> Option<StoreList> {
+        self.list().filter(|_| self.proposed.is_none()).cloned()
+    }
+
+    /// `None` if the copy is unchanged.
+    fn propose(&mut self, mut list: StoreList) -> Option<Update> {
+        assert_eq!(self.proposed, None, "{list:?} is a second change");
+        if self.list() != Some(&list) {
+            list.version += 1;
+            self.proposed = Some(list);
+        }
+        self.next_write()
+    }
+
+    fn next_write(&mut self) -> Option<Update> {
+        let list = self.proposed.clone().filter(|_| !self.is_writing)?;
+        self.is_writing = true;
+        Some(Update::Stores(list))
+    }
+
+    pub(crate) fn on_response(&mut self, response: Option<Response>) {
+        self.is_writing = false;
+        if let Some(response) = response {
+            self.proposed = None;
+            self.adopt(response.stores);
+        }
+    }
+
+    fn adopt(&mut self, list: Option<StoreList>) {
+        let Some(list) = list else { return };
+        let known = self.list().map_or(0, |known| known.version);
+        assert!(
+            list.version >= known,
+            "the store list went from version {known} to {}",
+            list.version
+        );
+        self.by_id = entries(&list)
+            .map(|(store, _)| (store.id, store.clone()))
+            .collect();
+        self.list = Some(list);
+    }
+}

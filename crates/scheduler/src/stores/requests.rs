@@ -1,0 +1,226 @@
+//! Requested changes of the store list.
+//!
+//! Each call returns the update to replicate, or `None` once the list is as requested. Callers repeat it until
+//! then, which also covers a lost response and a change of leader.
+
+use std::time::Duration;
+
+use prost::Message;
+use strata_proto::metapb::{NodeState, Store};
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_proto::stratapb::{StoreList, StoreRecord};
+use strata_raftstore::MEMBERSHIP_LEVEL;
+
+use super::{LEFT_OUT_MAX, entries, find_record, set_state};
+use crate::lead::{Lead, Update};
+use crate::level::{is_left_out, level_of, record_of};
+use crate::records::FIRST_ID;
+
+/// Most records of the list, and the size of each: every handshake between stores carries all of them.
+const RECORDS_MAX: usize = 768;
+const RECORD_BYTES_MAX: usize = 1200;
+
+/// Why the store list is not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeRefused {
+    /// The request can be repeated.
+    #[error("the store list is being changed; try again")]
+    Busy,
+    /// There is no such store.
+    #[error("store {0} does not exist: see `strata store list`")]
+    Unknown(u64),
+    /// The request is wrong for this cluster.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+macro_rules! refuse {
+    ($($line:tt)*) => {
+        return Err(ChangeRefused::Invalid(format!($($line)*)))
+    };
+}
+
+impl Lead {
+    /// Adds a store, and assigns its id if that is 0. The caller has proved that this incarnation listens at
+    /// the store's address, so any other store at that address is lost.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`].
+    pub fn join(
+        &mut self,
+        now: Duration,
+        store: &Store,
+        incarnation: u64,
+    ) -> Result<Option<Update>, ChangeRefused> {
+        let mut list = self.list_to_change(now)?;
+        if incarnation == 0 || store.address.is_empty() || store.encoded_len() > RECORD_BYTES_MAX {
+            refuse!("the request to join is malformed");
+        }
+        if list
+            .records
+            .iter()
+            .any(|record| record.incarnation == incarnation)
+        {
+            return Ok(None);
+        }
+        // A store that has never reported has no replica, so a repeated join can take over its id.
+        let interrupted = self.stores().values().find(|known| {
+            known.node_state() == NodeState::Preparing
+                && known.address == store.address
+                && [0, known.id].contains(&store.id)
+        });
+        let id = match (interrupted, store.id) {
+            (Some(known), _) => known.id,
+            (None, _) if list.records.len() >= RECORDS_MAX => {
+                refuse!("the cluster has had {RECORDS_MAX} stores, which is the limit")
+            }
+            (None, 0) => (1..FIRST_ID)
+                .find(|id| !self.stores().contains_key(id))
+                .unwrap_or(FIRST_ID),
+            (None, id) if self.stores().contains_key(&id) => refuse!(
+                "store id {id} is taken, and ids are never reused: omit --id to get a new one"
+            ),
+            (None, id) => id,
+        };
+        if id >= FIRST_ID {
+            refuse!("--id must be below {FIRST_ID}");
+        }
+        let id_of = |record: &StoreRecord| record.store.as_ref().map_or(0, |store| store.id);
+        for record in &mut list.records {
+            if record
+                .store
+                .as_ref()
+                .is_some_and(|known| known.address == store.address)
+            {
+                record.lost = true;
+                self.reports.on_displaced(id_of(record));
+            }
+        }
+        let mut joined = Store {
+            id,
+            state: 0,
+            ..record_of(None, store, 0)
+        };
+        joined.set_node_state(NodeState::Preparing);
+        list.records.retain(|record| id_of(record) != id);
+        list.records.push(StoreRecord {
+            store: Some(joined),
+            incarnation,
+            ..StoreRecord::default()
+        });
+        list.records.sort_by_key(id_of);
+        Ok(self.stores.propose(list))
+    }
+
+    /// Drains a store, cancels that, or changes a setting of the cluster.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`].
+    pub fn change_cluster(
+        &mut self,
+        now: Duration,
+        change: Change,
+    ) -> Result<Option<Update>, ChangeRefused> {
+        let mut list = self.list_to_change(now)?;
+        let state = |id| {
+            find_record(&list, id)
+                .map(|(store, _)| store.node_state())
+                .ok_or(ChangeRefused::Unknown(id))
+        };
+        match change {
+            Change::Drain(id) if matches!(state(id)?, NodeState::Removing | NodeState::Removed) => {
+            }
+            Change::Drain(id) => {
+                self.check_drain(&list, id)?;
+                set_state(&mut list, id, NodeState::Removing);
+            }
+            Change::CancelDrain(id) => match state(id)? {
+                NodeState::Removed => refuse!(
+                    "store {id} is already removed: join it again with an empty data directory"
+                ),
+                NodeState::Removing => set_state(&mut list, id, NodeState::Serving),
+                NodeState::Preparing | NodeState::Serving => {}
+            },
+            Change::Replicas(replicas) => {
+                let stores = usable(&list).count();
+                if !matches!(replicas, 1 | 3 | 5) {
+                    refuse!("replicas must be 1, 3 or 5, not {replicas}");
+                }
+                if replicas > list.replicas && replicas as usize > stores {
+                    refuse!(
+                        "{replicas} replicas need {replicas} stores, and the cluster has {stores}: add nodes with `strata node --join`"
+                    );
+                }
+                list.replicas = replicas;
+            }
+            Change::Paused(paused) => list.paused = paused,
+        }
+        Ok(self.stores.propose(list))
+    }
+
+    fn check_drain(&self, list: &StoreList, id: u64) -> Result<(), ChangeRefused> {
+        if self.leaving_stores(id) >= LEFT_OUT_MAX {
+            refuse!("{LEFT_OUT_MAX} stores have been removed, which is the limit");
+        }
+        let (remaining, replicas) = (
+            usable(list).filter(|other| *other != id).count(),
+            list.replicas,
+        );
+        let mut peers = self
+            .system
+            .iter()
+            .chain(self.directory.ranges())
+            .flat_map(|region| &region.peers);
+        let is_needed =
+            usable(list).any(|other| other == id) || peers.any(|peer| peer.store_id == id);
+        if is_needed && remaining < replicas as usize {
+            refuse!(
+                "the replicas of store {id} have nowhere to go: each region needs {replicas}, and only \
+                 {remaining} stores would remain; add a node with `strata node --join` first"
+            );
+        }
+        Ok(())
+    }
+
+    fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
+        let stores = self
+            .stores()
+            .values()
+            .filter(|store| !self.stores.has_list() && !is_left_out(store));
+        for store @ Store { id, address, .. } in stores {
+            if self.reports.is_silent(now, *id) {
+                refuse!(
+                    "this needs cluster level {MEMBERSHIP_LEVEL}, which waits for store {id} at {address}: start it \
+                     with this version or, if it is permanently lost, run `strata store forget {id}`"
+                );
+            }
+            let reported = self
+                .reports
+                .store(*id)
+                .and_then(|report| report.store.as_ref());
+            if reported
+                .is_some_and(|reported| level_of(reported).max(level_of(store)) < MEMBERSHIP_LEVEL)
+            {
+                refuse!(
+                    "this needs cluster level {MEMBERSHIP_LEVEL}: upgrade store {id} at {address}"
+                );
+            }
+        }
+        // A store that has just reported is about to count.
+        let is_arriving = |store: &Store| {
+            store.node_state() == NodeState::Preparing && self.reports.store(store.id).is_some()
+        };
+        let is_current = self.system.is_some() && !self.stores().values().any(is_arriving);
+        self.stores
+            .editable()
+            .filter(|_| is_current)
+            .ok_or(ChangeRefused::Busy)
+    }
+}
+
+/// The stores that can keep replicas.
+fn usable(list: &StoreList) -> impl Iterator<Item = u64> {
+    let usable = entries(list)
+        .filter(|(store, record)| store.node_state() == NodeState::Serving && !record.lost);
+    usable.map(|(store, _)| store.id)
+}

@@ -1,0 +1,100 @@
+//! Changes of the store list that nobody requests: they follow from reports, or from their absence.
+
+use std::time::Duration;
+
+use strata_proto::metapb::{NodeState, Store};
+use strata_proto::stratapb::{StoreList, StoreRecord};
+use strata_raftstore::MEMBERSHIP_LEVEL;
+
+use super::set_state;
+use crate::lead::{Lead, Update};
+use crate::level::{is_left_out, record_of};
+use crate::schedule::Settings;
+
+/// A silence is replicated in so many steps, so a new leader loses at most one of them.
+const SILENCE_STEPS: u32 = 10;
+
+impl Lead {
+    pub(crate) fn maintain_stores(&mut self, now: Duration, settings: &Settings) -> Option<Update> {
+        if self.stores.proposed.is_some() {
+            return self.stores.next_write();
+        }
+        let mut list = self
+            .stores
+            .editable()
+            .unwrap_or_else(|| self.first_list(settings));
+        for record in &mut list.records {
+            self.refresh(now, settings, record);
+        }
+        for store in self.stores().values() {
+            let next = match store.node_state() {
+                _ if is_left_out(store) => NodeState::Removed,
+                NodeState::Preparing
+                    if list.version == 0 || self.reports.store(store.id).is_some() =>
+                {
+                    NodeState::Serving
+                }
+                NodeState::Removing if self.is_drained(now, store.id) => NodeState::Removed,
+                _ => continue,
+            };
+            if next != store.node_state() {
+                set_state(&mut list, store.id, next);
+            }
+        }
+        self.stores.propose(list)
+    }
+
+    fn first_list(&self, settings: &Settings) -> StoreList {
+        let record = |store: &Store| StoreRecord {
+            store: Some(store.clone()),
+            ..StoreRecord::default()
+        };
+        StoreList {
+            records: self.stores().values().map(record).collect(),
+            replicas: settings.bootstrap_replicas,
+            ..StoreList::default()
+        }
+    }
+
+    fn refresh(&self, now: Duration, settings: &Settings, record: &mut StoreRecord) {
+        let Some(store) = record.store.as_mut().filter(|store| !is_left_out(store)) else {
+            return;
+        };
+        let (id, report) = (store.id, self.reports.store(store.id));
+        if self.reports.is_silent(now, id) {
+            let inherited = self
+                .stores
+                .inherited_silence
+                .get(&id)
+                .filter(|_| report.is_none());
+            let silence = self.reports.silence(now, id) + inherited.copied().unwrap_or_default();
+            let limit = settings.max_store_down_time;
+            let next_step = Duration::from_millis(record.silent_ms) + limit / SILENCE_STEPS;
+            if !record.lost && silence >= next_step.min(limit) {
+                record.silent_ms = silence.as_millis() as u64;
+                record.lost = silence >= limit;
+            }
+        } else if let Some(report) = report {
+            (record.silent_ms, record.lost) = (0, false);
+            if record.incarnation == 0 {
+                record.incarnation = report.condition.unwrap_or_default().incarnation;
+            }
+            if let Some(reported) = report.store.as_ref().filter(|reported| reported.id == id) {
+                *store = Store {
+                    state: store.state,
+                    node_state: store.node_state,
+                    ..record_of(Some(store), reported, MEMBERSHIP_LEVEL)
+                };
+            }
+        }
+    }
+
+    /// A learner is promoted only after the directory has replicated it, so a voter is never missed here,
+    /// not even one that an earlier leader's step creates.
+    fn is_drained(&self, now: Duration, store_id: u64) -> bool {
+        let mut regions = self.system.iter().chain(self.directory.ranges());
+        !self.schedule.involves(store_id)
+            && regions.all(|region| region.peers.iter().all(|peer| peer.store_id != store_id))
+            && self.is_informed(now)
+    }
+}
