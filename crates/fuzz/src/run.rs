@@ -8,9 +8,11 @@ use crate::Mutator;
 const CASES_VARIABLE: &str = "FUZZ_CASES";
 /// The only seed to run, as printed by a failed run.
 const SEED_VARIABLE: &str = "FUZZ_SEED";
+/// A number that selects a different set of seeds for every test.
+const SALT_VARIABLE: &str = "FUZZ_SALT";
 
-/// Runs `case` under `cases` seeds that depend only on `name`. `FUZZ_CASES` changes their number, and
-/// `FUZZ_SEED` repeats a single case.
+/// Runs `case` under `cases` seeds that depend only on `name`. `FUZZ_CASES` changes their number,
+/// `FUZZ_SALT` selects other seeds, and `FUZZ_SEED` repeats a single case.
 ///
 /// # Panics
 /// As the case does; the seed is printed first. Also if a variable is not a number.
@@ -36,15 +38,20 @@ pub fn seeds(name: &str, cases: u64) -> Vec<u64> {
     if let Some(seed) = number(SEED_VARIABLE) {
         return vec![seed];
     }
-    let first = hash(name);
+    let first = match number(SALT_VARIABLE) {
+        Some(salt) => hash(&format!("{salt} {name}")),
+        None => hash(name),
+    };
     let cases = number(CASES_VARIABLE).unwrap_or(cases);
     (0..cases).map(|case| first.wrapping_add(case)).collect()
 }
 
-/// True if neither variable is set. Only then a test can expect to reach certain code often enough.
+/// True if none of the variables is set. Only then a test can expect to reach certain code often enough.
 #[must_use]
 pub fn is_whole_run() -> bool {
-    number(SEED_VARIABLE).is_none() && number(CASES_VARIABLE).is_none()
+    [SEED_VARIABLE, CASES_VARIABLE, SALT_VARIABLE]
+        .into_iter()
+        .all(|variable| number(variable).is_none())
 }
 
 fn number(variable: &str) -> Option<u64> {

@@ -9,6 +9,7 @@
 //! Linearizable  The history including these reads is linearizable, also for operations on several keys:
 //!               scans, batches and removals of ranges.
 //! Directory     The scheduler knows each region as its leader has it.
+//! Placement     With scheduling, each region is fully replicated (`store_changes`).
 //! Replicas      Replicas with the same applied index hold the same data, byte for byte.
 //! Logs          The logs of a region have no gaps, are equal on all replicas, and are within their limits.
 //! Released      Truncated entries and unneeded snapshot files are deleted.
@@ -83,7 +84,8 @@ impl Cluster {
         let leaderless = self.wait_out(leaders_max, Cluster::leaderless);
         found.extend(leaderless.map(|region| {
             Violation::NoProgress(format!(
-                "region {region} has no leader {LEADER_TICKS_MAX} ticks after all was healed"
+                "region {region} has no leader {LEADER_TICKS_MAX} ticks after all was healed: {}",
+                self.replicas_of(region)
             ))
         }));
         if !self.run_until(CLIENTS_MAX, Cluster::clients_are_idle) {
@@ -91,6 +93,9 @@ impl Cluster {
                 "a client waits for its last answer".to_owned(),
             ));
         }
+        found.extend(self.finish_scheduling().map(Violation::Scheduling));
+        // The remaining checks need regions that stay where they are.
+        self.options.scheduling = None;
         let acknowledged = self.acknowledged();
         match self.read_everything() {
             Ok(values) => {
@@ -251,6 +256,29 @@ impl Cluster {
         };
         let mut ids = self.regions.iter().map(|region| region.id);
         ids.find(|id| !led(id))
+    }
+
+    /// What each store knows of a region, for the report of a violation.
+    fn replicas_of(&self, region_id: u64) -> String {
+        let replicas = self
+            .stores
+            .iter()
+            .filter(|(_, store)| !store.wiped)
+            .filter_map(|(id, store)| {
+                let entry = store.entry(region_id)?;
+                let peers = Vec::from_iter(
+                    entry
+                        .region
+                        .peers
+                        .iter()
+                        .map(|peer| (peer.store_id, peer.role())),
+                );
+                Some(format!(
+                    "store {id} has {peers:?} and {:?}",
+                    entry.view.numbers()
+                ))
+            });
+        Vec::from_iter(replicas).join("; ")
     }
 
     /// The reason why the replicas of some region have not converged; `None` if all have.

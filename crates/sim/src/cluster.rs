@@ -131,6 +131,10 @@ pub(crate) enum ProcessEvent {
     ApplyWrite { lane: usize },
     /// A reader serves a read.
     Serve { task: Box<ReadTask> },
+    /// A reader reads log entries.
+    FetchLog {
+        fetch: Box<strata_storage::LogFetch>,
+    },
     /// The region worker does a piece of work, if no later one was scheduled.
     RegionWork { number: u64 },
     /// The log gc worker does a piece of work.
@@ -219,8 +223,7 @@ impl Cluster {
     #[must_use]
     pub fn new(options: ClusterOptions) -> Self {
         let stores: Vec<u64> = (1..=options.stores).collect();
-        let spec = ClusterSpec::new(&stores, "sim", options.regions, options.replicas)
-            .unwrap_or_else(|error| panic!("a cluster that cannot be: {error}"));
+        let spec = options.spec();
         let layout = spec.layout();
         assert_eq!(
             layout[0].id, SYSTEM_REGION_ID,
@@ -277,7 +280,7 @@ impl Cluster {
         cluster
     }
 
-    fn add_store(&mut self, spec: &ClusterSpec, id: u64) {
+    pub(crate) fn add_store(&mut self, spec: &ClusterSpec, id: u64) {
         let engines = self.new_engines(spec, id, id);
         let start = self.draw_time((Duration::from_secs(1), Duration::from_secs(9_000)));
         let spread = self.options.wall_spread_ms;
@@ -468,6 +471,10 @@ impl Cluster {
             ProcessEvent::Serve { mut task } => {
                 self.planted.change_read(&mut task);
                 self.enqueue(store, StoreEvent::Serve(*task));
+            }
+            ProcessEvent::FetchLog { fetch } => {
+                let log = fetch.run(&self.store(store).engines.raft);
+                self.enqueue(store, StoreEvent::LogFetched(Box::new(log)));
             }
             ProcessEvent::RegionWork { number } => self.on_region_work(store, number),
             ProcessEvent::LogGcWork { may_wait } => self.on_log_gc_work(store, may_wait),

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use strata_proto::stratapb::RawSpace;
 use strata_raftstore::StoreOptions;
+use strata_scheduler::Settings;
+use strata_storage::bootstrap::ClusterSpec;
 
 use crate::disk::Disk;
 use crate::network::Weather;
@@ -43,6 +45,8 @@ pub struct ClusterOptions {
     pub held_requests: Option<(f64, (Duration, Duration))>,
     /// True: the leader of region 1 runs the scheduler, to which region leaders report.
     pub scheduler: bool,
+    /// With these, the scheduler also moves leaders and replicas.
+    pub scheduling: Option<Settings>,
 }
 
 impl ClusterOptions {
@@ -66,6 +70,30 @@ impl ClusterOptions {
             short_deadlines: 0.0,
             held_requests: None,
             scheduler: false,
+            scheduling: None,
         }
+    }
+
+    /// Turns scheduling on, with times that fit into a run of seconds.
+    #[must_use]
+    pub fn with_scheduling(mut self) -> Self {
+        (self.scheduler, self.membership_changes) = (true, true);
+        self.store.report_interval = Duration::from_millis(500);
+        self.scheduling = Some(Settings {
+            max_store_down_time: Duration::from_secs(4),
+            balance_delay: Duration::from_secs(1),
+            bootstrap_replicas: self.replicas,
+        });
+        self
+    }
+
+    pub(crate) fn spec(&self) -> ClusterSpec {
+        ClusterSpec::new(
+            &Vec::from_iter(1..=self.stores),
+            "sim",
+            self.regions,
+            self.replicas,
+        )
+        .unwrap_or_else(|error| panic!("a cluster that cannot be: {error}"))
     }
 }

@@ -60,8 +60,11 @@ impl Cluster {
         let region_id = if rng.random_bool(0.4) { youngest? } else { any };
         let region = self.present_region(region_id);
         let members: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
-        // All stores, as each may get a new member.
-        let moves = self.options.membership_changes && rng.random_bool(0.6);
+        // All stores, as each may get a new member. Random changes beside a lost store could cost the
+        // majority, so runs with scheduling leave the members to the scheduler.
+        let moves = self.options.membership_changes
+            && self.options.scheduling.is_none()
+            && rng.random_bool(0.6);
         let stores = if moves {
             self.store_ids()
         } else {

@@ -65,6 +65,8 @@ counters! {
     conf_changes_in_partition "conf changes during a partition",
     /// Splits of regions.
     splits "splits",
+    /// Operators that have changed the replicas of a region.
+    operators "replica operators finished",
     /// Requests that a store dropped because their deadline passed while they waited.
     deadline_drops "requests dropped at their deadline",
     /// Compare-and-swaps that found another value than the expected one.

@@ -131,6 +131,11 @@ impl Cluster {
                     let task = Box::new(task);
                     self.schedule(id, delay, ProcessEvent::Serve { task });
                 }
+                StoreEffect::FetchLog(fetch) => {
+                    let delay = self.draw_time(self.store(id).disk.read);
+                    let fetch = Box::new(fetch);
+                    self.schedule(id, delay, ProcessEvent::FetchLog { fetch });
+                }
                 StoreEffect::Reply { reply, result } => reply.deliver(result),
                 StoreEffect::Report(reports) => {
                     let now = self.queue.now();

@@ -72,6 +72,10 @@ pub enum FaultKind {
     RegionTrouble,
     /// A store's process crashes several times, and restarts at once each time.
     CrashLoop,
+    /// An empty store joins.
+    Join,
+    /// A store is drained, or its drain is cancelled.
+    Drain,
 }
 
 impl FaultKind {
@@ -93,7 +97,7 @@ impl FaultKind {
         FaultKind::Weather,
     ];
 
-    /// Further kinds for plans. `Wipe`, `MovePeers` and `Split` are drawn by rules of their own.
+    /// Further kinds for plans. The remaining ones are drawn by rules of their own.
     pub const FURTHER: [FaultKind; 15] = [
         FaultKind::LongPause,
         FaultKind::StuckShards,

@@ -213,7 +213,11 @@ impl Cluster {
             | FaultKind::StuckShards
             | FaultKind::CrashLoop => self.store(one).is_up(),
             // Commands of an operator are no faults.
-            FaultKind::Transfer | FaultKind::MovePeers | FaultKind::Split => false,
+            FaultKind::Transfer
+            | FaultKind::MovePeers
+            | FaultKind::Split
+            | FaultKind::Join
+            | FaultKind::Drain => false,
             FaultKind::Wipe => !self.stores.values().any(|store| store.wiped),
             // Counted in `draw_weather`, unless the network becomes reliable.
             FaultKind::Weather => false,
@@ -275,6 +279,8 @@ impl Cluster {
             FaultKind::BrokenStreams => self.armed.streams += rng.random_range(5..=25),
             FaultKind::CrashInstalling => self.armed.installs += rng.random_range(2..=6),
             FaultKind::Wipe => self.draw_wipe(one, rng),
+            FaultKind::Join => self.draw_join(),
+            FaultKind::Drain => self.draw_drain(one, rng),
             FaultKind::MovePeers => self.draw_membership_change(rng),
             FaultKind::Split => self.draw_split(rng),
             FaultKind::RegionTrouble => return self.begin_region_faults(rng),

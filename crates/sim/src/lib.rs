@@ -55,6 +55,7 @@ mod scheduler;
 mod snapshots;
 mod splits;
 mod store;
+mod store_changes;
 pub mod swarm;
 mod system;
 mod trace;

@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use strata_raftstore::StoreCore;
-use strata_storage::bootstrap::ClusterSpec;
 use strata_storage::read_raft_state;
 use strata_storage::snapshot::{MemFiles, SnapshotManager};
 
@@ -32,9 +31,7 @@ impl Cluster {
     /// # Panics
     /// If the store is up.
     pub fn wipe_store(&mut self, id: u64) {
-        let stores: Vec<u64> = self.store_ids();
-        let spec = ClusterSpec::new(&stores, "sim", self.options.regions, self.options.replicas)
-            .unwrap_or_else(|error| panic!("a cluster that cannot be: {error}"));
+        let spec = self.options.spec();
         let engines = self.new_engines(&spec, id, id + 1_000);
         assert!(!self.store(id).is_up(), "store {id} is wiped while it runs");
         for region in &self.regions {

@@ -1,8 +1,7 @@
 //! The scheduler of a simulated cluster. The production code decides; this module is its runtime.
 //!
 //! Lead    A store that leads region 1 reads its records and keeps a [`Lead`] for the term.
-//! Report  Each store keeps the newest report of each region that it leads until the leader of region 1 has
-//!         received it. To a new leader it reports all of its regions.
+//! Report  Each store runs an [`Agent`], which reports to that leader and executes its steps.
 //! Write   Updates of the lead are replicated by writes to region 1. Their outcome may stay unknown.
 //! Check   At all times every key has a region in the directory. At the end the directory holds each region
 //!         as the region's leader has it.
@@ -15,25 +14,31 @@ use std::time::Duration;
 
 use strata_proto::metapb::{Region, Store};
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::stratapb::{ClusterDecisions, RegionReports};
+use strata_proto::stratapb::{ClusterDecisions, RegionReports, RegionReportsReply, StoreCondition};
 use strata_raftstore::{Answer, KNOWN_LEVEL, RequestBody, SYSTEM_REGION_ID, StoreEvent};
-use strata_scheduler::{Directory, Lead, SystemState, Update, read_response, set_level};
+use strata_scheduler::{
+    Action, Agent, Directory, Lead, SystemState, Update, read_response, set_level,
+};
 
 use crate::calls::{CallId, CallOptions};
 use crate::client::AttemptResult;
 use crate::cluster::{Cluster, Event};
+use crate::store_changes::StoreChange;
 use crate::violation::Violation;
 
 /// Time from one round of this work to the next; nodes check as often who leads region 1.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// The setting `scheduler.store-down-time`.
-const DOWN_TIME: Duration = Duration::from_secs(10);
+/// The setting `scheduler.store-down-time`, in intervals between reports.
+const DOWN_REPORTS: u32 = 3;
 
 /// The scheduler's soft state on all nodes.
 #[derive(Default)]
 pub(crate) struct Scheduler {
     leading: BTreeMap<u64, Leading>,
-    reporting: BTreeMap<u64, Reporting>,
+    /// With the life of their store.
+    agents: BTreeMap<u64, (u64, Agent)>,
+    /// Requests that the scheduler has neither finished nor refused.
+    pub(crate) changes: Vec<StoreChange>,
 }
 
 /// A store that leads region 1.
@@ -46,40 +51,73 @@ struct Leading {
     calls: Vec<(CallId, Option<Update>)>,
 }
 
-/// Reports of a store that the leader of region 1 has not received.
-#[derive(Default)]
-struct Reporting {
-    life: u64,
-    waiting: BTreeMap<u64, RegionHeartbeatRequest>,
-    /// The leader of region 1, and its term, to which all regions were reported.
-    reported_to: Option<(u64, u64)>,
-}
-
 impl Cluster {
     /// Keeps a store's reports for the scheduler.
     pub(crate) fn keep_reports(&mut self, id: u64, reports: Vec<RegionHeartbeatRequest>) {
         if !self.options.scheduler {
             return;
         }
-        let reporting = self.reporting_of(id);
-        for report in reports {
-            let region_id = report.region.as_ref().map_or(0, |region| region.id);
-            if region_id != SYSTEM_REGION_ID {
-                reporting.waiting.insert(region_id, report);
-            }
-        }
+        self.agent_of(id).on_reports(reports);
     }
 
-    fn reporting_of(&mut self, id: u64) -> &mut Reporting {
+    fn agent_of(&mut self, id: u64) -> &mut Agent {
         let life = self.store(id).life;
-        let reporting = self.scheduler.reporting.entry(id).or_default();
-        if reporting.life != life {
-            *reporting = Reporting {
-                life,
-                ..Reporting::default()
-            };
+        let (of_life, agent) = self.scheduler.agents.entry(id).or_default();
+        if std::mem::replace(of_life, life) != life {
+            *agent = Agent::default();
         }
-        reporting
+        agent
+    }
+
+    /// The scheduler on the store that leads region 1, with that store's clock.
+    pub(crate) fn lead(&self) -> Option<(&Lead, Duration)> {
+        let id = self.leader_of(SYSTEM_REGION_ID)?;
+        let lead = self.scheduler.leading.get(&id)?.lead.as_ref()?;
+        Some((lead, self.store(id).clock.monotonic(self.queue.now())))
+    }
+
+    /// Calls the scheduler of a store, if it has one, and replicates the updates that the call returns.
+    pub(crate) fn with_lead<T>(
+        &mut self,
+        id: u64,
+        call: impl FnOnce(&mut Lead, Duration) -> (T, Vec<Update>),
+    ) -> Option<T> {
+        let local = self.store(id).clock.monotonic(self.queue.now());
+        let (result, updates) = call(self.scheduler.leading.get_mut(&id)?.lead.as_mut()?, local);
+        for update in updates {
+            let call = self.write_update(id, update);
+            self.scheduler.leading.get_mut(&id)?.calls.push(call);
+        }
+        Some(result)
+    }
+
+    fn tick_lead(&mut self, id: u64) {
+        let (Some(settings), Some(system)) = (
+            self.options.scheduling,
+            self.store(id).entry(SYSTEM_REGION_ID),
+        ) else {
+            return;
+        };
+        let bootstrap_stores = self.options.stores as usize;
+        let ended = self.with_lead(id, |lead, now| {
+            // The level rises only when every bootstrap store has a record.
+            let level = if lead.stores().len() >= bootstrap_stores {
+                KNOWN_LEVEL
+            } else {
+                0
+            };
+            (
+                lead.take_ended(),
+                lead.tick(now, &settings, (*system.region).clone(), level),
+            )
+        });
+        if let Some(ended) = ended {
+            self.counters.operators += ended
+                .iter()
+                .filter(|operator| operator.step == "done")
+                .count() as u64;
+            self.submit_store_changes(id);
+        }
     }
 
     /// One round of the scheduler's work on all nodes.
@@ -93,6 +131,7 @@ impl Cluster {
             if up(self, &id) {
                 self.follow_lead(id);
                 self.take_answers(id);
+                self.tick_lead(id);
             }
         }
         for id in self.store_ids() {
@@ -147,6 +186,7 @@ impl Cluster {
             return;
         };
         let local = self.store(id).clock.monotonic(self.queue.now());
+        let down_time = self.options.store.report_interval * DOWN_REPORTS;
         for (call, update) in std::mem::take(&mut leading.calls) {
             let Some(result) = self.take_result(call) else {
                 leading.calls.push((call, update));
@@ -155,20 +195,24 @@ impl Cluster {
             match (update, result) {
                 (None, AttemptResult::Answered(Answer::System(view))) => {
                     match SystemState::load(&*view, &self.layout) {
-                        Ok(state) => leading.lead = Some(Lead::new(id, local, DOWN_TIME, state)),
+                        Ok(state) => leading.lead = Some(Lead::new(id, local, down_time, state)),
                         Err(error) => return self.store_failed(id, error.to_string()),
                     }
                 }
                 (None, _) => leading.calls.push((self.read_records(id), None)),
                 (Some(update), result) => {
-                    let is_done = match result {
+                    let mut response = match result {
                         AttemptResult::Answered(Answer::SystemWritten(response)) => {
-                            read_response(response).is_ok()
+                            read_response(response).ok()
                         }
-                        _ => false,
+                        _ => None,
                     };
+                    if let (Update::PeerIds(peers), Some(response)) = (&update, &mut response) {
+                        // Splits take their ids there, and later peers need higher ones.
+                        response.first_id = self.take_ids(peers.len() as u64).start;
+                    }
                     let lead = leading.lead.as_mut();
-                    let next = lead.and_then(|lead| lead.written(update, is_done).next);
+                    let next = lead.and_then(|lead| lead.on_response(update, response).next);
                     leading
                         .calls
                         .extend(next.map(|next| self.write_update(id, next)));
@@ -188,48 +232,78 @@ impl Cluster {
     }
 
     fn send_reports(&mut self, id: u64, up: impl Fn(&Cluster, &u64) -> bool) {
-        let Some((leader, term)) = self.system_leader(id) else {
+        if id > self.options.stores && self.store_state(id).is_none() {
+            // It has not joined yet.
+            return;
+        }
+        // As a node does, a store asks the others if its own peer of region 1 is of no help.
+        let own = self
+            .system_leader(id)
+            .filter(|(leader, _)| up(self, leader) && self.scheduler.leading.contains_key(leader));
+        let Some((leader, term)) =
+            own.or_else(|| self.system_leader(self.leader_of(SYSTEM_REGION_ID)?))
+        else {
             return;
         };
-        let reporting = self.reporting_of(id);
-        if reporting.reported_to != Some((leader, term)) {
-            // The new leader knows nothing.
-            reporting.reported_to = Some((leader, term));
-            return self.enqueue(id, StoreEvent::ReportAll);
+        if let Some(action) = self.agent_of(id).on_leader((leader, term)) {
+            return self.execute_action(id, action);
         }
-        let is_cut = self.network.is_cut(id, leader) || self.network.is_cut(leader, id);
-        if id != leader && (is_cut || !up(self, &leader)) {
-            self.reporting_of(id).reported_to = None;
+        let local = self.store(id).clock.monotonic(self.queue.now());
+        let condition = StoreCondition {
+            incarnation: id,
+            spare_bytes: 1 << 40,
+            ..StoreCondition::default()
+        };
+        let Some(message) = self.agent_of(id).next_message(local, condition, false) else {
             return;
-        }
-        let local = self.store(leader).clock.monotonic(self.queue.now());
+        };
+        let message = RegionReports {
+            store_id: id,
+            store: Some(Store {
+                start_timestamp: self.store(id).life as i64,
+                ..record(id)
+            }),
+            followed_level: KNOWN_LEVEL,
+            ..message
+        };
         let members = self.store_ids();
         let known = ClusterDecisions {
             level: KNOWN_LEVEL,
             in_use: KNOWN_LEVEL,
             ..ClusterDecisions::default()
         };
-        let Some(Leading {
-            lead: Some(lead), ..
-        }) = self.scheduler.leading.get_mut(&leader)
-        else {
-            return;
+        let report = |lead: &mut Lead, now| {
+            let outcome = lead.on_reports(now, message.clone(), members, &known);
+            (
+                RegionReportsReply {
+                    term,
+                    ..outcome.reply
+                },
+                outcome.updates,
+            )
         };
-        let reporting = self.scheduler.reporting.entry(id).or_default();
-        let reports = RegionReports {
-            store_id: id,
-            store: Some(record(id)),
-            followed_level: KNOWN_LEVEL,
-            regions: std::mem::take(&mut reporting.waiting)
-                .into_values()
-                .collect(),
-            ..RegionReports::default()
+        let arrives = up(self, &leader) && !self.network.is_cut(id, leader);
+        let reply = arrives.then(|| self.with_lead(leader, report)).flatten();
+        let Some(reply) = reply.filter(|_| !self.network.is_cut(leader, id)) else {
+            return self.agent_of(id).on_failure(message);
         };
-        let updates = lead.on_reports(local, reports, members, &known).updates;
-        for update in updates {
-            let call = self.write_update(leader, update);
-            if let Some(leading) = self.scheduler.leading.get_mut(&leader) {
-                leading.calls.push(call);
+        let interval = self.options.store.report_interval;
+        for action in self.agent_of(id).on_reply(local, interval, reply) {
+            self.execute_action(id, action);
+        }
+    }
+
+    fn execute_action(&mut self, id: u64, action: Action) {
+        match action {
+            Action::ReportAll => self.enqueue(id, StoreEvent::ReportAll),
+            Action::Deliver(message) => self.inject(id, *message),
+            Action::Request {
+                region_id,
+                epoch,
+                body,
+            } => {
+                self.check_step(region_id, epoch, &body);
+                self.call_and_forget(id, region_id, Some(epoch), body);
             }
         }
     }
@@ -242,9 +316,7 @@ impl Cluster {
 
     /// How the scheduler's directory differs from the regions as their leaders have them.
     pub(crate) fn directory_fault(&self) -> Option<String> {
-        let leader = self.leader_of(SYSTEM_REGION_ID);
-        let leading = leader.and_then(|leader| self.scheduler.leading.get(&leader));
-        let Some(lead) = leading.and_then(|leading| leading.lead.as_ref()) else {
+        let Some((lead, _)) = self.lead() else {
             return Some("nobody leads the scheduler".to_owned());
         };
         let regions = self.regions.iter();
@@ -264,7 +336,7 @@ impl Cluster {
 }
 
 /// A store as it reports itself.
-fn record(id: u64) -> Store {
+pub(crate) fn record(id: u64) -> Store {
     let mut store = Store {
         id,
         address: format!("store-{id}:1"),

@@ -314,6 +314,9 @@ pub enum Violation {
     /// The scheduler's directory has a hole, or differs from the regions.
     #[error("the scheduler's directory: {0}")]
     Directory(String),
+    /// A step of the scheduler is unsafe, or the replicas do not end where they belong.
+    #[error("scheduling: {0}")]
+    Scheduling(String),
     /// Peers of two regions can both serve reads of the same key under a lease.
     #[error("stores and regions {first:?} and {second:?} serve the same keys")]
     ServedTwice {

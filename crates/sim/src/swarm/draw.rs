@@ -48,6 +48,13 @@ impl Plan {
         let mix = draw_mix(&mut rng);
         let mut strikes = draw_strikes(&mut rng);
         strikes.extend(draw_splits(seed));
+        // The scheduler would undo random changes of members.
+        if strikes
+            .iter()
+            .all(|strike| strike.kind != FaultKind::MovePeers)
+        {
+            strikes.extend(draw_store_changes(seed));
+        }
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
             version: PLAN_VERSION,
@@ -197,6 +204,27 @@ fn draw_splits(seed: u64) -> Vec<Strike> {
         at_ms += rng.random_range(50..pause);
     }
     strikes
+}
+
+/// Joins and drains, and sometimes the permanent loss of a store among them.
+fn draw_store_changes(seed: u64) -> Vec<Strike> {
+    use FaultKind::{Drain, Join, Wipe};
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5354_4f52_4553);
+    let count = if rng.random_bool(0.4) {
+        rng.random_range(1..=7)
+    } else {
+        0
+    };
+    let kinds = [Join, Drain, Drain, Join, Wipe, Drain, Join]
+        .into_iter()
+        .take(count);
+    kinds
+        .map(|kind| Strike {
+            at_ms: rng.random_range(500..LENGTH_MS),
+            kind,
+            salt: rng.random(),
+        })
+        .collect()
 }
 
 fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {

@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::cluster_options::ClusterOptions;
 use crate::counters::Counters;
 use crate::disk::Disk;
+use crate::fault_kind::FaultKind;
 use crate::guard::guarded;
 use crate::scenario::{spread_keys, suffixed};
 use crate::trace::Trace;
@@ -93,7 +94,7 @@ impl Plan {
         if self.settings.slow_readers {
             disk.read = SLOW_READ;
         }
-        ClusterOptions {
+        let options = ClusterOptions {
             disk,
             regions: self.regions,
             replicas: self.replicas,
@@ -104,6 +105,14 @@ impl Plan {
             scheduler: true,
             short_deadlines: share(self.clients.short_deadlines_percent),
             ..ClusterOptions::new(self.stores, self.seed)
+        };
+        match self
+            .kinds()
+            .iter()
+            .any(|kind| matches!(kind, FaultKind::Join | FaultKind::Drain))
+        {
+            true => options.with_scheduling(),
+            false => options,
         }
     }
 

@@ -1,17 +1,15 @@
-//! Runs 200 fixed seeds of the default swarm, and 200 that change every day.
+//! Runs 400 fixed seeds of the default swarm; `make soak` runs new ones.
 //!
-//! The fixed seeds must reach every counted situation often enough. For the others that would be a matter of
-//! luck, so they must only be clean; they cover new runs every day. `SIM_DAY=N` repeats the seeds of a day,
-//! counted from 1970. A failing seed is printed with the command that repeats it.
+//! The first 200 must reach every counted situation often enough, the others must only be clean. A failing
+//! seed is printed with the command that repeats it.
 
 use std::ops::Range;
-use std::time::SystemTime;
 
 use crate::common::seeds_or;
 use strata_sim::Counters;
 use strata_sim::swarm::{Failure, Plan};
 
-/// Number of seeds a day.
+/// Number of seeds of each test.
 const SEEDS: u64 = 200;
 /// How often the fixed seeds together must reach each counted situation.
 const REACHED_MIN: u64 = 100;
@@ -19,26 +17,6 @@ const REACHED_MIN: u64 = 100;
 const SECONDS_BETWEEN_FAULTS: f64 = 5.0;
 /// Acknowledged operations of a simulated second.
 const OPERATIONS_MIN: f64 = 50.0;
-
-/// The seeds of the day.
-fn seeds_of_the_day() -> Range<u64> {
-    let day = match std::env::var("SIM_DAY") {
-        Ok(day) => day.parse().expect("SIM_DAY is a number of days"),
-        Err(_) => today(),
-    };
-    let first = day * SEEDS;
-    println!("day {day}: seeds {first}..{}", first + SEEDS);
-    first..first + SEEDS
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "which seeds are played shall differ every day"
-)]
-fn today() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.expect("a clock behind 1970").as_secs() / 86_400
-}
 
 /// Prints a failing seed, and its plan without the faults that do not matter.
 fn show(seed: u64, failure: Box<Failure>) {
@@ -83,8 +61,8 @@ fn play(seeds: Range<u64>) -> (Counters, u64, f64) {
 }
 
 #[test]
-fn default_swarm_of_the_day_is_clean() {
-    play(seeds_or(seeds_of_the_day()));
+fn default_swarm_of_further_seeds_is_clean() {
+    play(seeds_or(SEEDS..2 * SEEDS));
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod kvraft_3b;
 mod membership;
 mod reads;
 mod requests;
+mod scheduling;
 mod swarm;
 mod time_to_live;
 mod tinykv_2b;

@@ -12,11 +12,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x978af1f5efa44540),
-    (2, 0x51dd02f919d753d0),
-    (3, 0xc78cd2b1cb9819fe),
-    (5, 0xf932bf2b5ae28628),
-    (8, 0xd68871b8110737d0),
+    (1, 0x03848993d4b0a372),
+    (2, 0xfed414c5969e945c),
+    (3, 0xd04fc46665203056),
+    (5, 0x94161fd9cb702289),
+    (8, 0x9d729972029cfc8a),
 ];
 
 fn hash(seed: u64) -> u64 {

@@ -91,7 +91,7 @@ fn change_address(mutator: &mut Mutator, message: &mut RaftMessage) {
 pub fn invite(mutator: &mut Mutator, real: &RaftMessage) -> Option<RaftMessage> {
     let mut message = real.clone();
     let to = message.to_peer.as_mut()?;
-    to.id += 1_000 + u64::from(mutator.one_in(2));
+    to.id = to.id.wrapping_add(1_000 + u64::from(mutator.one_in(2)));
     to.store_id = 1 + u64::from(mutator.one_in(2)) + mutator.number() % 4;
     let inner = message.message.as_mut()?;
     inner.to = to.id;

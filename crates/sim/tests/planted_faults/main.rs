@@ -9,13 +9,13 @@ use play::must_be_found;
 use strata_raft::planted::{Fault, plant};
 use strata_sim::swarm::Plan;
 
-/// Declares a test for each fault.
+/// Declares a test for each fault, with a seed that finds it.
 macro_rules! planted_faults {
-    ($($test:ident $fault:ident,)+) => {
+    ($($test:ident $fault:ident $seed:literal,)+) => {
         $(
             #[test]
             fn $test() {
-                must_be_found(Fault::$fault);
+                must_be_found(Fault::$fault, $seed);
             }
         )+
 
@@ -25,39 +25,41 @@ macro_rules! planted_faults {
 }
 
 planted_faults! {
-    planted_fault_acknowledge_before_sync AcknowledgeBeforeSync,
-    planted_fault_vote_twice_after_restart VoteTwiceAfterRestart,
-    planted_fault_lease_read_after_a_transfer LeaseReadAfterTransfer,
-    planted_fault_skip_the_session_table_in_a_snapshot SnapshotWithoutSessions,
-    planted_fault_delete_log_before_the_kv_engine_is_durable LogDeletedBeforeDurable,
-    planted_fault_commit_an_old_term_entry_by_counting OldTermCommittedByCounting,
-    planted_fault_apply_a_stale_snapshot StaleSnapshotApplied,
-    planted_fault_ignore_the_conf_state ConfStateIgnored,
-    planted_fault_compact_above_applied CompactAboveApplied,
-    planted_fault_count_the_own_log_before_its_sync OwnLogCountedBeforeSync,
-    planted_fault_apply_before_the_own_sync AppliedBeforeOwnSync,
-    planted_fault_forget_the_lease_after_a_restart LeaseForgottenAfterRestart,
-    planted_fault_lease_measured_from_the_answers_time LeaseFromAnswer,
-    planted_fault_burst_of_missed_ticks TickBurst,
-    planted_fault_timeout_now_accepted_late LateTimeoutNow,
-    planted_fault_read_without_the_second_generation_check ReadWithoutSecondCheck,
-    planted_fault_propose_a_parked_request_past_its_deadline ProposedPastDeadline,
-    planted_fault_cas_reads_past_the_pending_batch CasPastPendingBatch,
-    planted_fault_expiry_by_the_local_clock ExpiryByLocalClock,
-    planted_fault_unknown_session_treated_as_new UnknownSessionAsNew,
-    planted_fault_kv_state_of_a_conf_change_not_synced ConfChangeNotSynced,
-    planted_fault_snapshot_meta_in_one_engine_only SnapshotMetaInOneEngine,
-    planted_fault_vote_forgotten_when_a_peer_is_created_by_a_message VoteForgottenAtCreation,
-    planted_fault_applied_index_ahead_of_data_after_a_flush AppliedAheadOfData,
-    planted_fault_snapshots_index_taken_from_memory SnapshotIndexFromMemory,
-    planted_fault_resume_onto_another_snapshots_parts ResumeOntoForeignParts,
-    planted_fault_late_clear_over_a_new_peer LateClear,
-    planted_fault_read_index_before_the_own_terms_entry ReadIndexBeforeOwnTerm,
-    planted_fault_a_wiped_store_votes WipedStoreVotes,
-    planted_fault_truncated_entries_stay_in_memory TruncatedKeptInMemory,
-    planted_fault_clock_lost_by_a_split ClockLostBySplit,
-    planted_fault_peer_created_in_a_covered_range CoveredRangeIgnored,
-    planted_fault_directory_drops_what_a_report_does_not_cover UncoveredRangeDropped,
+    planted_fault_acknowledge_before_sync AcknowledgeBeforeSync 0,
+    planted_fault_vote_twice_after_restart VoteTwiceAfterRestart 0,
+    planted_fault_lease_read_after_a_transfer LeaseReadAfterTransfer 3,
+    planted_fault_skip_the_session_table_in_a_snapshot SnapshotWithoutSessions 1,
+    planted_fault_delete_log_before_the_kv_engine_is_durable LogDeletedBeforeDurable 0,
+    planted_fault_commit_an_old_term_entry_by_counting OldTermCommittedByCounting 0,
+    planted_fault_apply_a_stale_snapshot StaleSnapshotApplied 352,
+    planted_fault_ignore_the_conf_state ConfStateIgnored 4,
+    planted_fault_compact_above_applied CompactAboveApplied 3,
+    planted_fault_count_the_own_log_before_its_sync OwnLogCountedBeforeSync 1,
+    planted_fault_apply_before_the_own_sync AppliedBeforeOwnSync 1,
+    planted_fault_forget_the_lease_after_a_restart LeaseForgottenAfterRestart 84,
+    planted_fault_lease_measured_from_the_answers_time LeaseFromAnswer 84,
+    planted_fault_burst_of_missed_ticks TickBurst 9,
+    planted_fault_timeout_now_accepted_late LateTimeoutNow 119,
+    planted_fault_read_without_the_second_generation_check ReadWithoutSecondCheck 26,
+    planted_fault_propose_a_parked_request_past_its_deadline ProposedPastDeadline 6,
+    planted_fault_cas_reads_past_the_pending_batch CasPastPendingBatch 1,
+    planted_fault_expiry_by_the_local_clock ExpiryByLocalClock 0,
+    planted_fault_unknown_session_treated_as_new UnknownSessionAsNew 8,
+    planted_fault_kv_state_of_a_conf_change_not_synced ConfChangeNotSynced 12,
+    planted_fault_snapshot_meta_in_one_engine_only SnapshotMetaInOneEngine 3,
+    planted_fault_vote_forgotten_when_a_peer_is_created_by_a_message VoteForgottenAtCreation 7,
+    planted_fault_applied_index_ahead_of_data_after_a_flush AppliedAheadOfData 0,
+    planted_fault_snapshots_index_taken_from_memory SnapshotIndexFromMemory 8,
+    planted_fault_resume_onto_another_snapshots_parts ResumeOntoForeignParts 30,
+    planted_fault_late_clear_over_a_new_peer LateClear 26,
+    planted_fault_read_index_before_the_own_terms_entry ReadIndexBeforeOwnTerm 1,
+    planted_fault_a_wiped_store_votes WipedStoreVotes 0,
+    planted_fault_truncated_entries_stay_in_memory TruncatedKeptInMemory 0,
+    planted_fault_clock_lost_by_a_split ClockLostBySplit 193,
+    planted_fault_peer_created_in_a_covered_range CoveredRangeIgnored 3,
+    planted_fault_directory_drops_what_a_report_does_not_cover UncoveredRangeDropped 13,
+    planted_fault_promotion_before_catch_up PromotedBeforeCatchUp 1,
+    planted_fault_removal_before_addition RemovedBeforeAdded 1,
 }
 
 #[test]

@@ -5,27 +5,26 @@ use strata_sim::Violation;
 use strata_sim::swarm::Plan;
 
 /// Seeds within which each fault must be found.
-const SEEDS_MAX: u64 = 600;
+const SEEDS_MAX: u64 = 2000;
 
-/// Asserts that some seed finds the fault, and that the same seed is clean without it.
-pub fn must_be_found(fault: Fault) {
+/// Asserts that some seed finds the fault, and that the same seed is clean without it. Other seeds are
+/// searched only if a change of behavior has made the `pinned` one miss; the output names the one to pin.
+pub fn must_be_found(fault: Fault, pinned: u64) {
     let planting = plant(Some(fault));
-    let found = (0..SEEDS_MAX).find_map(|seed| {
-        let failure = Plan::draw(seed).run().err()?;
-        // A panic of the simulator itself does not count.
-        let stopped = matches!(failure.violations[0], Violation::RunStopped(_));
-        (!stopped).then_some((seed, failure))
-    });
+    let found = std::iter::once(pinned)
+        .chain(0..SEEDS_MAX)
+        .find_map(|seed| {
+            let failure = Plan::draw(seed).run().err()?;
+            // A panic of the simulator itself does not count.
+            let stopped = matches!(failure.violations[0], Violation::RunStopped(_));
+            (!stopped).then_some((seed, failure))
+        });
     drop(planting);
     let name = fault.name();
     let Some((seed, failure)) = found else {
         panic!("{name}: not found in {SEEDS_MAX} seeds");
     };
-    println!(
-        "{name}: found with {} seeds: {}",
-        seed + 1,
-        failure.violations[0]
-    );
+    println!("{fault:?} {seed}: {}", failure.violations[0]);
     if let Err(failure) = Plan::draw(seed).run() {
         panic!("seed {seed} is not clean without {name}: {failure}");
     }

@@ -1,0 +1,164 @@
+//! Stores that join and leave at bad moments. The final checks require a fully replicated cluster without
+//! stale replicas.
+
+use bytes::Bytes;
+use strata_proto::metapb::{NodeState, PeerRole};
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_sim::{Cluster, ClusterOptions, Crash, Disk, Workload};
+
+use crate::common::{SECOND, appends, ms, seeds_or, started_with};
+
+/// The region of the clients' keys.
+const REGION: u64 = 2;
+
+fn scenario(stores: u64, play: impl Fn(&mut Cluster)) {
+    for seed in seeds_or(0..4) {
+        let mut cluster = started_with(ClusterOptions::new(stores, seed).with_scheduling());
+        let mut workload = Workload::new(
+            vec![vec![Bytes::from("a")], vec![Bytes::from("c")]],
+            appends(),
+        );
+        workload.pause = (ms(10), ms(100));
+        cluster.add_clerk(Some(workload));
+        play(&mut cluster);
+        assert!(cluster.finish_clean().acknowledged > 0);
+    }
+}
+
+#[track_caller]
+fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
+    assert!(
+        cluster.run_until(120 * SECOND, condition),
+        "seed {}",
+        cluster.options.seed
+    );
+}
+
+#[track_caller]
+fn wait_state(cluster: &mut Cluster, id: u64, state: NodeState) {
+    wait(cluster, |cluster| cluster.store_state(id) == Some(state));
+}
+
+fn join(cluster: &mut Cluster) -> u64 {
+    let id = cluster.join_store();
+    wait_state(cluster, id, NodeState::Serving);
+    id
+}
+
+fn role(cluster: &Cluster, store: u64) -> Option<PeerRole> {
+    let region = cluster.present_region(REGION);
+    region
+        .peers
+        .iter()
+        .find(|peer| peer.store_id == store)
+        .map(|peer| peer.role())
+}
+
+/// Starts to move everything from store 1 to store 4, and waits until that has a role in the region.
+fn move_until(cluster: &mut Cluster, reached: PeerRole) {
+    join(cluster);
+    cluster.change_cluster(Change::Drain(1));
+    wait(cluster, |cluster| role(cluster, 4) == Some(reached));
+}
+
+#[test]
+fn one_store_grows_to_six_and_the_first_three_leave() {
+    scenario(1, |cluster| {
+        (2..=3).for_each(|_| _ = join(cluster));
+        cluster.change_cluster(Change::Replicas(3));
+        (4..=6).for_each(|_| _ = join(cluster));
+        (1..=3).for_each(|id| cluster.change_cluster(Change::Drain(id)));
+        (1..=3).for_each(|id| wait_state(cluster, id, NodeState::Removed));
+        assert_eq!(cluster.present_region(REGION).peers.len(), 3);
+    });
+}
+
+#[test]
+fn a_sole_leader_removes_itself() {
+    scenario(1, |cluster| {
+        join(cluster);
+        cluster.change_cluster(Change::Drain(1));
+        wait_state(cluster, 1, NodeState::Removed);
+    });
+}
+
+#[test]
+fn a_move_races_a_split() {
+    scenario(3, |cluster| {
+        move_until(cluster, PeerRole::Learner);
+        cluster.split_region(REGION, vec!["b".into()]);
+        wait_state(cluster, 1, NodeState::Removed);
+        assert_eq!(cluster.counters().splits, 1);
+    });
+}
+
+#[test]
+fn the_scheduler_changes_twice_during_a_drain() {
+    scenario(3, |cluster| {
+        move_until(cluster, PeerRole::Learner);
+        for _ in 0..2 {
+            wait_state(cluster, 1, NodeState::Removing);
+            let leader = cluster.leader_of(1).unwrap();
+            cluster.crash_store(leader, Crash::Power);
+            cluster.run_for(ms(100));
+            cluster.start_store(leader);
+        }
+        wait_state(cluster, 1, NodeState::Removed);
+    });
+}
+
+#[test]
+fn the_target_dies_in_a_joint_configuration() {
+    scenario(3, |cluster| {
+        cluster
+            .store_ids()
+            .into_iter()
+            .for_each(|id| cluster.store_mut(id).disk = Disk::slow());
+        move_until(cluster, PeerRole::IncomingVoter);
+        cluster.crash_store(4, Crash::Power);
+        cluster.wipe_store(4);
+        join(cluster);
+        wait_state(cluster, 1, NodeState::Removed);
+    });
+}
+
+#[test]
+fn a_peer_returns_to_a_store_that_is_still_clearing() {
+    scenario(3, |cluster| {
+        cluster.options.replicas = 1;
+        for _ in 0..3 {
+            cluster.change_cluster(Change::Replicas(1));
+            wait(cluster, |cluster| {
+                cluster.present_region(REGION).peers.len() == 1
+            });
+            cluster
+                .store_ids()
+                .into_iter()
+                .for_each(|id| cluster.store_mut(id).disk = Disk::late_workers());
+            cluster.change_cluster(Change::Replicas(3));
+            wait(cluster, |cluster| {
+                (1..=3).all(|id| role(cluster, id) == Some(PeerRole::Voter))
+            });
+        }
+    });
+}
+
+/// No member that it knows is left to tell it, so it has to ask the scheduler.
+#[test]
+fn a_removed_store_restarts_after_all_its_peers_have_left() {
+    scenario(3, |cluster| {
+        wait_state(cluster, 1, NodeState::Serving);
+        cluster.crash_store(1, Crash::Power);
+        for id in 1..=3 {
+            join(cluster);
+            cluster.change_cluster(Change::Drain(id));
+            wait_state(cluster, id, NodeState::Removed);
+        }
+        (2..=3).for_each(|id| cluster.crash_store(id, Crash::Power));
+        cluster.start_store(1);
+        let replicas =
+            |cluster: &Cluster| (1..=7).filter_map(|id| cluster.store(1).entry(id)).count();
+        assert_eq!(replicas(cluster), 7);
+        assert!(cluster.run_until(60 * SECOND, |cluster| replicas(cluster) == 0));
+    });
+}
