@@ -1,4 +1,4 @@
-//! Calls of tools: status, leader transfer, splits, watching regions.
+//! Calls of tools: status, leader transfer, splits, draining stores, watching regions.
 
 use crate::channels;
 use crate::scheduler::{first_line, is_final, timed};
@@ -8,6 +8,8 @@ use bytes::Bytes;
 use std::time::Duration;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::{metapb, stratapb};
+
+type Client = StrataClient<Connection>;
 
 /// A handle on StrataKV's own service; clones share connections.
 #[derive(Clone)]
@@ -26,7 +28,7 @@ impl Admin {
         &self.scheduler
     }
 
-    fn client(&self, address: &str) -> Result<StrataClient<Connection>> {
+    fn client(&self, address: &str) -> Result<Client> {
         let channel = self.scheduler.channels().to(address)?;
         Ok(StrataClient::new(channel).max_decoding_message_size(channels::MESSAGE_BYTES_MAX))
     }
@@ -201,14 +203,60 @@ impl Admin {
     /// [`Error::NotFound`] for an unknown store, [`Error::Refused`] for one that lives or is needed,
     /// [`Error::Exhausted`] when no node answers in time.
     pub async fn forget_store(&self, store_id: u64) -> Result<()> {
+        let request = stratapb::ForgetStoreRequest { store_id };
+        let call = |mut client: Client, time| async move {
+            client.forget_store(timed(request, time)).await
+        };
+        self.ask_any(call).await.map(drop)
+    }
+
+    /// Starts or cancels a drain, sets the number of replicas, or pauses scheduling. Returns when the
+    /// request is replicated; [`Self::scheduling`] shows the progress.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] for an unknown store, [`Error::Refused`] if the cluster cannot do it,
+    /// [`Error::Exhausted`] when no node responds in time.
+    pub async fn change_cluster(
+        &self,
+        change: stratapb::change_cluster_request::Change,
+    ) -> Result<()> {
+        let request = stratapb::ChangeClusterRequest {
+            change: Some(change),
+        };
+        let call = |mut client: Client, time| async move {
+            client.change_cluster(timed(request, time)).await
+        };
+        self.ask_any(call).await.map(drop)
+    }
+
+    /// The store list, the running operators, and what is left to move.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] by an older version, [`Error::Exhausted`] when no node responds in time.
+    pub async fn scheduling(&self) -> Result<stratapb::SchedulingResponse> {
+        let request = stratapb::SchedulingRequest {};
+        self.ask_any(
+            |mut client, time| async move { client.scheduling(timed(request, time)).await },
+        )
+        .await
+    }
+
+    /// Makes a call that can be repeated, on one node after the other.
+    async fn ask_any<T, F>(&self, call: impl Fn(Client, Duration) -> F) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    {
         let mut budget = self.scheduler.budget();
         loop {
             for address in self.nodes().await {
                 let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
-                let mut client = self.client(&address)?;
-                let request = timed(stratapb::ForgetStoreRequest { store_id }, time);
-                match tokio::time::timeout(time, client.forget_store(request)).await {
-                    Ok(Ok(_)) => return Ok(()),
+                match tokio::time::timeout(time, call(self.client(&address)?, time)).await {
+                    Ok(Ok(response)) => return Ok(response.into_inner()),
+                    Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                        let message =
+                            format!("the node at {address} runs an older version: upgrade it");
+                        return Err(Error::Refused { message });
+                    }
                     Ok(Err(status)) if status.code() == tonic::Code::NotFound => {
                         return Err(Error::NotFound(first_line(status.message())));
                     }

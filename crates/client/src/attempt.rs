@@ -239,6 +239,7 @@ impl Core {
     ) -> Result<Option<Arc<str>>> {
         let store_id = route.leader.store_id;
         let found = self.scheduler.store_within(store_id, budget).await;
+        let found = found.inspect(|store| self.scheduler.learn_endpoint(&store.address));
         match found.and_then(|store| channels::normalize(&store.address)) {
             Ok(address) => Ok(Some(self.cache.set_address(store_id, &address))),
             // The route was wrong, or the scheduler does not know the new store yet.

@@ -63,7 +63,10 @@ impl Channels {
 }
 
 /// Strips what users write before `HOST:PORT`, and checks the rest.
-pub(crate) fn normalize(endpoint: &str) -> Result<String> {
+///
+/// # Errors
+/// [`Error::BadEndpoint`] if the rest is not `HOST:PORT`.
+pub fn normalize(endpoint: &str) -> Result<String> {
     let bad = |reason: &str| Error::BadEndpoint {
         endpoint: endpoint.into(),
         reason: reason.into(),

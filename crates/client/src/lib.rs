@@ -35,6 +35,7 @@ mod verdict;
 
 pub use admin::Admin;
 pub use cache::Route;
+pub use channels::normalize as normalize_endpoint;
 pub use connection::{AnswerBody, Connection};
 pub use error::{Error, Result};
 pub use options::Options;

@@ -180,18 +180,7 @@ impl Scheduler {
             })
             .await?;
         self.check_cluster(&answer)?;
-        let mut endpoints = self.shared.endpoints.write();
-        for url in answer.members.iter().flat_map(|member| &member.client_urls) {
-            if endpoints.addresses.len() >= ENDPOINTS_MAX {
-                break;
-            }
-            if let Ok(address) = channels::normalize(url)
-                && !endpoints.addresses.contains(&address)
-            {
-                endpoints.addresses.push(address);
-            }
-        }
-        drop(endpoints);
+        self.learn_members(&answer);
         Ok(answer)
     }
 
@@ -409,9 +398,10 @@ impl Scheduler {
         loop {
             let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
             let (place, address, nodes) = self.preferred();
-            let client = PdClient::new(self.channels().to(&address)?)
+            let mut client = PdClient::new(self.channels().to(&address)?)
                 .max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
-            let answer = tokio::time::timeout(time, call(client, self.header(), time)).await;
+            let answer =
+                tokio::time::timeout(time, call(client.clone(), self.header(), time)).await;
             match answer {
                 Ok(Ok(answer)) => {
                     let answer = answer.into_inner();
@@ -436,6 +426,22 @@ impl Scheduler {
                 }
                 Ok(Err(status)) => {
                     budget.note(format!("{address}: {}", channels::describe(&status)));
+                    // A drained node still knows the remaining ones.
+                    if status.message().ends_with("its store was removed") {
+                        let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
+                        let request = timed(
+                            pdpb::GetMembersRequest {
+                                header: Some(self.header()),
+                            },
+                            time,
+                        );
+                        if let Ok(Ok(members)) =
+                            tokio::time::timeout(time, client.get_members(request)).await
+                        {
+                            self.learn_members(members.get_ref());
+                            self.forget_endpoint(&address);
+                        }
+                    }
                 }
                 Err(_) => budget.note(format!("{address}: no answer in {time:?}")),
             }
@@ -444,6 +450,34 @@ impl Scheduler {
             if failures % nodes == 0 {
                 budget.pause(Duration::ZERO).await;
             }
+        }
+    }
+
+    fn learn_members(&self, response: &pdpb::GetMembersResponse) {
+        let urls = response
+            .members
+            .iter()
+            .flat_map(|member| &member.client_urls);
+        urls.for_each(|url| self.learn_endpoint(url));
+    }
+
+    /// Another cluster may take over the address of a removed store.
+    fn forget_endpoint(&self, address: &str) {
+        let mut endpoints = self.shared.endpoints.write();
+        if endpoints.addresses.iter().any(|other| other != address) {
+            endpoints.addresses.retain(|other| other != address);
+            endpoints.preferred %= endpoints.addresses.len();
+        }
+    }
+
+    /// Every store serves the scheduler's calls, and may outlive all nodes that were known before.
+    pub(crate) fn learn_endpoint(&self, url: &str) {
+        let addresses = &mut self.shared.endpoints.write().addresses;
+        if let Ok(address) = channels::normalize(url)
+            && addresses.len() < ENDPOINTS_MAX
+            && !addresses.contains(&address)
+        {
+            addresses.push(address);
         }
     }
 

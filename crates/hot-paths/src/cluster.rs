@@ -231,6 +231,10 @@ impl Cluster {
                 store.inbox.push(StoreEvent::DataWritten(write));
             }
             StoreEffect::Read(task) => store.inbox.push(StoreEvent::Serve(task)),
+            StoreEffect::FetchLog(fetch) => {
+                let log = Box::new(fetch.run(&store.engines.raft));
+                store.inbox.push(StoreEvent::LogFetched(log));
+            }
             StoreEffect::Reply { reply, result } => reply.deliver(result),
             StoreEffect::ProposeSplit(_) => {}
             StoreEffect::Report(_) => {}

@@ -62,6 +62,8 @@ impl ServerCall {
             advertise_addr: None,
             data_dir: folder.join("node"),
             initial_cluster: BTreeMap::from([(1, address.clone())]),
+            join: Vec::new(),
+            labels: Vec::new(),
             cluster_token: None,
             regions: None,
             replicas: Some(1),

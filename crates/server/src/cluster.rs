@@ -9,14 +9,21 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::ClusterDecisions;
+use strata_scheduler::find_record;
 use strata_socket::{Security, Socket, dial};
+use tokio::sync::watch;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::config::{Config, TransportConfig};
 use crate::decisions::Decisions;
+use crate::membership::{Standing, contradict, standing};
+
+/// In the refusal of a removed store.
+const LEFT_OUT: &str = "was left out of this cluster";
 
 /// This node's identity and its address book.
 pub(crate) struct Cluster {
@@ -33,14 +40,31 @@ pub(crate) struct Cluster {
     decisions: Decisions,
     /// Without those that are left out.
     nodes: Mutex<BTreeMap<u64, Node>>,
+    members_changed: watch::Sender<()>,
+    superseded: watch::Sender<bool>,
 }
 
+#[derive(Default)]
 struct Node {
     address: String,
+    /// Its address in the store list.
+    listed: Option<String>,
+    is_lost: bool,
+    /// The last greeting was refused, so whatever listens at the address may be of another cluster.
+    is_foreign: bool,
     /// Opened when it is first needed; reconnects by itself.
     channel: Option<Channel>,
     /// The same for forwarded calls of clients.
     channel_for_clients: Option<Channel>,
+}
+
+impl Node {
+    fn new(address: String) -> Self {
+        Node {
+            address,
+            ..Node::default()
+        }
+    }
 }
 
 impl Cluster {
@@ -54,14 +78,7 @@ impl Cluster {
     ) -> Self {
         let nodes = addresses
             .into_iter()
-            .map(|(id, address)| {
-                let node = Node {
-                    address,
-                    channel: None,
-                    channel_for_clients: None,
-                };
-                (id, node)
-            })
+            .map(|(id, address)| (id, Node::new(address)))
             .collect();
         Cluster {
             cluster_id,
@@ -73,6 +90,8 @@ impl Cluster {
             transport: config.transport.clone(),
             decisions: Decisions::new(ClusterDecisions::default(), Box::new(|_| Ok(()))),
             nodes: Mutex::new(nodes),
+            members_changed: watch::Sender::new(()),
+            superseded: watch::Sender::new(false),
         }
     }
 
@@ -84,7 +103,7 @@ impl Cluster {
     /// With the decisions of region 1 that this store knows.
     pub(crate) fn with_decisions(self, decisions: Decisions) -> Self {
         let cluster = Cluster { decisions, ..self };
-        cluster.drop_left_out();
+        cluster.follow_decisions();
         cluster
     }
 
@@ -96,17 +115,136 @@ impl Cluster {
     /// Merges the decisions that another store knows. Blocks while a change is synced.
     ///
     /// # Errors
-    /// The change could not be written, and has no effect.
+    /// They are of another cluster, or could not be written. They have no effect then.
     pub(crate) fn hear(&self, told: &ClusterDecisions) -> Result<(), String> {
+        let version =
+            |decisions: &ClusterDecisions| decisions.stores.as_ref().map(|list| list.version);
+        let is_newer = version(told) > version(&self.decisions.known());
+        match standing(told, self.store_id, self.incarnation) {
+            Standing::Superseded => {
+                self.superseded.send_replace(true);
+                return Err(format!(
+                    "the cluster knows store {} with another incarnation of its data directory",
+                    self.store_id
+                ));
+            }
+            Standing::Unlisted if is_newer => {
+                return Err(format!(
+                    "store {} is not in the cluster's store list",
+                    self.store_id
+                ));
+            }
+            _ if contradict(&self.decisions.known(), told) => {
+                return Err("the store list is of another cluster".to_owned());
+            }
+            Standing::Unlisted | Standing::Listed => {}
+        }
         self.decisions.hear(told)?;
-        self.drop_left_out();
+        self.follow_decisions();
         Ok(())
     }
 
-    fn drop_left_out(&self) {
+    /// Updates the address book. An address from the command line or a greeting is replaced only when the
+    /// list changes it, as the list follows a moved node with a delay.
+    fn follow_decisions(&self) {
+        let mut nodes = self.nodes.lock();
         let known = self.decisions.known();
-        let stays = |id: u64| id == self.store_id || !known.left_out.contains(&id);
-        self.nodes.lock().retain(|id, _| stays(*id));
+        let before: Vec<u64> = nodes.keys().copied().collect();
+        let records = known.stores.iter().flat_map(|list| &list.records);
+        for (store, is_lost) in
+            records.filter_map(|record| Some((record.store.as_ref()?, record.lost)))
+        {
+            let node = nodes
+                .entry(store.id)
+                .or_insert_with(|| Node::new(store.address.clone()));
+            if node
+                .listed
+                .as_ref()
+                .is_some_and(|old| *old != store.address)
+                && store.id != self.store_id
+            {
+                *node = Node::new(store.address.clone());
+            }
+            (node.listed, node.is_lost) = (Some(store.address.clone()), is_lost);
+        }
+        nodes.retain(|id, _| *id == self.store_id || !known.left_out.contains(id));
+        if !nodes.keys().eq(&before) {
+            self.members_changed.send_replace(());
+        }
+    }
+
+    /// Takes the outcome of a greeting: the other side's refusal, if any.
+    pub(crate) fn on_greeted(&self, store_id: u64, refusal: Option<&str>) {
+        if let Some(node) = self.nodes.lock().get_mut(&store_id) {
+            node.is_foreign = refusal.is_some_and(|refusal| !refusal.contains(LEFT_OUT));
+        }
+    }
+
+    /// False if another store, or one of another cluster, may be listening at a store's address.
+    pub(crate) fn is_at_its_address(&self, store_id: u64) -> bool {
+        let address = self
+            .nodes
+            .lock()
+            .get(&store_id)
+            .filter(|node| !node.is_foreign)
+            .map(|node| node.address.clone());
+        address.is_some_and(|address| self.store_at(&address) == Some(store_id))
+    }
+
+    /// Ids of the other stores, without those that are lost or have never started.
+    pub(crate) fn active_others(&self) -> Vec<u64> {
+        let known = self.decisions.known();
+        let mut others = self.others();
+        others.retain(|id| {
+            let record = known
+                .stores
+                .as_ref()
+                .and_then(|list| find_record(list, *id));
+            record.is_none_or(|(store, record)| {
+                !record.lost && store.node_state() != NodeState::Preparing
+            })
+        });
+        others
+    }
+
+    /// Notified when a store is added or removed.
+    pub(crate) fn member_changes(&self) -> watch::Receiver<()> {
+        self.members_changed.subscribe()
+    }
+
+    /// Returns once another store has shown that this store's id belongs to another data directory.
+    pub(crate) async fn superseded(&self) {
+        let _ = self.superseded.subscribe().wait_for(|is| *is).await;
+    }
+
+    /// True once this store has been drained or forgotten.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.decisions.is_left_out(self.store_id)
+    }
+
+    /// The incarnation that the store list has for a store.
+    pub(crate) fn listed_incarnation(&self, store_id: u64) -> Option<u64> {
+        let known = self.decisions.known();
+        let (_, record) = find_record(known.stores.as_ref()?, store_id)?;
+        Some(record.incarnation).filter(|incarnation| *incarnation != 0)
+    }
+
+    /// As [`Cluster::addresses`], without removed stores and those whose address another store has taken.
+    pub(crate) fn client_addresses(&self) -> BTreeMap<u64, String> {
+        let nodes = self.nodes.lock();
+        let is_away = |node: &Node| node.is_lost || node.is_foreign;
+        let is_displaced = |node: &Node| {
+            is_away(node)
+                && nodes
+                    .values()
+                    .any(|other| other.address == node.address && !is_away(other))
+        };
+        let members = nodes
+            .iter()
+            .filter(|(id, node)| !self.decisions.is_left_out(**id) && !is_displaced(node));
+        members
+            .map(|(id, node)| (*id, node.address.clone()))
+            .collect()
     }
 
     /// Why a store whose program knows this level is refused; `None`: it is accepted.
@@ -114,8 +252,8 @@ impl Cluster {
         let known = self.decisions.known();
         if known.left_out.contains(&store_id) {
             return Some(format!(
-                "store {store_id} was left out of this cluster with `strata store forget` and cannot \
-                 come back"
+                "store {store_id} {LEFT_OUT} with `strata store forget` or `drain` and \
+                 cannot come back; join it again with an empty data directory"
             ));
         }
         (level < known.level).then(|| {
@@ -151,8 +289,10 @@ impl Cluster {
             .find_map(|scheme| address.strip_prefix(scheme))
             .unwrap_or(address);
         let nodes = self.nodes.lock();
-        let found = nodes.iter().find(|(_, node)| node.address == address);
-        found.map(|(id, _)| *id)
+        let found = nodes.iter().filter(|(_, node)| node.address == address);
+        found
+            .min_by_key(|(id, node)| (**id != self.store_id, node.is_foreign, node.is_lost))
+            .map(|(id, _)| *id)
     }
 
     /// All known addresses by store id, this store's own among them.

@@ -1,4 +1,4 @@
-//! Decisions of region 1 for all stores, as far as this store knows them: the cluster's level, which
+//! Decisions of region 1 for all stores, as far as this store knows them: the cluster's level, the store list, which
 //! stores are left out, and whether keys of API v1 are raw or transactional.
 //!
 //! Hear   They arrive in greetings and in answers to reports. The level only rises, and a store that is
@@ -97,7 +97,10 @@ impl Decisions {
 }
 
 /// The decisions of both.
-fn together(known: &ClusterDecisions, told: &ClusterDecisions) -> Result<ClusterDecisions, String> {
+pub(crate) fn together(
+    known: &ClusterDecisions,
+    told: &ClusterDecisions,
+) -> Result<ClusterDecisions, String> {
     if told.level > KNOWN_LEVEL {
         return Err(format!(
             "the cluster is at level {}, of which this version knows {KNOWN_LEVEL}; start this node \
@@ -117,6 +120,12 @@ fn together(known: &ClusterDecisions, told: &ClusterDecisions) -> Result<Cluster
         left_out,
         in_use: known.in_use.max(told.in_use).min(level),
         v1: if known.v1 == 0 { told.v1 } else { known.v1 },
+        stores: told
+            .stores
+            .iter()
+            .chain(&known.stores)
+            .max_by_key(|list| list.version)
+            .cloned(),
     })
 }
 
@@ -126,6 +135,7 @@ mod tests {
 
     fn told(level: u64, left_out: &[u64]) -> ClusterDecisions {
         ClusterDecisions {
+            stores: None,
             level,
             left_out: left_out.to_vec(),
             in_use: level,

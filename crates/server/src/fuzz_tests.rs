@@ -175,6 +175,8 @@ fn fuzz_addresses_of_a_command_line() {
             advertise_addr: Some(address("node1.example:2379")),
             data_dir: "data".into(),
             initial_cluster: BTreeMap::from([(1, address("[::1]:2379")), (2, address("b:1"))]),
+            join: Vec::new(),
+            labels: Vec::new(),
             cluster_token: None,
             regions: None,
             replicas: None,

@@ -54,9 +54,17 @@ impl Health {
         self.leaving.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.admission.is_admitted()
+    }
+
     /// Why the node does not serve; `None`: it does.
     pub(crate) fn fault(&self) -> Option<String> {
-        if self.leaving.load(Ordering::Relaxed) {
+        if self.is_leaving() {
             return Some("this node is stopping".to_owned());
         }
         // Read before the admission: once the store is admitted, no store is missing.

@@ -22,6 +22,7 @@ mod listener;
 mod load;
 mod log_disk;
 mod logging;
+mod membership;
 mod metrics;
 mod open;
 mod options;

@@ -16,6 +16,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -43,7 +44,7 @@ use crate::config::{Config, ServerConfig, TransportConfig};
 use crate::forwarded_host::{ForwardedHosts, Place, pass_on};
 use crate::metrics::ServerMetrics;
 use crate::options::NodeError;
-use crate::security::{Access, Admitted, admit};
+use crate::security::{Access, Admitted, HandshakeLog, admit};
 use crate::transport::{ExchangeServer, PREFACE};
 
 /// Receive windows of a stream and of a connection: an entry or a large batch fits in.
@@ -208,6 +209,7 @@ impl<T: Tikv> PortServer<T> {
     /// Serves until the node stops, then waits for connections as long as it may.
     pub(crate) async fn run(self, listener: TcpListener) {
         let connections = self.server.max_connections as usize;
+        let handshakes = Arc::new(HandshakeLog::default());
         let places = Arc::new(Semaphore::new(connections));
         let mut stopping = self.stopping.clone();
         loop {
@@ -216,8 +218,8 @@ impl<T: Tikv> PortServer<T> {
                 _ = stopping.changed() => break,
             };
             match accepted {
-                Ok((stream, _)) => match places.clone().try_acquire_owned() {
-                    Ok(place) => self.serve(stream, place),
+                Ok((stream, remote)) => match places.clone().try_acquire_owned() {
+                    Ok(place) => self.serve(stream, remote, place, handshakes.clone()),
                     Err(_) => self.metrics.connections_refused.inc(),
                 },
                 Err(error) => {
@@ -232,7 +234,13 @@ impl<T: Tikv> PortServer<T> {
         let _ = timeout(self.server.shutdown_time, places.acquire_many(all)).await;
     }
 
-    fn serve(&self, stream: TcpStream, place: OwnedSemaphorePermit) {
+    fn serve(
+        &self,
+        stream: TcpStream,
+        remote: SocketAddr,
+        place: OwnedSemaphorePermit,
+        handshakes: Arc<HandshakeLog>,
+    ) {
         let _ = stream.set_nodelay(true);
         let mut services = self.services.clone();
         let security = self.security.clone();
@@ -261,7 +269,7 @@ impl<T: Tikv> PortServer<T> {
                 ended => {
                     metrics.connections_failed.inc();
                     if let Ok(Err(error)) = ended {
-                        debug!(logger, "a connection did not begin"; "reason" => %error);
+                        handshakes.failed(&logger, remote, &error);
                     }
                     return;
                 }

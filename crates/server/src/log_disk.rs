@@ -29,7 +29,7 @@ const SAMPLES: usize = 20;
 /// Fewest syncs for a meaningful average.
 const SYNCS_MIN: u64 = 5;
 /// Average from which on the disk counts as slow, until the average falls below half of it.
-const SLOW_SYNC: Duration = Duration::from_millis(100);
+pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
 const HANGING_SYNC: Duration = Duration::from_secs(3);
 /// Time for the leader transfers.

@@ -1,63 +1,172 @@
-//! Log lines: structured, on standard error, written by a thread of their own.
+//! Structured log lines, written to standard error by their own thread.
+//!
+//! A slow reader of the log must not stall the node, so lines beyond the queue are dropped and counted.
+//! The exception is a critical line: the process aborts after it, so its caller waits until it is written.
 
+use std::io::{BufWriter, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
-use slog::{Drain, Level, Logger, OwnedKVList, Record, o};
+use crossbeam::channel::{Sender, bounded};
+use slog::{Drain, FnValue, Level, Logger, OwnedKVList, Record, o};
+use slog_async::AsyncRecord;
 use strata_raftstore::Counter;
 
 use crate::config::{LogConfig, LogFormat, LogLevel};
 
-/// Makes the logger of a node. Lines beyond the queue are dropped and counted.
-pub(crate) fn logger(config: &LogConfig, store_id: u64, dropped: Arc<Counter>) -> Logger {
+/// Longest wait for the last lines of a process, in case nobody reads the log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 5 });
+
+/// Creates the logger of a node. A node that joins learns its id later.
+pub(crate) fn logger(
+    config: &LogConfig,
+    store_id: Arc<AtomicU64>,
+    dropped: Arc<Counter>,
+) -> Logger {
+    let queue = Queue::new(config, std::io::stderr(), dropped);
     let level = match config.level {
         LogLevel::Error => Level::Error,
         LogLevel::Warning => Level::Warning,
         LogLevel::Info => Level::Info,
         LogLevel::Debug => Level::Debug,
     };
-    let lines = config.queue_lines as usize;
-    let drain = match config.format {
-        LogFormat::Text => {
-            let decorator = slog_term::PlainDecorator::new(std::io::stderr());
-            queued(
-                slog_term::FullFormat::new(decorator)
-                    .use_utc_timestamp()
-                    .build()
-                    .fuse(),
-                lines,
-            )
-        }
-        LogFormat::Json => queued(slog_json::Json::default(std::io::stderr()).fuse(), lines),
-    };
-    let counted = Counted { drain, dropped };
-    let filtered = slog::LevelFilter::new(counted, level).fuse();
-    Logger::root(filtered, o!("store" => store_id))
+    Logger::root(
+        queue.filter_level(level).fuse(),
+        o!("store" => FnValue(move |_| store_id.load(Ordering::Relaxed))),
+    )
 }
 
-fn queued<D>(drain: D, lines: usize) -> slog_async::Async
-where
-    D: Drain<Ok = (), Err = slog::Never> + Send + 'static,
-{
-    slog_async::Async::new(drain)
-        .chan_size(lines)
-        .overflow_strategy(slog_async::OverflowStrategy::Drop)
-        .build()
+enum Task {
+    Write(AsyncRecord),
+    Confirm(Sender<()>),
 }
 
-/// Counts lines that found no room.
-struct Counted {
-    drain: slog_async::Async,
+/// `slog_async::Async` can neither wait for a line nor tell its caller that it dropped one.
+struct Queue {
+    tasks: Sender<Task>,
     dropped: Arc<Counter>,
 }
 
-impl Drain for Counted {
+impl Queue {
+    fn new(config: &LogConfig, output: impl Write + Send + 'static, dropped: Arc<Counter>) -> Self {
+        // Both formats buffer a line, so that an abort or another writer does not cut it.
+        let drain: Box<dyn Drain<Ok = (), Err = std::io::Error> + Send> = match config.format {
+            LogFormat::Text => {
+                let text = slog_term::FullFormat::new(slog_term::PlainSyncDecorator::new(output));
+                Box::new(text.use_utc_timestamp().build())
+            }
+            LogFormat::Json => {
+                let json = slog_json::Json::new(BufWriter::new(output));
+                Box::new(json.add_default_keys().set_flush(true).build())
+            }
+        };
+        let (tasks, queued) = bounded(config.queue_lines as usize);
+        let failed = dropped.clone();
+        std::thread::spawn(move || {
+            for task in queued {
+                match task {
+                    // The log continues after an error: a full disk may get space again.
+                    Task::Write(line) => line.log_to(&drain).unwrap_or_else(|_| failed.increment()),
+                    Task::Confirm(written) => drop(written),
+                }
+            }
+        });
+        Queue { tasks, dropped }
+    }
+
+    fn wait_until_written(&self, deadline: Instant) {
+        let (confirm, written) = bounded(0);
+        let _ = self.tasks.send_deadline(Task::Confirm(confirm), deadline);
+        let _ = written.recv_deadline(deadline);
+    }
+}
+
+impl Drain for Queue {
     type Ok = ();
     type Err = slog::Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), slog::Never> {
-        if self.drain.log(record, values).is_err() {
+        let line = Task::Write(AsyncRecord::from(record, values));
+        if record.level() == Level::Critical {
+            let deadline = Instant::now() + FLUSH_TIMEOUT;
+            let _ = self.tasks.send_deadline(line, deadline);
+            self.wait_until_written(deadline);
+        } else if self.tasks.try_send(line).is_err() {
             self.dropped.increment();
         }
         Ok(())
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.wait_until_written(Instant::now() + FLUSH_TIMEOUT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+    use slog::{crit, info};
+
+    use super::*;
+
+    /// Records each write after a delay, and fails those that contain "unwritable".
+    #[derive(Clone, Default)]
+    struct SlowOutput(Arc<Mutex<Vec<String>>>);
+
+    impl Write for SlowOutput {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            std::thread::sleep(Duration::from_millis(20));
+            let text = String::from_utf8_lossy(bytes).into_owned();
+            if text.contains("unwritable") {
+                return Err(std::io::ErrorKind::StorageFull.into());
+            }
+            self.0.lock().push(text);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn start(format: LogFormat) -> (Logger, SlowOutput, Arc<Counter>) {
+        let mut config = crate::config::Config::default().log;
+        (config.format, config.queue_lines) = (format, 4);
+        let (output, dropped) = (SlowOutput::default(), Arc::<Counter>::default());
+        let queue = Queue::new(&config, output.clone(), dropped.clone());
+        (Logger::root(queue, o!()), output, dropped)
+    }
+
+    #[test]
+    fn critical_line_is_written_whole_behind_a_full_queue() {
+        for format in [LogFormat::Text, LogFormat::Json] {
+            let (logger, output, dropped) = start(format);
+            let stalled = output.0.lock();
+            (0..100).for_each(|_| info!(logger, "routine"));
+            drop(stalled);
+            crit!(logger, "fatal"; "reason" => "disk full");
+            let mut writes = output.0.lock().clone();
+            let last = writes.pop().unwrap();
+            assert!(
+                last.contains("fatal") && last.contains("disk full"),
+                "{last}"
+            );
+            assert!(last.ends_with('\n'), "{last}");
+            assert!(dropped.get() >= 95, "{} lines dropped", dropped.get());
+            assert_eq!(writes.len() as u64 + dropped.get(), 100);
+        }
+    }
+
+    #[test]
+    fn log_continues_after_a_failed_write() {
+        let (logger, output, dropped) = start(LogFormat::Text);
+        info!(logger, "unwritable");
+        info!(logger, "later");
+        drop(logger);
+        assert!(output.0.lock().concat().contains("later"));
+        assert_eq!(dropped.get(), 1);
     }
 }

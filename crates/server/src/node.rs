@@ -11,12 +11,15 @@
 //!        engines durable.
 
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use slog::{Logger, info, warn};
 use strata_proto::keyspacepb::keyspace_server::KeyspaceServer;
+use strata_proto::metapb;
 use strata_proto::pdpb::pd_server::PdServer;
 use strata_proto::stratapb::StoreIdent;
 use strata_proto::stratapb::clerk_server::ClerkServer;
@@ -51,13 +54,14 @@ use crate::listener::{self, PortServer, PortServices};
 use crate::load::Load;
 use crate::log_disk::watch_log_disk;
 use crate::logging;
+use crate::membership::{Joiner, announce, own_store, superseded};
 use crate::metrics::ServerMetrics;
 use crate::open::{self, Opened};
 use crate::options::{NodeError, NodeOptions};
 use crate::overview::{Overview, Sources};
-use crate::pd::{KeyspaceService, Locator, PdService, ReportQueue, run_reporter};
+use crate::pd::{KeyspaceService, Locator, PdService, ReportQueue, Reporter};
 use crate::raw::{BATCH_BYTES_MAX, RawService};
-use crate::security::{self, Access};
+use crate::security::{self, Access, CertificateMonitor};
 use crate::settings::store_options;
 use crate::split::Splitter;
 use crate::strata_service::{ToolService, TransportService};
@@ -99,21 +103,36 @@ async fn open_and_serve(
     options.check()?;
     let metrics = Arc::new(ServerMetrics::new());
     let dropped = metrics.log_lines_dropped.clone();
-    let logger = logging::logger(&options.config.log, options.id, dropped);
+    let store_id = Arc::new(AtomicU64::new(options.id));
+    let logger = logging::logger(&options.config.log, store_id.clone(), dropped);
     for warning in &options.config_warnings {
         warn!(logger, "{}", warning);
     }
     let small_disk = DiskSpace::new(&options.data_dir)
         .smallest()
         .filter(|disk_bytes| volume::fit(&mut options.config, *disk_bytes));
-    let security = security::open(&options.config.security, &logger)?;
+    let security = security::open(&options.config.security, options.advertised(), &logger)?;
     let listener = listener::bind(&options.addr).await?;
-    let folder = options.clone();
-    let opened = spawn_blocking(move || open::open(&folder, small_disk))
-        .await
-        .map_err(|error| {
-            NodeError::Refused(format!("opening the data folder failed: {error}"))
-        })??;
+    let shutdown = shutdown.shared();
+    let joiner = Joiner {
+        options: options.clone(),
+        listener,
+        security: security.clone(),
+        logger: logger.clone(),
+    };
+    let (runtime, interrupted) = (Handle::current(), shutdown.clone());
+    let (opened, listener) = spawn_blocking(move || {
+        let join =
+            |ident: Option<&_>, known: &_| runtime.block_on(joiner.join(ident, known, interrupted));
+        (
+            open::open(&joiner.options, small_disk, join),
+            joiner.listener,
+        )
+    })
+    .await
+    .map_err(|error| NodeError::Refused(format!("opening the data folder failed: {error}")))?;
+    let opened = opened?;
+    store_id.store(opened.ident.store_id, Ordering::Relaxed);
     if let Some(disk_bytes) = small_disk {
         let reserve_bytes = options.config.store.reserve_space.0;
         info!(logger, "the disk is small: buffers, logs and the reserve are, too";
@@ -129,6 +148,9 @@ async fn open_and_serve(
 
 /// A node whose store runs and whose port is not served yet.
 struct Node {
+    ident: StoreIdent,
+    data_dir: PathBuf,
+    reports: Arc<ReportQueue>,
     config: Config,
     cluster: Arc<Cluster>,
     store: Store,
@@ -232,13 +254,16 @@ impl Node {
         );
         let wall_clocks = WallClocks::new(
             store.handle(),
-            cluster.others().len() + 1,
+            cluster.clone(),
             metrics.clone(),
             logger.clone(),
         );
         let disk = DiskSpace::new(&options.data_dir);
         disk.refresh();
         let mut node = Node {
+            ident,
+            data_dir: options.data_dir.clone(),
+            reports: reports.clone(),
             overview,
             wall_clocks: Arc::new(wall_clocks),
             disk,
@@ -259,10 +284,19 @@ impl Node {
             stop,
             tasks: Vec::new(),
         };
-        node.start_tasks(reports.clone());
+        node.start_tasks(options);
         let split_load = node.config.store.region_split_load;
         let load = Load::new(node.store.handle(), store_id, reports, split_load);
+        let certificates = node.cluster.security.clone().map(|security| {
+            let expiry = node.metrics.certificate_expiry.clone();
+            Arc::new(CertificateMonitor::new(
+                security,
+                expiry,
+                node.logger.clone(),
+            ))
+        });
         let sources = Sources {
+            certificates,
             cluster: node.cluster.clone(),
             store: node.store.handle(),
             snapshots: node.snapshots.clone(),
@@ -286,7 +320,8 @@ impl Node {
         Ok(node)
     }
 
-    fn start_tasks(&mut self, reports: Arc<ReportQueue>) {
+    fn start_tasks(&mut self, options: &NodeOptions) {
+        let reports = &self.reports;
         let store = self.store.handle();
         self.admission.attach(store.clone());
         self.snapshots.attach(Attached {
@@ -306,12 +341,20 @@ impl Node {
             self.stop.subscribe(),
         );
         let locator = self.locator.clone().run();
-        let reporter = run_reporter(
-            self.locator.clone(),
-            reports.clone(),
-            self.disk.clone(),
-            self.stop.subscribe(),
-        );
+        let reporter = Reporter {
+            locator: self.locator.clone(),
+            queue: reports.clone(),
+            own: metapb::Store {
+                id: self.cluster.store_id,
+                start_timestamp: self.cluster.start_timestamp,
+                ..own_store(options)
+            },
+            disk: self.disk.clone(),
+            reserve_bytes: self.config.store.reserve_space.0,
+            health: self.health.clone(),
+            metrics: self.metrics.clone(),
+        };
+        let reporter = reporter.run(self.stop.subscribe());
         let splitting =
             self.splitter
                 .clone()
@@ -344,6 +387,12 @@ impl Node {
             tokio::spawn(reporter),
             tokio::spawn(splitting),
             tokio::spawn(waiting),
+            tokio::spawn(announce(
+                options.clone(),
+                self.cluster.clone(),
+                reports.clone(),
+                self.stop.subscribe(),
+            )),
             tokio::spawn(self.wall_clocks.clone().watch(self.stop.subscribe())),
         ];
     }
@@ -366,7 +415,15 @@ impl Node {
         info!(self.logger, "serving";
             "address" => self.cluster.address(self.cluster.store_id).unwrap_or_default());
         let serving = tokio::spawn(server.run(listener));
-        shutdown.await;
+        // Any other store was vouched for before it served, so the stranger is the one that greets it.
+        let is_superseded = async {
+            self.cluster.superseded().await;
+            self.ident.initial_stores == [self.ident.store_id]
+        };
+        let outcome = tokio::select! {
+            () = shutdown => Ok(()),
+            true = is_superseded => Err(superseded::mark(&self.data_dir)),
+        };
         info!(self.logger, "stopping");
         let (now, time) = (
             tokio::time::Instant::now(),
@@ -390,7 +447,7 @@ impl Node {
             .await
             .map_err(|error| NodeError::Refused(format!("stopping the store failed: {error}")))?;
         info!(self.logger, "stopped");
-        Ok(())
+        outcome
     }
 
     /// All services and routes of the port.
@@ -420,6 +477,7 @@ impl Node {
             cluster: self.cluster.clone(),
         };
         let tools = ToolService {
+            reports: self.reports.clone(),
             locator: self.locator.clone(),
             config: self.config.server.clone(),
             splitter,
@@ -443,6 +501,7 @@ impl Node {
             stopping: self.stop.subscribe(),
         };
         let transport = TransportService {
+            ident: self.ident.clone(),
             snapshots: SnapshotServer {
                 greeter,
                 snapshots: self.snapshots.clone(),

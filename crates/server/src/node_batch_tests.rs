@@ -311,43 +311,42 @@ async fn batch_takes_messages_that_are_too_large_for_a_call_of_its_own() {
 /// Go sends its puts again after a broken stream: those that only wait must not be executed then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_gives_up_what_waits_when_its_stream_ends() {
-    // Alone of three, this store finds no leader: its requests wait for one, and are refused then.
+    // The other two stores refuse connections, so requests stay parked without a leader.
     let (listener, address) = port().await;
-    let others = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
-    let addresses = BTreeMap::from([(1, address), (2, others[0].clone()), (3, others[1].clone())]);
+    let mut addresses = BTreeMap::from([(1, address)]);
+    let _others = [2, 3].map(|id| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        addresses.insert(id, socket.local_addr().unwrap().to_string());
+        socket
+    });
     let folder = new_folder(&[1, 2, 3], 1, 7);
-    let served = Served::start_store(1, listener, addresses, folder).await;
-    let counter = async |name: &str| -> u64 {
-        let page = served.get_page("/metrics").await;
-        let line = page.lines().find_map(|line| line.strip_prefix(name));
-        line.expect("a counter").trim().parse().unwrap()
+    // Within the time that the test waits, only a cancellation can drop a request.
+    let mut config = stable_connections();
+    config.server.park_time = PATIENCE;
+    let served = Served::start_configured(1, listener, addresses, folder, config).await;
+    let wait_for = async |counter: &str, count: u64| {
+        let line = format!("\nstrata_store_requests_{counter} {count}\n");
+        page_holds(&served, "/metrics", &line).await;
     };
-    let (parked, dropped) = (
-        "strata_store_requests_parked ",
-        "strata_store_requests_dropped ",
-    );
-    let region = Context {
-        region_id: 2,
-        ..Default::default()
+    let put_within = |time: Duration| {
+        let region = Context {
+            region_id: 2,
+            max_execution_duration_ms: time.as_millis() as u64,
+            ..Default::default()
+        };
+        put(&region, "\u{1}", "v")
     };
-    let park_time = Config::default().server.park_time;
-    for attempt in 1.. {
-        let (parked_before, dropped_before) = (counter(parked).await, counter(dropped).await);
-        let mut kept = Batch::open(served.channel().await).await;
-        let broken = Batch::open(served.channel().await).await;
-        kept.send([(1, put(&region, "\u{1}", "kept"))]).await;
-        // The later one is refused later by as much, unless it is given up.
-        tokio::time::sleep(park_time / 2).await;
-        broken.send([(1, put(&region, "\u{1}", "broken"))]).await;
-        while counter(parked).await < parked_before + 2 {}
-        drop(broken);
-        kept.answers(1).await;
-        if counter(dropped).await == dropped_before + 2 {
-            break;
-        }
-        // On a machine that stands still the first one is refused before the other comes.
-        assert!(attempt < 20, "what waits outlives its stream");
-        while counter(dropped).await < dropped_before + 2 {}
-    }
+    let mut kept = Batch::open(served.channel().await).await;
+    let broken = Batch::open(served.channel().await).await;
+    kept.send([(1, put_within(PATIENCE))]).await;
+    broken.send([(1, put_within(PATIENCE))]).await;
+    wait_for("parked", 2).await;
+    drop(broken);
+    wait_for("dropped", 1).await;
+    // The other stream still gets answers, and its first put is still parked.
+    kept.send([(2, put_within(Duration::from_millis(1)))]).await;
+    assert!(kept.answers(1).await.contains_key(&2));
+    drop(kept);
     served.stop().await;
 }

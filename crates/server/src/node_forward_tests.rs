@@ -17,7 +17,7 @@ use tonic::{Code, Request, Response, Status};
 use super::*;
 
 /// Time after which a call hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 const KNOWN: u64 = 77;
 
 /// What a server of this test does with the calls that it gets.
@@ -154,7 +154,7 @@ async fn node_among(lie: Lie) -> (Served, Vec<JoinHandle<()>>) {
             .any(|region| region.id == 1 && has_peer(region))
     );
     (
-        Served::start_store(4, listener, addresses, folder).await,
+        Served::start_configured(4, listener, addresses, folder, long_timeouts()).await,
         liars,
     )
 }

@@ -29,7 +29,7 @@ const CALLS: u64 = 800;
 /// Time that each call gives itself.
 const CALL_TIME: Duration = Duration::from_millis(100);
 /// Time after which an answer is missing.
-const ANSWER_TIME: Duration = Duration::from_secs(20);
+const ANSWER_TIME: Duration = Duration::from_secs(60);
 
 /// Messages as they are on the wire.
 #[derive(Clone, Copy, Default)]
@@ -293,8 +293,7 @@ async fn fuzz_every_call_and_page_of_a_node() {
     let channel = served.channel().await;
     let context = context(&mut PdClient::new(channel.clone()), b"k").await;
     let services = services(&context, served.cluster_id);
-    let calls = std::env::var("FUZZ_CASES").map_or(CALLS, |text| text.parse().expect("a number"));
-    for seed in 0..calls {
+    for seed in strata_fuzz::seeds("calls of a node", CALLS) {
         let mutator = &mut Mutator::new(seed);
         let service = mutator.pick(&services);
         let streams = !service.streams.is_empty() && mutator.one_in(3);
@@ -319,13 +318,13 @@ async fn fuzz_every_call_and_page_of_a_node() {
         level: KNOWN_LEVEL,
         ..StoreHello::default()
     };
-    for seed in 0..200 {
+    for seed in strata_fuzz::seeds("greetings to a node", 200) {
         let mutator = &mut Mutator::new(seed);
         let answered = tokio::time::timeout(ANSWER_TIME, served.greet(mutator, &hello)).await;
         assert!(answered.is_ok(), "seed {seed}: a stream was not ended");
         assert_eq!(panics(), before, "seed {seed}: a stream");
     }
-    for seed in 0..200 {
+    for seed in strata_fuzz::seeds("pages of a node", 200) {
         let mutator = &mut Mutator::new(seed);
         let pages = [
             "/debug/regions/2",

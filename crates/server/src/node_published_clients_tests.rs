@@ -101,7 +101,7 @@ async fn members_name_the_leader_wherever_they_are_asked_for() {
         for node in &nodes {
             let mut pd = PdClient::new(node.channel().await);
             let mut request = Request::new(GetMembersRequest::default());
-            request.set_timeout(Duration::from_secs(10));
+            request.set_timeout(Duration::from_secs(60));
             let members = pd.get_members(request).await.unwrap().into_inner();
             named.push(members.leader.map(|leader| leader.member_id));
         }

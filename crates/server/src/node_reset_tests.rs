@@ -71,7 +71,7 @@ async fn calls_that_were_given_up_meanwhile_cost_no_connection() {
 /// Whoever begins to say what HTTP/2 begins with and stops holds no place for long.
 #[tokio::test]
 async fn bad_input_connection_that_never_ends_its_preface_is_closed() {
-    let served = Served::start().await;
+    let served = Served::start_with(Config::default()).await;
     let mut sockets = Vec::new();
     for said in [&b"P"[..], b"PRI * HTTP/2.0\r\n\r\nSM"] {
         let mut socket = TcpStream::connect(&served.address).await.unwrap();

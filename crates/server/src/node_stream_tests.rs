@@ -51,8 +51,11 @@ async fn with_other_store() -> (Served, TcpListener) {
     let (other, other_address) = port().await;
     let addresses = BTreeMap::from([(1, address), (2, other_address)]);
     let folder = new_folder(&[1, 2], 1, 7);
+    let mut config = stable_connections();
+    // Short enough to wait for pings, long enough to answer one after a stall.
+    config.transport.keepalive = Duration::from_secs(3);
     (
-        Served::start_store(1, listener, addresses, folder).await,
+        Served::start_configured(1, listener, addresses, folder, config).await,
         other,
     )
 }
@@ -227,7 +230,14 @@ async fn a_node_says_words_while_a_large_frame_comes_slowly_and_ends_a_silent_st
         end.say(&[0; 100]).await;
         assert!(end.next().await.unwrap().is_empty());
     }
-    let ended = end.next().await;
+    let mut ended = end.next().await;
+    // After a stall, the greeting and the frame's length may each have had a pong of their own.
+    let extra_pongs = if is_soak() { 0 } else { 2 };
+    for _ in 0..extra_pongs {
+        if ended.as_ref().is_ok_and(Bytes::is_empty) {
+            ended = end.next().await;
+        }
+    }
     assert!(
         ended.is_err(),
         "nothing came for five times a second: {ended:?}"
@@ -256,7 +266,7 @@ async fn fuzz_streams_of_a_store_that_was_accepted() {
     let mut good = Vec::new();
     put_messages(&mut good, &[(message.clone(), bytes), (message, bytes)]);
     good.extend_from_slice(&EMPTY_FRAME);
-    for seed in 0..200 {
+    for seed in strata_fuzz::seeds("streams of an accepted store", 200) {
         let mutator = &mut Mutator::new(seed);
         let mut end = greet(&served, 60_000).await;
         // The node may end the stream before all was said.

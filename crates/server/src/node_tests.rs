@@ -64,6 +64,27 @@ fn panics() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
+/// True in the soak tier, which runs tests one at a time and so can rely on wall-clock bounds.
+fn is_soak() -> bool {
+    std::env::var_os("STRATA_SOAK").is_some()
+}
+
+/// Settings under which a stalled thread does not break a connection.
+fn stable_connections() -> Config {
+    let mut config = Config::default();
+    config.transport.handshake_time = Duration::from_secs(60);
+    config.transport.keepalive = Duration::from_secs(60);
+    config
+}
+
+/// As [`stable_connections`], and requests wait for a leader as long as the settings allow.
+fn long_timeouts() -> Config {
+    let mut config = stable_connections();
+    config.server.park_time = Duration::from_secs(10);
+    config.scheduler.forward_time = Duration::from_secs(10);
+    config
+}
+
 /// A served node; stops when it is told.
 struct Served {
     address: String,
@@ -104,9 +125,7 @@ fn new_folder(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
 
 impl Served {
     async fn start() -> Served {
-        let (listener, address) = port().await;
-        let addresses = BTreeMap::from([(1, address)]);
-        Served::start_store(1, listener, addresses, new_folder(&[1], 1, 7)).await
+        Served::start_with(long_timeouts()).await
     }
 
     /// Of one node with these settings.
@@ -123,7 +142,7 @@ impl Served {
         addresses: BTreeMap<u64, String>,
         opened: Opened<MemEngine>,
     ) -> Served {
-        Served::start_configured(id, listener, addresses, opened, Config::default()).await
+        Served::start_configured(id, listener, addresses, opened, stable_connections()).await
     }
 
     async fn start_configured(
@@ -140,6 +159,8 @@ impl Served {
             advertise_addr: None,
             data_dir: PathBuf::from("."),
             initial_cluster: addresses,
+            join: Vec::new(),
+            labels: Vec::new(),
             cluster_token: None,
             regions: None,
             replicas: None,
@@ -535,16 +556,25 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
     // Every node answers, whoever leads, and a put at the leader is read there.
     for node in &nodes {
         let mut pd = PdClient::new(node.channel().await);
-        let context = context(&mut pd, b"k").await;
-        let leader = context.peer.unwrap().store_id as usize;
-        let mut tikv = TikvClient::new(nodes[leader - 1].channel().await);
-        let put = RawPutRequest {
-            context: Some(context),
-            key: Bytes::from_static(b"k"),
-            value: Bytes::from_static(b"v"),
-            ..Default::default()
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let answer = loop {
+            let context = context(&mut pd, b"k").await;
+            let leader = context.peer.unwrap().store_id as usize;
+            let mut tikv = TikvClient::new(nodes[leader - 1].channel().await);
+            let put = RawPutRequest {
+                context: Some(context),
+                key: Bytes::from_static(b"k"),
+                value: Bytes::from_static(b"v"),
+                ..Default::default()
+            };
+            let answer = tikv.raw_put(put).await.map(tonic::Response::into_inner);
+            match answer {
+                Ok(answer) if answer.region_error.is_none() => break answer,
+                // An election can come between the lookup and the put.
+                failed => assert!(Instant::now() < deadline, "{failed:?}"),
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
         };
-        let answer = tikv.raw_put(put).await.unwrap().into_inner();
         assert_eq!(answer, RawPutResponse::default());
     }
     // Store 3 comes back with an empty folder, so with another incarnation.
@@ -555,8 +585,12 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
     let wiped_waits = "waiting for stores [1, 2]";
     page_holds(&nodes[2], "/healthz", wiped_waits).await;
     let mut pd = PdClient::new(nodes[0].channel().await);
-    let found = context(&mut pd, b"k").await;
-    assert_ne!(found.peer.unwrap().store_id, 3);
+    // The scheduler may name store 3 until the new leader has reported.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while context(&mut pd, b"k").await.peer.unwrap().store_id == 3 {
+        assert!(Instant::now() < deadline, "store 3 is still the leader");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     page_holds(&nodes[2], "/healthz", wiped_waits).await;
     for node in nodes {
         node.stop().await;

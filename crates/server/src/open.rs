@@ -1,4 +1,4 @@
-//! Opening the data folder: a new one is bootstrapped, an initialised one must agree.
+//! Opening the data folder: a new one is bootstrapped or joins a cluster, an initialised one must agree.
 //!
 //! An initialised folder holds the identity and layout. The command line must name the same store and the
 //! same initial ids, and only adds addresses.
@@ -22,8 +22,9 @@ use strata_storage::{
 };
 
 use crate::config::ApiV1;
-use crate::decisions::Decisions;
+use crate::decisions::{Decisions, together};
 use crate::file_limit;
+use crate::membership::{Joined, superseded};
 use crate::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
 use crate::settings::engine_options;
 use crate::transport::Incarnations;
@@ -52,28 +53,43 @@ pub(crate) struct Opened<E: SnapshotEngine> {
 pub(crate) type WriteFolder = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// Opens the folder of the options, and bootstraps it if it is new. Blocks. `small_disk_bytes`: see
-/// [`EngineOptions`](strata_storage::EngineOptions).
+/// [`EngineOptions`](strata_storage::EngineOptions). With `--join`, `join` asks the cluster; it gets
+/// the identity and the decisions in the folder.
 ///
 /// # Errors
 /// One line that says why the folder is refused.
 pub(crate) fn open(
     options: &NodeOptions,
     small_disk_bytes: Option<u64>,
+    join: impl FnOnce(Option<&StoreIdent>, &ClusterDecisions) -> Result<Option<Joined>, NodeError>,
 ) -> Result<Opened<DiskEngine>, NodeError> {
     let refuse = |error: &dyn std::fmt::Display| NodeError::Refused(error.to_string());
     // `file_limit::fit` logs a failure later; the engines may open all the same.
     let _ = file_limit::raise();
     let initial: Vec<u64> = options.initial_cluster.keys().copied().collect();
     let expected = ExpectedIdentity {
-        store_id: Some(options.id),
+        store_id: Some(options.id).filter(|id| *id != 0),
         cluster_token_hash: options.cluster_token.as_deref().map(token_hash),
-        initial_stores: Some(initial.clone()),
+        initial_stores: options.join.is_empty().then(|| initial.clone()),
     };
     let mut settings = engine_options(&options.config);
     settings.small_disk_bytes = small_disk_bytes;
     let mut folder = DataFolder::open(&options.data_dir, &settings, &expected)
         .map_err(|error| refuse(&error))?;
-    if folder.ident().is_none() {
+    superseded::check(&options.data_dir)?;
+    if !options.join.is_empty() {
+        let known = read_decisions(&folder.engines().kv)?;
+        if let Some(Joined { ident, decisions }) = join(folder.ident(), &known)? {
+            let decisions = together(&known, &decisions).map_err(NodeError::Refused)?;
+            folder.bar_first_release().map_err(|error| refuse(&error))?;
+            if folder.ident().is_none() {
+                folder
+                    .bootstrap(&ident, &[])
+                    .map_err(|error| refuse(&error))?;
+            }
+            write_decisions(&folder.engines().kv, &decisions).map_err(NodeError::Refused)?;
+        }
+    } else if folder.ident().is_none() {
         let (ident, layout) = new_ident(options, &initial)?;
         folder
             .bootstrap(&ident, &layout)
@@ -85,8 +101,10 @@ pub(crate) fn open(
             options.data_dir.display()
         )));
     };
-    if !ident.admitted && ident.initial_stores.len() == 1 {
-        // There is no other store to ask.
+    if !ident.admitted
+        && (ident.initial_stores.len() == 1 || !ident.initial_stores.contains(&ident.store_id))
+    {
+        // There is no other store to ask, or region 1 has recorded the incarnation.
         folder.mark_admitted().map_err(|error| refuse(&error))?;
         ident.admitted = true;
     }

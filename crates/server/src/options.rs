@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use strata_proto::metapb::StoreLabel;
+
 use crate::config::Config;
 
 /// Fewest user regions: those between the fixed cuts.
@@ -20,7 +22,7 @@ const DEFAULT_REPLICAS: u32 = 3;
 /// The command line of `strata node`.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
-    /// `--id`: this store, one of the ids of `initial_cluster`.
+    /// `--id`: this store, one of the ids of `initial_cluster`. With `join`, 0 lets the cluster assign it.
     pub id: u64,
     /// `--addr HOST:PORT`: where the node listens.
     pub addr: String,
@@ -30,6 +32,10 @@ pub struct NodeOptions {
     pub data_dir: PathBuf,
     /// `--initial-cluster 1=HOST:PORT,2=...`: addresses by store id.
     pub initial_cluster: BTreeMap<u64, String>,
+    /// `--join`: nodes of a running cluster, instead of `initial_cluster`.
+    pub join: Vec<String>,
+    /// `--labels`.
+    pub labels: Vec<StoreLabel>,
     /// `--cluster-token`; `None` where it is not given.
     pub cluster_token: Option<String>,
     /// `--regions`: user regions at bootstrap; `None` where it is not given.
@@ -79,10 +85,15 @@ impl NodeOptions {
     /// [`NodeError::Usage`].
     pub fn check(&self) -> Result<(), NodeError> {
         let refuse = |text: String| Err(NodeError::Usage(text));
-        if self.id == 0 {
+        strata_scheduler::check_labels(&self.labels)
+            .or_else(|line| refuse(format!("--labels: {line}")))?;
+        for address in &self.join {
+            check_address("--join ", address)?;
+        }
+        if self.join.is_empty() && self.id == 0 {
             return refuse("--id must be at least 1".to_owned());
         }
-        if !self.initial_cluster.contains_key(&self.id) {
+        if self.join.is_empty() && !self.initial_cluster.contains_key(&self.id) {
             return refuse(format!(
                 "--initial-cluster names no store {}; add {}=HOST:PORT to it",
                 self.id, self.id
@@ -110,7 +121,10 @@ impl NodeOptions {
                 "--regions must be {REGIONS_MIN} to {REGIONS_MAX}, not {regions}"
             ));
         }
-        self.replica_count().map(|_| ())
+        match self.join.is_empty() {
+            true => self.replica_count().map(|_| ()),
+            false => Ok(()),
+        }
     }
 
     /// User regions of a new cluster.
@@ -146,7 +160,7 @@ impl NodeOptions {
 }
 
 /// `HOST:PORT` with a port number that is not 0.
-fn check_address(what: &str, address: &str) -> Result<(), NodeError> {
+pub(crate) fn check_address(what: &str, address: &str) -> Result<(), NodeError> {
     if let Some((host, port)) = address.rsplit_once(':')
         && host.contains(':')
         && !(host.starts_with('[') && host.ends_with(']'))
@@ -178,6 +192,8 @@ mod tests {
             initial_cluster: (1..=stores)
                 .map(|id| (id, format!("127.0.0.1:{}", 2378 + id)))
                 .collect(),
+            join: Vec::new(),
+            labels: Vec::new(),
             cluster_token: None,
             regions: None,
             replicas: None,

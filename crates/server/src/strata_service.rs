@@ -9,7 +9,9 @@ use strata_proto::stratapb::store_transport_server::StoreTransport;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::strata_server::Strata;
 use strata_proto::stratapb::*;
-use strata_raftstore::{Error, Request as StoreRequest, RequestBody, RequestHeader};
+use strata_raftstore::{
+    Error, MEMBERSHIP_LEVEL, Request as StoreRequest, RequestBody, RequestHeader,
+};
 use strata_scheduler::{SYSTEM_REGION_ID, level_of};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::Instant;
@@ -20,8 +22,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::ServerConfig;
 use crate::deadline::request_time;
+use crate::membership::{admit, name_old_store};
 use crate::overview::{self, Overview};
-use crate::pd::{Leadership, Locator, forwarding, is_forwarded, marked};
+use crate::pd::{Leadership, Locator, ReportQueue, forwarding, is_forwarded, marked};
 use crate::split::Splitter;
 use crate::store_call::call;
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
@@ -37,6 +40,7 @@ pub(crate) struct TransportService {
     pub(crate) snapshots: SnapshotServer,
     pub(crate) locator: Arc<Locator>,
     pub(crate) overview: Arc<Overview>,
+    pub(crate) ident: StoreIdent,
 }
 
 type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
@@ -66,26 +70,35 @@ impl StoreTransport for TransportService {
             )));
         }
         let level = reports.store.as_ref().map_or(0, level_of);
-        if let Some(refusal) = cluster.refusal(reports.store_id, level) {
+        // A drained store keeps reporting, to learn of its removal and of the remaining members.
+        let is_drained =
+            level >= MEMBERSHIP_LEVEL && cluster.decisions().is_left_out(reports.store_id);
+        if let Some(refusal) = cluster
+            .refusal(reports.store_id, level)
+            .filter(|_| !is_drained)
+        {
             return Err(Status::invalid_argument(refusal));
         }
         // Reports are for the leader that was asked; they are never passed on.
-        let (decisions, term) = self
+        let reply = self
             .locator
             .with_leader(
                 deadline,
                 true,
                 |leadership| {
-                    let taken = (leadership.on_reports(reports.clone()), leadership.term);
+                    let taken = leadership.on_reports(reports.clone());
                     async { Ok(taken) }
                 },
                 |_, _, _| async { Err(Status::internal("a report was passed on")) },
             )
             .await?;
-        Ok(Response::new(RegionReportsReply {
-            decisions: Some(decisions),
-            term,
-        }))
+        Ok(Response::new(reply))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        admit(&self.locator, &self.ident, request)
+            .await
+            .map(Response::new)
     }
 
     async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
@@ -102,6 +115,7 @@ pub(crate) struct ToolService {
     pub(crate) locator: Arc<Locator>,
     pub(crate) config: ServerConfig,
     pub(crate) splitter: Arc<Splitter>,
+    pub(crate) reports: Arc<ReportQueue>,
 }
 
 impl ToolService {
@@ -178,6 +192,17 @@ impl ToolService {
         time: Duration,
     ) -> Result<(), Status> {
         let store = &self.locator.store;
+        // Before the transfer, so that the scheduler knows before the new leader reports.
+        let peers = store
+            .region_state(message.region_id)
+            .map(|state| state.region.peers);
+        if peers
+            .iter()
+            .flatten()
+            .any(|peer| peer.store_id == message.to_store_id)
+        {
+            self.reports.pin(store.now(), message.region_id);
+        }
         let request = StoreRequest {
             header: RequestHeader {
                 region_id: message.region_id,
@@ -305,7 +330,7 @@ impl Strata for ToolService {
             .with_leader(
                 deadline,
                 forwarded,
-                |leadership| async move { leadership.forget(message.store_id).await },
+                |leadership| async move { leadership.forget(message.store_id, deadline).await },
                 |_, channel, time| async move {
                     let mut client = StrataClient::new(channel);
                     let answer = client.forget_store(forwarding(message, time)).await;
@@ -314,6 +339,57 @@ impl Strata for ToolService {
             )
             .await?;
         Ok(Response::new(ForgetStoreResponse {}))
+    }
+
+    async fn change_cluster(
+        &self,
+        request: Request<ChangeClusterRequest>,
+    ) -> Result<Response<ChangeClusterResponse>, Status> {
+        let deadline = self.locator.members_deadline(request.metadata());
+        let forwarded = is_forwarded(request.metadata());
+        let message = request.into_inner();
+        let change = message
+            .change
+            .ok_or_else(|| Status::invalid_argument("this version does not know the change"))?;
+        self.locator
+            .with_leader(
+                deadline,
+                forwarded,
+                |leadership| async move {
+                    leadership.change_cluster(change, deadline).await?;
+                    Ok(Response::new(ChangeClusterResponse {}))
+                },
+                |leader, channel, time| async move {
+                    let response = StrataClient::new(channel)
+                        .change_cluster(forwarding(message, time))
+                        .await;
+                    response.map_err(|status| name_old_store(leader, status))
+                },
+            )
+            .await
+    }
+
+    async fn scheduling(
+        &self,
+        request: Request<SchedulingRequest>,
+    ) -> Result<Response<SchedulingResponse>, Status> {
+        self.locator
+            .with_leader(
+                self.locator.deadline(request.metadata()),
+                is_forwarded(request.metadata()),
+                |leadership| async move {
+                    leadership
+                        .scheduling(&self.locator.settings())
+                        .map(Response::new)
+                },
+                |leader, channel, time| async move {
+                    let response = StrataClient::new(channel)
+                        .scheduling(forwarding(SchedulingRequest {}, time))
+                        .await;
+                    response.map_err(|status| name_old_store(leader, status))
+                },
+            )
+            .await
     }
 
     async fn status(

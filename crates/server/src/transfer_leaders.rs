@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream;
 use slog::{Logger, debug, info};
-use strata_proto::metapb::PeerRole;
 use strata_raftstore::{RegionSummary, Request, RequestBody, RequestHeader, StoreHandle};
+use strata_scheduler::spread_leaders;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
@@ -68,9 +68,10 @@ pub(crate) async fn transfer_leaders_to(
     }
     let mut moved = 0;
     let transfers = async {
-        let mut transfers = stream::iter(led)
-            .map(|region| transfer_leader(own, store, region, targets, end, logger))
-            .buffer_unordered(TRANSFERS_AT_ONCE);
+        let mut transfers =
+            stream::iter(spread_leaders(led.iter().map(|led| &led.region), targets))
+                .map(|(region_id, targets)| transfer_leader(store, region_id, targets, end, logger))
+                .buffer_unordered(TRANSFERS_AT_ONCE);
         while let Some(target) = transfers.next().await {
             moved += usize::from(target.is_some());
             new_leaders.extend(target);
@@ -115,27 +116,12 @@ async fn serves(cluster: &Cluster, store_id: u64) -> bool {
 
 /// The store that leads the region now, if it is another.
 async fn transfer_leader(
-    own: u64,
     store: &StoreHandle,
-    region: RegionSummary,
-    serving: &BTreeSet<u64>,
+    region_id: u64,
+    targets: Vec<u64>,
     end: Instant,
     logger: &Logger,
 ) -> Option<u64> {
-    let region_id = region.region.id;
-    let mut targets: Vec<_> = region
-        .region
-        .peers
-        .iter()
-        .filter(|peer| peer.role() == PeerRole::Voter && peer.store_id != own)
-        .map(|peer| peer.store_id)
-        .filter(|id| serving.contains(id))
-        .collect();
-    if !targets.is_empty() {
-        // Spreads the leaders over the stores.
-        let first = region_id as usize % targets.len();
-        targets.rotate_left(first);
-    }
     for to_store_id in targets {
         let time = end.saturating_duration_since(Instant::now());
         let request = Request {

@@ -15,6 +15,8 @@ const LARGE_DISK: u64 = 4 << 30;
 const STEP: u64 = 64 << 10;
 /// Shortest pause between two measurements of the free space.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// Shortest pause between two searches for expired data.
+const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The reserve grows for configured memtables up to one of this many parts of the disk.
 const RESERVE_PART_MAX: u64 = 2;
 
@@ -55,12 +57,25 @@ pub(crate) fn fit(config: &mut Config, disk_bytes: u64) -> bool {
         usual.log_gc_size_limit,
         1 << 20,
     );
-    let check = &mut config.store.space_check_interval;
-    if *check == defaults.store.space_check_interval {
-        // Fast writers could fill a small reserve between two measurements.
-        let part = disk_bytes as f64 / LARGE_DISK as f64;
-        *check = check.mul_f64(part).max(CHECK_INTERVAL_MIN);
-    }
+    // Fast writers could fill a small disk between two measurements, or two rounds of reclaiming.
+    let shorten = |value: &mut Duration, default: Duration, least: Duration| {
+        if *value == default {
+            *value = default
+                .mul_f64(disk_bytes as f64 / LARGE_DISK as f64)
+                .max(least);
+        }
+    };
+    let (store, usual) = (&mut config.store, &defaults.store);
+    shorten(
+        &mut store.space_check_interval,
+        usual.space_check_interval,
+        CHECK_INTERVAL_MIN,
+    );
+    shorten(
+        &mut store.expiry_interval,
+        usual.expiry_interval,
+        EXPIRY_INTERVAL_MIN,
+    );
     let reserve = &mut config.store.reserve_space;
     if *reserve == defaults.store.reserve_space {
         shrink(reserve, defaults.store.reserve_space, STEP);

@@ -14,6 +14,7 @@ use slog::{Logger, info, warn};
 use strata_raftstore::{StoreHandle, WALL_AHEAD_MAX, WallOffset, wall_offset};
 use tokio::sync::watch;
 
+use crate::cluster::Cluster;
 use crate::metrics::ServerMetrics;
 
 /// Pause between two checks of this machine's wall clock.
@@ -32,26 +33,23 @@ pub(crate) fn wall_clock_ms() -> u64 {
 /// Compares the wall clocks of the stores of a cluster.
 pub(crate) struct WallClocks {
     store: StoreHandle,
+    cluster: Arc<Cluster>,
     comparison: Mutex<Comparison>,
     metrics: Arc<ServerMetrics>,
     logger: Logger,
 }
 
 impl WallClocks {
-    /// `stores`: how many the cluster has, this one among them.
     pub(crate) fn new(
         store: StoreHandle,
-        stores: usize,
+        cluster: Arc<Cluster>,
         metrics: Arc<ServerMetrics>,
         logger: Logger,
     ) -> Self {
-        let comparison = Mutex::new(Comparison {
-            stores,
-            ..Comparison::default()
-        });
         WallClocks {
             store,
-            comparison,
+            cluster,
+            comparison: Mutex::default(),
             metrics,
             logger,
         }
@@ -63,8 +61,13 @@ impl WallClocks {
             return;
         }
         let offset = wall_offset(wall_ms, self.store.now());
+        let others = self.cluster.active_others();
         let mut comparison = self.comparison.lock();
+        comparison.stores = others.len() + 1;
         comparison.others.insert(store_id, offset);
+        comparison
+            .others
+            .retain(|id, _| others.binary_search(id).is_ok());
         self.store.set_majority_clock(comparison.majority_offset());
     }
 

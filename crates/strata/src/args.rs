@@ -3,7 +3,9 @@
 mod bench;
 mod bulk;
 mod check;
+mod cluster;
 mod debug;
+mod node;
 mod sim;
 
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
@@ -12,7 +14,9 @@ use std::path::PathBuf;
 pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
 pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
 pub use check::CheckArgs;
+pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreArgs, StoreCommand};
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
+pub use node::NodeArgs;
 pub use sim::SimArgs;
 
 /// Version and commit of this program.
@@ -20,6 +24,9 @@ pub const PROGRAM: &str = env!("STRATA_PROGRAM");
 
 /// The first nodes of `strata up`.
 pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:2380,127.0.0.1:2381";
+
+/// Help heading that separates the global options from a command's own.
+const GLOBAL_OPTIONS: &str = "Global options";
 
 /// A replicated, TiKV-compatible key-value store.
 #[derive(Debug, Parser)]
@@ -29,13 +36,13 @@ pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:2380,127.0.0.1:238
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Examples:
-  strata up                          start a cluster of three nodes on this machine
+  strata up                          start a three-node cluster on this machine
   strata kv put greeting hello       write a key
   strata kv get greeting             read it
-  strata status                      stores, leaders, regions, health
+  strata status                      show stores, leaders, regions and health
 
-Exit codes: 0 done; 1 the answer is no, such as a key that is absent; 2 the command line is
-wrong; 3 anything else. What went wrong is one line on stderr."
+Exit codes: 0 success; 1 negative result, such as a key not found; 2 usage error;
+3 any other error. Errors are printed to stderr as a single line."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -44,105 +51,127 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Flags of every command, before or after its name.
+/// Options that every command accepts, before or after its name.
 #[derive(Debug, Clone, Args)]
 pub struct Global {
-    /// Nodes to try in this order until one answers, HOST:PORT,...; if not given, those of `strata up`
+    /// Node addresses, tried in order; the default matches `strata up`.
     #[arg(
         long,
         global = true,
+        help_heading = GLOBAL_OPTIONS,
         env = "STRATA_ENDPOINTS",
         default_value = DEFAULT_ENDPOINTS,
         value_delimiter = ',',
         value_name = "HOST:PORT,..."
     )]
     pub endpoints: Vec<String>,
-    /// Certificates of the authority of a cluster that uses TLS, as PEM; also for `node` and `up`.
+    /// CA certificates for TLS (PEM); also used by `node` and `up`.
     #[arg(
         long,
         global = true,
+        help_heading = GLOBAL_OPTIONS,
         env = "STRATA_SECURITY_CA_PATH",
         value_name = "FILE"
     )]
     pub ca_path: Option<PathBuf>,
-    /// The own certificate for it, as PEM.
+    /// TLS certificate to present (PEM).
     #[arg(
         long,
         global = true,
+        help_heading = GLOBAL_OPTIONS,
         env = "STRATA_SECURITY_CERT_PATH",
         value_name = "FILE"
     )]
     pub cert_path: Option<PathBuf>,
-    /// The private key of that certificate, as PEM.
+    /// Private key for the TLS certificate (PEM).
     #[arg(
         long,
         global = true,
+        help_heading = GLOBAL_OPTIONS,
         env = "STRATA_SECURITY_KEY_PATH",
         value_name = "FILE"
     )]
     pub key_path: Option<PathBuf>,
-    /// How results are printed.
-    #[arg(long, global = true, value_enum, default_value_t = Format::Text)]
+    /// Output format.
+    #[arg(
+        long,
+        global = true,
+        help_heading = GLOBAL_OPTIONS,
+        value_enum,
+        default_value_t = Format::Text
+    )]
     pub format: Format,
-    /// Longest time for one operation, in seconds.
-    #[arg(long, global = true, default_value_t = 10.0, value_name = "SECONDS", value_parser = seconds)]
+    /// Timeout for each operation, in seconds.
+    #[arg(
+        long,
+        global = true,
+        help_heading = GLOBAL_OPTIONS,
+        default_value_t = 10.0,
+        value_name = "SECONDS",
+        value_parser = seconds
+    )]
     pub timeout: f64,
 }
 
 fn seconds(word: &str) -> Result<f64, String> {
     match word.parse::<f64>() {
         Ok(value) if value > 0.0 && value <= 86_400.0 => Ok(value),
-        _ => Err("give seconds between 0 and 86400".into()),
+        _ => Err("expected a number of seconds greater than 0 and at most 86400".into()),
     }
 }
 
-/// How results are printed.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For programs: JSON, one value a line.
+    /// JSON, one value per line.
     Json,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a local cluster of real processes in the foreground.
+    /// Start a local cluster in the foreground, one process per node.
     Up(UpArgs),
-    /// Run one storage node.
+    /// Run a storage node.
     Node(NodeArgs),
     /// Read and write raw keys.
     Kv(KvArgs),
-    /// Stores, leaders, regions and health of the cluster.
+    /// Show the cluster's stores, leaders, regions and health.
     #[command(after_help = "Examples:
   strata status
   strata --endpoints 10.0.0.1:2379 status --format json")]
     Status,
-    /// What is wrong with the cluster, since when, and what helps; or where the time of a key's
-    /// region goes.
+    /// Diagnose cluster problems and suggest fixes, or show a latency breakdown for a key's region.
     #[command(after_help = "Examples:
   strata why
-  strata why user:1000               its region, and where the time of its writes went")]
+  strata why user:1000               show the key's region and its write latency by stage")]
     Why(WhyArgs),
-    /// Look at regions and operate them.
+    /// Inspect and manage regions.
     Region(RegionArgs),
-    /// Look at stores, and leave out one that is lost.
+    /// Inspect, drain or remove stores.
     Store(StoreArgs),
-    /// Measure the cluster.
+    /// Change settings of the cluster.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Inspect or pause the scheduler's moves of replicas and leaders.
+    #[command(subcommand)]
+    Operator(OperatorCommand),
+    /// Run benchmarks.
     Bench(BenchArgs),
-    /// Check that the cluster is linearizable, under a concurrent load.
+    /// Check that the cluster is linearizable under concurrent load.
     Check(CheckArgs),
-    /// Look into the folder of a stopped node.
+    /// Inspect the data directory of a stopped node.
     Debug(DebugArgs),
-    /// Simulate whole clusters under faults and check what their clients saw.
+    /// Simulate clusters with injected faults and verify the client histories.
     Sim(SimArgs),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     #[command(after_help = "Examples:
   strata completions bash > /etc/bash_completion.d/strata
   strata completions zsh > ~/.zfunc/_strata
   strata completions fish > ~/.config/fish/completions/strata.fish")]
     Completions {
-        /// The shell.
+        /// Shell to generate completions for.
         shell: clap_complete::Shell,
     },
     /// Print the manual page, or write a page for each command.
@@ -150,7 +179,7 @@ pub enum Command {
   strata man | man -l -
   strata man --dir /usr/local/share/man/man1")]
     Man {
-        /// Write the pages of all commands into this folder.
+        /// Write the manual pages for all commands to this directory.
         #[arg(long)]
         dir: Option<PathBuf>,
     },
@@ -161,9 +190,9 @@ pub enum Command {
 
 #[derive(Debug, Args)]
 pub struct WhyArgs {
-    /// A key that is slow.
+    /// Show a latency breakdown for the region that contains this key.
     pub key: Option<String>,
-    /// The key is written as hexadecimal digits.
+    /// Interpret the key as hexadecimal.
     #[arg(long, requires = "key")]
     pub hex: bool,
 }
@@ -173,31 +202,31 @@ pub struct WhyArgs {
   strata up                                   three nodes on ports 2379 to 2381, data in ./strata-data
   strata up --nodes 5 --replicas 5 --data-dir /var/tmp/five
   strata up --regions 100 --port 12379
-  strata up --tls                             with TLS, and certificates for clients
+  strata up --tls                             enable TLS and generate client certificates
 
-Ctrl-C stops the cluster; the same command on the same folder resumes it.")]
+Ctrl-C stops the cluster. Run the same command with the same directory to restart it.")]
 pub struct UpArgs {
-    /// Number of nodes; 3 for a new folder, else as the folder has it.
+    /// Number of nodes (default: 3, or the size of the existing cluster). A higher number grows it.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
     pub nodes: Option<u64>,
-    /// Replicas of each region: 1, 3 or 5; the largest of 1, 3 that fits unless given.
+    /// Replicas per region: 1, 3 or 5 (default: 3, or 1 with fewer than three nodes).
     #[arg(long, value_parser = replicas)]
     pub replicas: Option<u64>,
-    /// Number of regions, 6 to 10000; 6 for a new folder.
+    /// Number of regions in a new cluster, 6 to 10000 (default: 6).
     #[arg(long, value_parser = clap::value_parser!(u64).range(REGIONS_RANGE))]
     pub regions: Option<u64>,
-    /// Port of the first node; node i listens on this one plus i - 1.
+    /// Port of the first node; the other nodes use consecutive ports.
     #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
-    /// Where the nodes keep their data, node i in node-i.
+    /// Data directory; node N uses the subdirectory node-N.
     #[arg(long, default_value = "strata-data")]
     pub data_dir: PathBuf,
-    /// Use TLS, with certificates that are made in the data folder.
+    /// Enable TLS, with certificates generated in the data directory.
     #[arg(long)]
     pub tls: bool,
 }
 
-/// Most nodes of a local cluster.
+/// Maximum number of nodes in a local cluster.
 pub const NODES_MAX: u64 = 100;
 /// Replicas that a region may have.
 pub const REPLICAS: [u64; 3] = [1, 3, 5];
@@ -207,52 +236,8 @@ pub const REGIONS_RANGE: std::ops::RangeInclusive<u64> = 6..=10_000;
 fn replicas(word: &str) -> Result<u64, String> {
     match word.parse() {
         Ok(number) if REPLICAS.contains(&number) => Ok(number),
-        _ => Err("give 1, 3 or 5".into()),
+        _ => Err("expected 1, 3 or 5".into()),
     }
-}
-
-fn member(word: &str) -> Result<(u64, String), String> {
-    let (id, address) = word.split_once('=').ok_or("write ID=HOST:PORT")?;
-    match id.trim().parse::<u64>() {
-        Ok(id) if id > 0 => Ok((id, address.trim().to_string())),
-        _ => Err(format!("{id:?} is not an id: write ID=HOST:PORT")),
-    }
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  strata node --id 1 --addr 127.0.0.1:2379 --data-dir /data/1 \\
-      --initial-cluster 1=127.0.0.1:2379,2=127.0.0.1:2380,3=127.0.0.1:2381
-  strata node --id 1 --addr 0.0.0.0:2379 --advertise-addr node1.example:2379 --data-dir /data/1 \\
-      --initial-cluster 1=node1.example:2379 --config strata.toml")]
-pub struct NodeArgs {
-    /// The store's id in its cluster.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-    pub id: u64,
-    /// Where the node listens: one port for gRPC and HTTP.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub addr: String,
-    /// Where the node keeps its data.
-    #[arg(long)]
-    pub data_dir: PathBuf,
-    /// The nodes that found the cluster, this one among them.
-    #[arg(long, value_name = "1=HOST:PORT,...", value_delimiter = ',', required = true, value_parser = member)]
-    pub initial_cluster: Vec<(u64, String)>,
-    /// Tells apart clusters founded by the same nodes; `strata` unless given.
-    #[arg(long)]
-    pub cluster_token: Option<String>,
-    /// Number of regions of a new cluster, 6 to 10000; 6 unless given.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(REGIONS_RANGE))]
-    pub regions: Option<u64>,
-    /// Replicas of each region: 1, 3 or 5; the largest of 1, 3 that fits unless given.
-    #[arg(long, value_parser = replicas)]
-    pub replicas: Option<u64>,
-    /// Where others reach the node, if not at --addr.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub advertise_addr: Option<String>,
-    /// Settings in TOML; STRATA_SECTION_KEY variables win over it.
-    #[arg(long)]
-    pub config: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -261,9 +246,9 @@ pub struct NodeArgs {
   strata kv get greeting
   strata kv scan --hex --limit 10
 
-Each operation has examples of its own: strata kv put --help")]
+See each subcommand's help for more examples: strata kv put --help")]
 pub struct KvArgs {
-    /// Keys and values are written as hexadecimal digits, in and out.
+    /// Use hexadecimal for keys and values, in both input and output.
     #[arg(long, global = true)]
     pub hex: bool,
     #[command(subcommand)]
@@ -272,19 +257,19 @@ pub struct KvArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum KvCommand {
-    /// Print the value of a key; exit code 1 if it is absent.
+    /// Print the value of a key; exit with code 1 if it does not exist.
     #[command(after_help = "Examples:
   strata kv get greeting
   strata kv get --hex 00ff
   strata kv get picture --file picture.png
   strata kv get picture --raw | file -")]
     Get {
-        /// The key, as text or with --hex.
+        /// Key, as text (or hexadecimal with --hex).
         key: String,
-        /// The value byte for byte, without a line end behind it.
+        /// Print the exact bytes of the value, without a trailing newline.
         #[arg(long, conflicts_with = "file")]
         raw: bool,
-        /// Write the value to a file, byte for byte.
+        /// Write the exact bytes of the value to a file.
         #[arg(long)]
         file: Option<PathBuf>,
     },
@@ -299,19 +284,19 @@ pub enum KvCommand {
   strata kv put session abc --ttl 60"
     )]
     Put {
-        /// The key, as text or with --hex.
+        /// Key, as text (or hexadecimal with --hex).
         key: String,
-        /// The value; `-` reads it from stdin, as it is.
+        /// Value; `-` reads it verbatim from stdin.
         #[arg(allow_negative_numbers = true)]
         value: Option<String>,
-        /// Read the value from a file, as it is.
+        /// Read the value verbatim from a file.
         #[arg(long)]
         file: Option<PathBuf>,
-        /// Seconds after which the key expires; 0: never.
+        /// Time to live in seconds; 0 means no expiry.
         #[arg(long, default_value_t = 0)]
         ttl: u64,
     },
-    /// Append to the value of a key, once; an absent key is written. Keeps its expiry.
+    /// Append to a value exactly once, preserving its TTL; create the key if it does not exist.
     #[command(
         override_usage = "strata kv append [OPTIONS] <KEY> <VALUE|-|--file FILE>",
         group = ArgGroup::new("appended").required(true).args(["value", "file"]),
@@ -321,53 +306,53 @@ pub enum KvCommand {
   strata kv append --hex 00ff 0a"
     )]
     Append {
-        /// The key, as text or with --hex.
+        /// Key, as text (or hexadecimal with --hex).
         key: String,
-        /// What is appended; `-` reads it from stdin, as it is.
+        /// Data to append; `-` reads it verbatim from stdin.
         #[arg(allow_negative_numbers = true)]
         value: Option<String>,
-        /// Read what is appended from a file, as it is.
+        /// Read the data to append verbatim from a file.
         #[arg(long)]
         file: Option<PathBuf>,
     },
-    /// Remove a key.
+    /// Delete a key.
     #[command(after_help = "Examples:
   strata kv delete greeting")]
     Delete {
-        /// The key, as text or with --hex.
+        /// Key, as text (or hexadecimal with --hex).
         key: String,
     },
-    /// Print the pairs with START ≤ key < END.
+    /// Print the key-value pairs with START ≤ key < END.
     #[command(after_help = "Examples:
   strata kv scan                       all pairs
   strata kv scan user/ user0 --limit 10
   strata kv scan --reverse --limit 1   the last pair
   strata kv scan a b --keys-only --format json")]
     Scan {
-        /// First key; the first of all unless given.
+        /// Start key (inclusive); unbounded if omitted.
         start: Option<String>,
-        /// First key behind the range; no bound unless given.
+        /// End key (exclusive); unbounded if omitted.
         end: Option<String>,
-        /// Most pairs to print.
+        /// Maximum number of pairs to print.
         #[arg(long)]
         limit: Option<usize>,
-        /// In descending order.
+        /// Scan in descending order.
         #[arg(long)]
         reverse: bool,
-        /// Without values.
+        /// Print only the keys.
         #[arg(long)]
         keys_only: bool,
     },
-    /// Remove all keys with START ≤ key < END.
+    /// Delete all keys with START ≤ key < END.
     #[command(after_help = "Examples:
   strata kv delete-range user/ user0")]
     DeleteRange {
-        /// First key to remove.
+        /// Start key (inclusive).
         start: String,
-        /// First key behind the range; empty: no bound.
+        /// End key (exclusive); an empty string means unbounded.
         end: String,
     },
-    /// Write a key if it holds what is expected; exit code 1 if it does not.
+    /// Compare and swap: write a key if it has the expected value, otherwise exit with code 1.
     #[command(
         override_usage = "strata kv cas [OPTIONS] <KEY> <--old V|--absent> --new V",
         group = ArgGroup::new("expected").required(true).args(["old", "absent"]),
@@ -376,21 +361,21 @@ pub enum KvCommand {
   strata kv cas counter --old 1 --new 2"
     )]
     Cas {
-        /// The key, as text or with --hex.
+        /// Key, as text (or hexadecimal with --hex).
         key: String,
-        /// The value that the key must hold.
+        /// Expected current value.
         #[arg(long, value_name = "V", allow_negative_numbers = true)]
         old: Option<String>,
-        /// The key must be absent.
+        /// Require that the key does not exist.
         #[arg(long)]
         absent: bool,
-        /// The value to write.
+        /// New value.
         #[arg(long, value_name = "V", allow_negative_numbers = true)]
         new: String,
     },
-    /// Write the keys of a file, a row a line.
+    /// Import key-value pairs from a JSON, TSV or CSV file.
     Import(ImportArgs),
-    /// Write keys and values to a file, a row a line.
+    /// Export key-value pairs to a JSON, TSV or CSV file.
     Export(ExportArgs),
 }
 
@@ -407,42 +392,43 @@ pub struct RegionArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum RegionCommand {
-    /// All regions in key order.
+    /// List all regions in key order.
     #[command(after_help = "Examples:
   strata region list
   strata region list --format json")]
     List,
-    /// One region, with what each of its stores says of its replica.
+    /// Show a region and the state of each replica.
     #[command(after_help = "Examples:
   strata region show 2
   strata region show 2 --format json")]
     Show {
-        /// Its id.
+        /// Region ID.
         id: u64,
     },
-    /// The region that holds a key.
+    /// Find the region that contains a key.
     #[command(after_help = "Examples:
   strata region find greeting
   strata region find --hex 00ff")]
     Find {
-        /// The key, as text or with --hex.
+        /// Key, as text (or hexadecimal with --hex).
         key: String,
-        /// The key is written as hexadecimal digits.
+        /// Interpret the key as hexadecimal.
         #[arg(long)]
         hex: bool,
     },
-    /// Split a region in front of one or more keys.
+    /// Split a region at one or more keys.
     ///
-    /// The part behind the last key keeps the region's id. Clients go on; they learn of the new regions by
-    /// themselves.
+    /// The last resulting region keeps the original ID. Clients continue to work and discover the new
+    /// regions automatically.
     #[command(after_help = "Examples:
   strata region split 2 --key m
   strata region split 2 --key user3 --key user6
   strata region split 2 --hex --key 6d00")]
     Split {
-        /// The region's id.
+        /// Region ID.
         id: u64,
-        /// A key at which a part begins, as text or with --hex; up to 16.
+        /// Start key of a resulting region, as text (or hexadecimal with --hex); repeat for up to 16
+        /// keys.
         #[arg(
             long = "key",
             value_name = "K",
@@ -450,52 +436,19 @@ pub enum RegionCommand {
             allow_hyphen_values = true
         )]
         keys: Vec<String>,
-        /// The keys are written as hexadecimal digits.
+        /// Interpret the keys as hexadecimal.
         #[arg(long)]
         hex: bool,
     },
-    /// Move the leadership of a region to another of its stores.
+    /// Transfer a region's leadership to another replica.
     #[command(after_help = "Examples:
   strata region transfer-leader 2 --to 3")]
     TransferLeader {
-        /// The region's id.
+        /// Region ID.
         id: u64,
-        /// The store that shall lead.
+        /// Store ID of the new leader.
         #[arg(long, value_name = "STORE")]
         to: u64,
-    },
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  strata store list
-  strata store show 1 --format json")]
-pub struct StoreArgs {
-    #[command(subcommand)]
-    pub command: StoreCommand,
-}
-
-#[derive(Debug, Subcommand)]
-pub enum StoreCommand {
-    /// All stores.
-    #[command(after_help = "Examples:
-  strata store list")]
-    List,
-    /// One store.
-    #[command(after_help = "Examples:
-  strata store show 1")]
-    Show {
-        /// Its id.
-        id: u64,
-    },
-    /// Leave out a store that is lost for good, so that it does not hold up an upgrade.
-    ///
-    /// It is refused if it returns. Regions that have a replica on it go on with one less.
-    #[command(after_help = "Examples:
-  strata store forget 3")]
-    Forget {
-        /// Its id.
-        id: u64,
     },
 }
 
@@ -522,6 +475,19 @@ mod tests {
             visible.for_each(check);
         }
         check(&Cli::command());
+    }
+
+    #[test]
+    fn help_lists_global_options_after_command_options() {
+        let help = Cli::try_parse_from(["strata", "kv", "scan", "--help"])
+            .unwrap_err()
+            .to_string();
+        let (own, global) = help.split_once("Global options:").expect("a heading");
+        assert!(own.contains("--keys-only"), "{help}");
+        for option in Cli::command().get_arguments() {
+            let flag = format!("--{}", option.get_long().unwrap());
+            assert!(global.contains(&flag) && !own.contains(&flag), "{help}");
+        }
     }
 
     #[test]
@@ -563,6 +529,10 @@ mod tests {
         if std::env::var_os("STRATA_ENDPOINTS").is_none() {
             let ports = [2379, 2380, 2381].map(|port| format!("127.0.0.1:{port}"));
             assert_eq!(cli.global.endpoints, ports);
+        } else {
+            let reason = "STRATA_ENDPOINTS hides the default endpoints";
+            assert!(std::env::var_os("CI").is_none(), "{reason}");
+            eprintln!("skipped: {reason}");
         }
         let cli = parse(&["strata", "status", "--endpoints", "a:1,b:2"]);
         assert_eq!(cli.global.endpoints, ["a:1", "b:2"]);

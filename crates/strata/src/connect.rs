@@ -5,6 +5,7 @@ use crate::exit::Failure;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security};
+use tokio::task::JoinSet;
 
 /// Longest wait for the first answer, shorter than an operation's: a wrong endpoint should be noticed soon.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,13 +72,48 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
         ..options.clone()
     };
     let security = security(global)?;
+    wait_for_resolver(global, &global.endpoints).await?;
     match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await {
         Ok(_) => Ok(RawClient::connect_with(&global.endpoints, options, security).await?),
         Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
-            "no node answers at {} ({last}): start a cluster with `strata up`, or name its nodes \
-             with --endpoints",
-            global.endpoints.join(",")
+            "no node answers at {} ({last}): {}",
+            global.endpoints.join(","),
+            advice(
+                security.as_deref(),
+                "start a cluster with `strata up`, or name its nodes with --endpoints"
+            )
         ))),
         Err(error) => Err(error.into()),
     }
+}
+
+/// What to do if no node answers. With TLS, the nodes may be running and fail the handshake.
+pub fn advice(security: Option<&Security>, without_tls: &'static str) -> &'static str {
+    match security {
+        Some(_) => "check the certificates, the nodes' logs and --endpoints",
+        None => without_tls,
+    }
+}
+
+/// Waits until one of the addresses is resolved, so that a slow resolver counts against `--timeout`
+/// and not against the short timeouts that detect a stopped node. Failed lookups are left for the
+/// connection attempt to report.
+///
+/// # Errors
+/// No address is resolved within `--timeout`.
+pub async fn wait_for_resolver(global: &Global, addresses: &[String]) -> Result<(), Failure> {
+    let mut lookups = JoinSet::new();
+    for address in addresses {
+        if let Ok(address) = strata_client::normalize_endpoint(address) {
+            lookups.spawn(async move { strata_socket::resolve(&address).await.is_ok() });
+        }
+    }
+    let first = async { while let Some(Ok(false)) = lookups.join_next().await {} };
+    let limit = Duration::from_secs_f64(global.timeout);
+    tokio::time::timeout(limit, first).await.map_err(|_| {
+        Failure::error(format!(
+            "cannot resolve {} within {limit:?}: check DNS, or raise --timeout",
+            addresses.join(",")
+        ))
+    })
 }

@@ -21,7 +21,7 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
     let hex = args.hex;
     match args.command {
         KvCommand::Get { key, raw, file } => {
-            let key = checked(&key, hex)?;
+            let key = text::parse(&key, hex)?;
             match file {
                 Some(path) if path.as_os_str() != "-" => {
                     get_bytes(global, &key, Some(&path), hex).await
@@ -36,19 +36,19 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             file,
             ttl,
         } => {
-            let key = checked(&key, hex)?;
+            let key = text::parse(&key, hex)?;
             let value = read_value(value.as_deref(), file.as_deref(), hex)?;
             clerk(global).await?.put_with_ttl(&key, value, ttl).await?;
             done(global)
         }
         KvCommand::Append { key, value, file } => {
-            let key = checked(&key, hex)?;
+            let key = text::parse(&key, hex)?;
             let value = read_value(value.as_deref(), file.as_deref(), hex)?;
             clerk(global).await?.append(&key, value).await?;
             done(global)
         }
         KvCommand::Delete { key } => {
-            let key = checked(&key, hex)?;
+            let key = text::parse(&key, hex)?;
             clerk(global).await?.delete(&key).await?;
             done(global)
         }
@@ -81,7 +81,7 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             absent: _,
             new,
         } => {
-            let key = checked(&key, hex)?;
+            let key = text::parse(&key, hex)?;
             let old = old.map(|word| text::parse(&word, hex)).transpose()?;
             let new = text::parse(&new, hex)?;
             cas(global, &key, old, new, hex).await
@@ -195,17 +195,6 @@ async fn cas(global: &Global, key: &[u8], old: Option<Bytes>, new: Bytes, hex: b
 
 fn done(global: &Global) -> Outcome {
     output::print(global.format, &json!({ "ok": true }), || "ok".into())
-}
-
-/// The key that a user wrote; an empty one is refused.
-fn checked(word: &str, hex: bool) -> Result<Bytes, Failure> {
-    let key = text::parse(word, hex)?;
-    if key.is_empty() {
-        return Err(Failure::error(
-            "the key is empty: name one of at least one byte",
-        ));
-    }
-    Ok(key)
 }
 
 fn check_range(start: &Bytes, end: &Bytes) -> Outcome {

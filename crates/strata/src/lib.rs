@@ -22,6 +22,7 @@ mod nodes;
 mod output;
 mod processor;
 mod region;
+mod scheduling;
 mod signals;
 mod sim;
 mod spread;
@@ -68,6 +69,8 @@ fn run(cli: Cli) -> Outcome {
         Command::Why(args) => block_on(why::run(&global, &args)),
         Command::Region(args) => block_on(region::run(&global, args.command)),
         Command::Store(args) => block_on(store::run(&global, args.command)),
+        Command::Cluster(command) => block_on(scheduling::cluster(&global, command)),
+        Command::Operator(command) => block_on(scheduling::operator(&global, command)),
         Command::Bench(args) => bench::run(&global, args.command),
         Command::Check(args) => check::run(&global, args),
         Command::Debug(args) => processor::check().and_then(|()| debug::run(&global, args)),

@@ -62,7 +62,9 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
     let (config, config_warnings) = Config::load(args.config.as_deref(), environment)
         .map_err(|error| Failure::error(error.to_string()))?;
     Ok(NodeOptions {
-        id: args.id,
+        id: args.id.unwrap_or(0),
+        join: args.join,
+        labels: args.labels,
         addr: args.addr,
         advertise_addr: args.advertise_addr,
         data_dir: args.data_dir,

@@ -35,8 +35,8 @@ impl Nodes {
 /// The JSON of a page, or the reason why there is none.
 type Page = Result<Value, String>;
 
-/// Asks the nodes that the flags name, and the others of their cluster. Takes less than two seconds.
-/// Without any answer there are no nodes.
+/// Asks the nodes that the flags name, and the others of their cluster. Takes less than two seconds,
+/// plus name resolution. Without any answer there are no nodes.
 ///
 /// # Errors
 /// A wrong command line.
@@ -47,6 +47,8 @@ pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
     let mut members: BTreeMap<u64, String> = BTreeMap::new();
     let mut addresses = global.endpoints.clone();
     for time in ANSWER_TIMES {
+        // A node whose name is not resolved is reported as silent below.
+        let _ = connect::wait_for_resolver(global, &addresses).await;
         let mut asking = JoinSet::new();
         for address in addresses {
             let security = security.clone();
@@ -79,6 +81,10 @@ pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
             .values()
             .filter_map(|(status, _)| status.as_ref().ok());
         statuses.any(|status| {
+            if let Some(removed) = status["removed"].as_array() {
+                return removed.contains(&store_id.into());
+            }
+            // An older version, whose members only ever become fewer.
             let members = status["members"].as_object();
             let lacks =
                 members.is_some_and(|members| !members.is_empty() && !members.contains_key(&id));

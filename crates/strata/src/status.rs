@@ -8,13 +8,13 @@ use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
 use crate::nodes::{self, Nodes};
-use crate::output;
+use crate::{output, scheduling};
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
 use strata_client::RegionInfo;
 use strata_proto::metapb::StoreState;
-use strata_proto::stratapb::{NodeSummary, StatusResponse, StoreStatus};
+use strata_proto::stratapb::{NodeSummary, SchedulingResponse, StatusResponse, StoreStatus};
 use strata_server::findings::{Finding, Freshness, NodeView, findings};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
@@ -28,11 +28,18 @@ const REPORT_MS: u64 = 6_000;
 const OUTAGE_TIME: Duration = Duration::from_millis(1900);
 
 /// The status and all regions from the scheduler.
-async fn ask_scheduler(global: &Global) -> Result<(StatusResponse, Vec<RegionInfo>), Failure> {
+async fn ask_scheduler(
+    global: &Global,
+) -> Result<(StatusResponse, Vec<RegionInfo>, SchedulingResponse), Failure> {
     let client = connect(global).await?;
     let status = client.admin().status().await?;
     let regions = client.scheduler().all_regions().await?;
-    Ok((status, regions))
+    let scheduling = match client.admin().scheduling().await {
+        // An older version, which moves nothing.
+        Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
+        scheduling => scheduling?,
+    };
+    Ok((status, regions, scheduling))
 }
 
 /// Prints stores, leaders, regions and health.
@@ -70,7 +77,7 @@ pub async fn run(global: &Global) -> Outcome {
             )),
         },
     };
-    let (status, regions) = match answer {
+    let (status, regions, moves) = match answer {
         Ok(answer) => answer,
         Err(failure) if nodes.is_partial || reports.is_empty() => return Err(failure),
         Err(failure) => {
@@ -83,7 +90,8 @@ pub async fn run(global: &Global) -> Outcome {
     };
     let is_removed = |store: &&StoreStatus| health(store) == "removed";
     let removed = status.stores.iter().filter(is_removed);
-    let removed: Vec<u64> = removed.filter_map(store_id).collect();
+    let has_replicas = |id: &u64| moves.stores.is_none() || moves.replicas.contains_key(id);
+    let removed: Vec<u64> = removed.filter_map(store_id).filter(has_replicas).collect();
     // A node that reports to the scheduler is up, even if this machine cannot reach it.
     for node in &mut nodes.reports {
         let is_same = |store: &&StoreStatus| store_id(store) == Some(node.store_id);
@@ -104,7 +112,7 @@ pub async fn run(global: &Global) -> Outcome {
     let silent = status
         .stores
         .iter()
-        .filter(|store| !matches!(health(store), "up" | "removed"))
+        .filter(|store| !matches!(health(store), "up" | "draining" | "removed"))
         .count();
     let worst = nodes.worst();
     let is_stopped = worst.is_some_and(|worst| worst.kind.stops_clients());
@@ -122,12 +130,15 @@ pub async fn run(global: &Global) -> Outcome {
         },
         "findings": findings_json(&found),
         "worst": worst,
+        "scheduling": scheduling::summary_json(&moves),
     });
     output::print(global.format, &json, || {
         let is_new = |worst: &&Finding| !found.iter().any(|finding| finding.kind == worst.kind);
         let worst = worst.filter(is_new).map_or(String::new(), |worst| {
             format!("\n\n- {worst}\n\n`strata why` says more")
         });
+        let moving =
+            scheduling::summary(&moves).map_or(String::new(), |line| format!("\n\n{line}"));
         let health = match (leaderless, silent) {
             (0, 0) if is_sound && removed.is_empty() => "healthy".to_string(),
             (0, 0) if is_sound => fewer_replicas(&removed),
@@ -138,7 +149,7 @@ pub async fn run(global: &Global) -> Outcome {
             (leaderless, _) => format!("{leaderless} regions have no leader"),
         };
         format!(
-            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{}{}{worst}",
+            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{moving}{}{}{worst}",
             status.cluster_id,
             regions.len(),
             status.scheduler_store_id,
@@ -149,7 +160,7 @@ pub async fn run(global: &Global) -> Outcome {
     })
 }
 
-/// What it means that stores were removed: no command gives their regions new replicas yet.
+/// For removed stores whose replicas are not rebuilt yet.
 fn fewer_replicas(removed: &[u64]) -> String {
     match removed {
         [id] => format!("store {id} was removed, and its regions have one replica less"),
@@ -246,9 +257,9 @@ fn health(status: &StoreStatus) -> &'static str {
     let state = status.store.as_ref().map(|store| store.state());
     match (state, status.last_report_ago_ms) {
         (Some(StoreState::Tombstone), _) => "removed",
-        (Some(StoreState::Offline), _) => "leaving",
         (_, None) => "never seen",
         (_, Some(ago)) if ago >= SILENT_AFTER_MS => "silent",
+        (Some(StoreState::Offline), _) => "draining",
         _ => "up",
     }
 }
@@ -257,10 +268,18 @@ fn health(status: &StoreStatus) -> &'static str {
 pub fn store_json(status: &StoreStatus) -> Value {
     let store = status.store.clone().unwrap_or_default();
     let stats = status.stats.unwrap_or_default();
+    let labels = store
+        .labels
+        .iter()
+        .filter(|label| !label.key.starts_with("strata-"));
+    let labels: Value = labels
+        .map(|label| (label.key.clone(), label.value.clone()))
+        .collect();
     json!({
         "store_id": store.id,
         "address": store.address,
         "health": health(status),
+        "labels": labels,
         "leaders": status.leader_count,
         "regions": stats.region_count,
         "disk_capacity_bytes": stats.capacity,

@@ -1,11 +1,18 @@
-//! `strata store`: look at stores, and leave out one that is lost.
+//! `strata store`: inspect, drain and remove stores.
 
 use crate::args::{Global, StoreCommand};
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
 use crate::output;
+use crate::scheduling::stuck;
 use crate::status::{store_json, store_table};
 use serde_json::json;
+use std::time::Duration;
+use strata_client::Admin;
+use strata_proto::metapb::NodeState;
+use strata_proto::stratapb::change_cluster_request::Change;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
@@ -24,6 +31,37 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             };
             output::print(global.format, &store_json(store), || store_table(&stores))
         }
+        StoreCommand::Drain {
+            id,
+            no_wait,
+            cancel,
+        } => {
+            let change = if cancel {
+                Change::CancelDrain(id)
+            } else {
+                Change::Drain(id)
+            };
+            match admin.change_cluster(change).await {
+                Err(strata_client::Error::NotFound(_)) => return Err(Failure::No(missing(id))),
+                changed => changed?,
+            }
+            let (state, advice) = if cancel {
+                ("kept", "")
+            } else if no_wait {
+                ("draining", ": `strata operator list` shows the progress")
+            } else {
+                wait_until_removed(&admin, id).await?;
+                // The Go client refreshes its list of members once a minute.
+                (
+                    "removed",
+                    "; if its node runs, stop and disable it in two minutes, when clients have learned the other addresses",
+                )
+            };
+            let json = json!({ "store_id": id, "state": state });
+            output::print(global.format, &json, || {
+                format!("store {id} is {state}{advice}")
+            })
+        }
         StoreCommand::Forget { id } => {
             match admin.forget_store(id).await {
                 Err(strata_client::Error::NotFound(_)) => return Err(Failure::No(missing(id))),
@@ -34,6 +72,40 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
                 format!("store {id} is left out for good")
             })
         }
+    }
+}
+
+async fn wait_until_removed(admin: &Admin, id: u64) -> Outcome {
+    let mut shown = String::new();
+    loop {
+        let scheduling = admin.scheduling().await.map_err(|error| {
+            Failure::error(format!(
+                "{error}; the drain continues: repeat the command to wait for it"
+            ))
+        })?;
+        let records = scheduling.stores.iter().flat_map(|list| &list.records);
+        let store = records
+            .flat_map(|record| &record.store)
+            .find(|store| store.id == id);
+        match store.map(|store| store.node_state()) {
+            Some(NodeState::Removed) => return Ok(()),
+            Some(NodeState::Removing) => {}
+            _ => {
+                return Err(Failure::error(format!(
+                    "the drain of store {id} was cancelled"
+                )));
+            }
+        }
+        let left = output::count(
+            scheduling.replicas.get(&id).copied().unwrap_or(0),
+            "replica",
+        );
+        let line = format!("store {id}: {left} left{}", stuck(&scheduling));
+        if line != shown {
+            output::note(&line);
+            shown = line;
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }
 

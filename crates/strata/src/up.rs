@@ -33,7 +33,7 @@ const STOP_GRACE: Duration = Duration::from_secs(8);
 pub fn run(global: &Global, args: UpArgs) -> Outcome {
     let started = Instant::now();
     let folder = Folder::open(&args)?;
-    let addresses = addresses(args.port, folder.cluster.nodes)?;
+    let addresses = addresses(args.port, folder.cluster.nodes + folder.cluster.joined)?;
     for address in &addresses {
         check_port(address)?;
     }

@@ -1,22 +1,27 @@
 //! `strata why`: the findings of the first node that answers; for a key, the stages in which the writes of
 //! its region spent their time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use strata_client::{RegionInfo, Security};
+use strata_client::{RawClient, RegionInfo, Security};
+use strata_proto::stratapb::SchedulingResponse;
 
 use crate::args::{Global, WhyArgs};
 use crate::connect::{self, connect};
 use crate::exit::{Failure, Outcome};
 use crate::http_get::http_get;
+use crate::scheduling;
 use crate::{output, text};
 
 /// Longest wait for a page, which nodes make from memory.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// Longest wait for the scheduler.
+const SCHEDULER_TIME: Duration = Duration::from_secs(1);
 /// The list of checks that is printed when nothing is wrong.
 const LOOKED_AT: &str = "majorities and leaders of all regions, replicas that lag, disks, clocks, memory, \
-    open files, stalls, elections and load that no split helps";
+    open files, certificates, stalls, elections and load that no split helps";
 
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     match &args.key {
@@ -30,6 +35,7 @@ async fn page(address: &str, path: &str, security: Option<&Security>) -> Result<
     let (status, body) = http_get(address, path, ANSWER_TIME, security).await?;
     match status {
         200 => serde_json::from_str(&body).map_err(|error| error.to_string()),
+        410 => Err("its store was removed".to_owned()),
         404 => Err("its version does not know the question".to_owned()),
         _ => Err(format!("HTTP {status}")),
     }
@@ -37,24 +43,52 @@ async fn page(address: &str, path: &str, security: Option<&Security>) -> Result<
 
 async fn cluster(global: &Global) -> Outcome {
     let security = connect::security(global)?;
+    connect::wait_for_resolver(global, &global.endpoints).await?;
     let mut faults = Vec::new();
     for address in &global.endpoints {
         match page(address, "/why", security.as_deref()).await {
-            Ok(why) => return print(global, &why),
+            Ok(why) => return print(global, why, ask_scheduler(global, address, security).await),
             Err(fault) => faults.push(format!("{address}: {fault}")),
         }
     }
     Err(Failure::error(format!(
-        "no node says what is wrong ({}): start a node, or name others with --endpoints",
-        faults.join("; ")
+        "no node says what is wrong ({}): {}",
+        faults.join("; "),
+        connect::advice(
+            security.as_deref(),
+            "start a node, or name others with --endpoints"
+        )
     )))
 }
 
-fn print(global: &Global, why: &Value) -> Outcome {
+/// `None` in an outage, which the findings explain.
+async fn ask_scheduler(
+    global: &Global,
+    address: &str,
+    security: Option<Arc<Security>>,
+) -> Option<SchedulingResponse> {
+    let ask = async {
+        RawClient::connect_with(&[address], connect::options(global), security)
+            .await
+            .ok()?
+            .admin()
+            .scheduling()
+            .await
+            .ok()
+    };
+    tokio::time::timeout(SCHEDULER_TIME, ask).await.ok()?
+}
+
+fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> Outcome {
+    if let Some((fields, moves)) = why.as_object_mut().zip(moves.as_ref()) {
+        fields.insert("scheduling".into(), scheduling::summary_json(moves));
+    }
+    let is_stuck = moves.as_ref().is_some_and(|moves| !moves.stuck.is_empty());
     let found = why["findings"].as_array().map_or(&[][..], Vec::as_slice);
     // False while the node has heard too little of the others.
     let is_known = why["known"].as_bool().unwrap_or(true);
-    output::print(global.format, why, || match found.is_empty() {
+    let text = match found.is_empty() {
+        true if is_stuck => "a repair or drain is stuck".to_owned(),
         true if !is_known => {
             "not known yet: the node has just started; ask again in some seconds".to_owned()
         }
@@ -63,6 +97,12 @@ fn print(global: &Global, why: &Value) -> Outcome {
             why["answering"], why["nodes"]
         ),
         false => found.iter().map(shown).collect::<Vec<_>>().join("\n\n"),
+    };
+    output::print(global.format, &why, || {
+        match moves.as_ref().and_then(scheduling::summary) {
+            Some(summary) => format!("{text}\n\n{summary}"),
+            None => text,
+        }
     })
 }
 
@@ -101,6 +141,7 @@ async fn of_key(global: &Global, key: &[u8]) -> Outcome {
     };
     let address = client.scheduler().store(leader.store_id).await?.address;
     let security = connect::security(global)?;
+    connect::wait_for_resolver(global, std::slice::from_ref(&address)).await?;
     let path = format!("/debug/regions/{}", region.region.id);
     let state = page(&address, &path, security.as_deref())
         .await

@@ -94,6 +94,8 @@ pub const LATER_KEYS: &[&str] = &[
     "storage.raft-engine",
     "storage.raft-write-buffer-size",
     "store.region-split-load",
+    "scheduler.max-store-down-time",
+    "scheduler.balance-delay",
     "store.region-split-size",
 ];
 
@@ -156,7 +158,7 @@ settings! {
         /// meanwhile, and the lease with them.
         read_mode: ReadMode = "raft.read-mode", "lease", "lease" ..= "quorum";
         /// A replica without a leader for so long asks the others whether it is a member
-        /// still, and destroys itself if it is not.
+        /// still, and destroys itself if it is not. It asks the scheduler after 30s.
         peer_stale_time: Duration = "raft.peer-stale-time", "2h", "1m" ..= "24h";
         /// Small writes waiting for one region share an entry up to this size.
         shared_entry_size: Size = "raft.shared-entry-size", "256KiB", "0B" ..= "8MiB";
@@ -192,8 +194,9 @@ settings! {
         /// applied by the network's thread that runs the shard; larger ones by the threads
         /// for it.
         inline_apply_size: Size = "store.inline-apply-size", "64KiB", "0B" ..= "1MiB";
-        /// Threads that serve scans, checksums and reads that need a read index.
-        read_threads: u64 = "store.read-threads", "1", "1" ..= "64";
+        /// Most threads that serve scans and checksums; as many serve large batch gets. Gets
+        /// have their own pool.
+        read_threads: u64 = "store.read-threads", "4", "1" ..= "64";
         /// Messages and requests that one shard's inbox holds; beyond it requests are
         /// refused as busy and messages dropped.
         inbox_messages: u64 = "store.inbox-messages", "16384", "64" ..= "1048576";
@@ -223,9 +226,8 @@ settings! {
         reserve_space: Size = "store.reserve-space", "512MiB", "0B" ..= "1024GiB";
         /// How often the free space is measured.
         space_check_interval: Duration = "store.space-check-interval", "1s", "10ms" ..= "1h";
-        /// How often the data engine learns which values have expired, so that compaction
-        /// may drop them; each time it is synced.
-        expiry_interval: Duration = "store.expiry-interval", "1m", "1s" ..= "24h";
+        /// How often the node looks for expired and deleted data, and frees its space.
+        expiry_interval: Duration = "store.expiry-interval", "10s", "1s" ..= "24h";
         /// A region with more data on disk is split. 0B: none is.
         region_split_size: Size = "store.region-split-size", "256MiB", "0B" ..= "1024GiB";
         /// A region is split that takes most of what clients read and write on its node, and more
@@ -334,6 +336,10 @@ settings! {
         report_interval: Duration = "scheduler.report-interval", "5s", "100ms" ..= "10m";
         /// A store without a report for so long counts as down, and so do its leaders.
         store_down_time: Duration = "scheduler.store-down-time", "15s", "200ms" ..= "1h";
+        /// The replicas of a store that is down for so long are rebuilt on other stores.
+        max_store_down_time: Duration = "scheduler.max-store-down-time", "10m", "1s" ..= "720h";
+        /// How long a store must be healthy before balancing moves leaders or replicas to it.
+        balance_delay: Duration = "scheduler.balance-delay", "10s", "100ms" ..= "720h";
         /// How long a call waits for the scheduler's leader, and a look-up for the leader
         /// of a region.
         forward_time: Duration = "scheduler.forward-time", "500ms", "10ms" ..= "10s";

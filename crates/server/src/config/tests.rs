@@ -201,3 +201,11 @@ fn edit_distance_counts_letters() {
     assert_eq!(edit_distance("kitten", "sitting"), 3);
     assert_eq!(edit_distance("same", "same"), 0);
 }
+
+#[test]
+fn words_are_case_insensitive() {
+    let level = |word: &str| read(&format!("[log]\nlevel = \"{word}\"\n"));
+    assert_eq!(level("INFO").unwrap().log.level, LogLevel::Info);
+    assert_eq!(level("Debug").unwrap().log.level, LogLevel::Debug);
+    assert!(level("LOUD").unwrap_err().to_string().contains("`LOUD`"));
+}

@@ -128,7 +128,7 @@ impl Setting for f64 {
     const BARE: bool = true;
 }
 
-/// Declares a setting that is one of a few words.
+/// Declares a setting that is one of a few words, in any letter case.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
         $(#[$doc])*
@@ -137,7 +137,7 @@ macro_rules! words {
 
         impl Setting for $name {
             fn parse(text: &str) -> Result<Self, String> {
-                match text.trim() {
+                match text.trim().to_ascii_lowercase().as_str() {
                     $($word => Ok(Self::$variant),)+
                     _ => Err(format!("`{text}` is none of {}", [$($word),+].join(", "))),
                 }

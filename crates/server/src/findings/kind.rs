@@ -14,6 +14,8 @@ pub enum Kind {
     DiskHangs,
     /// A disk has less room than the reserve.
     DiskFull,
+    /// A TLS certificate, or its renewal, fails verification.
+    CertificateUnusable,
     /// A node does not answer.
     NodeSilent,
     /// A node answers, and does not serve.
@@ -28,6 +30,8 @@ pub enum Kind {
     MemoryShort,
     /// A node is about to have no files.
     FilesShort,
+    /// A TLS certificate is due for renewal.
+    CertificateExpiring,
     /// A wall clock differs from the others.
     ClockOff,
     /// A replica is behind.
@@ -40,11 +44,12 @@ pub enum Kind {
 
 impl Kind {
     /// All of them, the worst first.
-    pub const ALL: [Kind; 15] = [
+    pub const ALL: [Kind; 17] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
         Kind::DiskFull,
+        Kind::CertificateUnusable,
         Kind::NodeSilent,
         Kind::NodeUnready,
         Kind::WritesStall,
@@ -52,6 +57,7 @@ impl Kind {
         Kind::LeadersChange,
         Kind::MemoryShort,
         Kind::FilesShort,
+        Kind::CertificateExpiring,
         Kind::ClockOff,
         Kind::ReplicaLags,
         Kind::HotRange,
@@ -66,6 +72,7 @@ impl Kind {
             Kind::NoLeader => "no-leader",
             Kind::DiskHangs => "disk-hangs",
             Kind::DiskFull => "disk-full",
+            Kind::CertificateUnusable => "certificate-unusable",
             Kind::NodeSilent => "node-silent",
             Kind::NodeUnready => "node-unready",
             Kind::WritesStall => "writes-stall",
@@ -73,6 +80,7 @@ impl Kind {
             Kind::LeadersChange => "leaders-change",
             Kind::MemoryShort => "memory-short",
             Kind::FilesShort => "files-short",
+            Kind::CertificateExpiring => "certificate-expiring",
             Kind::ClockOff => "clock-off",
             Kind::ReplicaLags => "replica-lags",
             Kind::HotRange => "hot-range",
@@ -100,9 +108,13 @@ impl Kind {
                 "writes are refused",
                 "make room on the disk or delete keys; store.reserve-space sets the reserve",
             ),
+            Kind::CertificateUnusable => (
+                "new TLS connections may fail, now or after the node restarts",
+                "replace the certificate files; the node logs the cause and reloads them without a restart",
+            ),
             Kind::NodeSilent => (
                 "nothing yet, but one failure less can be borne",
-                "start the node, or look into its log",
+                "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`",
             ),
             Kind::NodeUnready => (
                 "clients that come to this node are sent to others",
@@ -128,6 +140,10 @@ impl Kind {
             Kind::FilesShort => (
                 "connections may be refused",
                 "raise the limit (ulimit -Hn, or LimitNOFILE of the service) and start the node again",
+            ),
+            Kind::CertificateExpiring => (
+                "new TLS connections fail once the certificate has expired",
+                "renew the certificate; the node reloads the files without a restart",
             ),
             Kind::ClockOff => (
                 "values with a time to live may live too long",

@@ -3,6 +3,7 @@
 //! One pure function, [`findings`], finds them for the page, `strata why` and `strata status`. Nodes that
 //! do not answer are part of its input, so it also works in an outage without a scheduler.
 
+mod certificates;
 mod kind;
 #[cfg(test)]
 mod tests;
@@ -150,6 +151,7 @@ pub fn findings(nodes: &[NodeView], told: Freshness) -> Vec<Finding> {
         }
     }
     of_cluster(nodes, &mut found);
+    certificates::add(nodes, &mut found);
     // The replicas of a silent node lag, too; its own finding is enough.
     let silent = nodes.iter().filter(|node| node.summary.is_err());
     let silent: BTreeSet<_> = silent.map(|node| Some(node.store_id)).collect();

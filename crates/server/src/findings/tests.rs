@@ -1,7 +1,7 @@
 //! Findings of clusters in which one thing is wrong.
 
 use super::*;
-use strata_proto::stratapb::BusyRegion;
+use strata_proto::stratapb::{BusyRegion, CertificateReport};
 
 /// Node `store_id` of a cluster whose six regions have a replica on stores 1 to 3 each.
 fn node(store_id: u64, leader: Option<u64>) -> NodeView {
@@ -69,7 +69,7 @@ fn one_node_that_is_away_leaves_majorities_of_two() {
         [
             "nothing yet, but one failure less can be borne: node 3 at host-3:2379 does not answer \
              (no connection); 6 regions stop if another node goes; start the node, or look into its \
-             log"
+             log; if it is lost, join a new one and run `strata store drain`"
         ]
     );
 }
@@ -319,4 +319,31 @@ fn busy_range_that_no_split_helps_is_named_with_the_cause() {
     let ascending = said(0.01, "", 50.0);
     assert!(ascending.ends_with("its busy keys change all the time, as ascending ones do"));
     assert_eq!(said(0.97, "user:1", 1000.0), "", "others do as much");
+}
+
+#[test]
+fn only_a_defective_certificate_in_use_changes_the_advice_for_silent_nodes() {
+    for (defect, advice) in [
+        ("", "start the node"),
+        ("wrong host", "fix the certificate of node 1"),
+    ] {
+        let mut nodes = [node(1, Some(1)), node(2, Some(1)), silent(3)];
+        nodes[0].summary.as_mut().unwrap().certificate = Some(CertificateReport {
+            defect: defect.into(),
+            rejected_renewal: "wrong key".into(),
+            expiry_warning: "expires soon".into(),
+        });
+        let found = findings(&nodes, Freshness::Now);
+        let kinds: Vec<_> = found.iter().map(|finding| finding.kind).collect();
+        assert_eq!(
+            kinds,
+            [
+                Kind::CertificateUnusable,
+                Kind::NodeSilent,
+                Kind::CertificateExpiring
+            ]
+        );
+        assert!(found[0].cause.contains(defect) && found[0].cause.contains("wrong key"));
+        assert!(found[1].help.starts_with(advice), "{found:?}");
+    }
 }

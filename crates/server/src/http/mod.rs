@@ -57,6 +57,8 @@ pub(crate) struct HttpState {
 
 pub(crate) use page::draw;
 
+const REMOVED: &str = "this store was removed from the cluster";
+
 type Shared = State<Arc<HttpState>>;
 
 impl HttpState {
@@ -135,7 +137,14 @@ async fn ready(State(state): Shared) -> Response {
         let first = regions.iter().find(|region| region.leader.is_none());
         first.map(|region| format!("region {} has no leader", region.region.id))
     };
-    match state.health.fault().or_else(leaderless) {
+    let removed = || state.cluster.is_removed().then(|| REMOVED.to_owned());
+    match state
+        .health
+        .fault()
+        .or_else(removed)
+        .or_else(leaderless)
+        .or_else(|| state.tools.reports.lag())
+    {
         None => answer(json!({ "ready": true })),
         Some(reason) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
     }
@@ -143,6 +152,9 @@ async fn ready(State(state): Shared) -> Response {
 
 /// What is wrong with the cluster, for `strata why`, and what was looked at.
 async fn why(State(state): Shared) -> Response {
+    if state.cluster.is_removed() {
+        return refuse(StatusCode::GONE, REMOVED);
+    }
     let (known, now) = state.overview.state();
     let there = known.nodes.values().filter(|node| node.is_there(now));
     answer(json!({
@@ -182,6 +194,7 @@ async fn status(State(state): Shared) -> Response {
         "cluster_id": state.cluster_id,
         "address": state.address,
         "members": state.cluster.addresses(),
+        "removed": state.cluster.decisions().known().left_out,
         "version": env!("CARGO_PKG_VERSION"),
         "admitted": state.admission.is_admitted(),
         "regions": users.len(),

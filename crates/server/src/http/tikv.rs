@@ -70,7 +70,12 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
     match state.pd.scan_regions(Request::new(first)).await {
         Ok(found) => {
             let regions = found.into_inner().region_metas;
-            let replicas = regions.first().map_or(0, |region| region.peers.len());
+            let peers = regions.first().map_or(0, |region| region.peers.len());
+            let known = state.cluster.decisions().known();
+            let replicas = known
+                .stores
+                .as_ref()
+                .map_or(peers, |list| list.replicas as usize);
             answer(json!({
                 "cluster-version": TIKV_VERSION,
                 "replication": { "max-replicas": replicas },

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prometheus::process_collector::ProcessCollector;
+use prometheus::proto::{MetricFamily, MetricType};
 use prometheus::{
     CounterVec, Encoder, Gauge, GaugeVec, IntCounter, IntGaugeVec, Opts, Registry, TextEncoder,
 };
@@ -130,6 +131,8 @@ pub(crate) struct ServerMetrics {
     pub(crate) wall_clock_ahead: Gauge,
     /// How long syncs of the raft log take, in seconds.
     pub(crate) log_sync_seconds: Gauge,
+    /// A vector without labels, so that the series is absent, not 0, on a node without TLS.
+    pub(crate) certificate_expiry: GaugeVec,
     /// Log lines dropped because their reader was slow.
     pub(crate) log_lines_dropped: Arc<Counter>,
 }
@@ -200,7 +203,14 @@ impl ServerMetrics {
         );
         let findings = IntGaugeVec::new(findings, &["kind"]).expect("the gauge is well-formed");
         register(Box::new(findings.clone()));
+        let expiry = Opts::new(
+            "strata_certificate_expiry_timestamp_seconds",
+            "Earliest expiry of the TLS certificate in use and its issuers, as Unix time; renew before then.",
+        );
+        let certificate_expiry = GaugeVec::new(expiry, &[]).expect("the gauge is well-formed");
+        register(Box::new(certificate_expiry.clone()));
         ServerMetrics {
+            certificate_expiry,
             transport_dropped_full: counter(
                 "strata_transport_dropped_full_total",
                 "Raft messages dropped because the queue to a store was full.",
@@ -335,11 +345,23 @@ impl ServerMetrics {
             "Log lines dropped because their reader is too slow.",
             self.log_lines_dropped.get(),
         ));
+        let aliases: Vec<_> = families.iter().filter_map(total_alias).collect();
+        families.extend(aliases);
         let mut bytes = Vec::new();
         // Writing to memory fails only if a metric has no name, which `new` excludes.
         let _ = TextEncoder::new().encode(&families, &mut bytes);
         String::from_utf8(bytes).unwrap_or_default()
     }
+}
+
+/// A copy, under the conventional name, of a counter that was released without the `_total` suffix.
+fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
+    if family.get_field_type() != MetricType::COUNTER || family.name().ends_with("_total") {
+        return None;
+    }
+    let mut alias = family.clone();
+    alias.set_name(format!("{}_total", family.name()));
+    Some(alias)
 }
 
 /// Times one call; one that is dropped unfinished was given up by its client.
@@ -375,6 +397,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_counter_has_exactly_one_conventional_name() {
+        let text = ServerMetrics::new().render(&StoreMetrics::default());
+        let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        let counters: Vec<_> = types
+            .filter_map(|line| line.strip_suffix(" counter"))
+            .collect();
+        assert!(counters.contains(&"strata_log_lines_dropped"));
+        for name in &counters {
+            let total = format!("{}_total", name.trim_end_matches("_total"));
+            assert_eq!(
+                counters.iter().filter(|name| **name == total).count(),
+                1,
+                "{total}"
+            );
+        }
+        assert!(!text.contains("_total_total") && !text.contains("strata_regions_total"));
+    }
+
+    #[test]
     fn counters_of_network_and_store_are_rendered() {
         let metrics = ServerMetrics::new();
         metrics.call("raw_get", 2).finish(Outcome::Served);
@@ -390,8 +431,10 @@ mod tests {
             "# HELP strata_store_proposals Entries proposed by leaders of this store, empty ones not counted.",
             "strata_transport_frames_total 3",
             "strata_store_proposals 7",
+            "strata_store_proposals_total 7",
         ] {
             assert!(text.lines().any(|found| found == line), "{line}\n{text}");
         }
+        assert!(!text.contains("strata_certificate_expiry"), "TLS is off");
     }
 }

@@ -31,12 +31,14 @@ use crate::findings::{Kind, ReplicaReport, groups};
 use crate::health::Health;
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
+use crate::security::CertificateMonitor;
 use crate::transport::SnapshotStreams;
 use crate::wall_clocks::{WallClocks, wall_clock_ms};
 
 pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
+pub(crate) use share::root_cause;
 pub(crate) use state::{Known, State};
 use summary::SummaryMaker;
 pub(crate) use summary::report;
@@ -76,6 +78,8 @@ pub(crate) struct Sources {
     pub(crate) health: Arc<Health>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) disk: DiskSpace,
+    /// `None` without TLS.
+    pub(crate) certificates: Option<Arc<CertificateMonitor>>,
     pub(crate) load: Load,
     pub(crate) wall_clocks: Arc<WallClocks>,
     pub(crate) reserve_bytes: u64,
@@ -125,6 +129,12 @@ impl Overview {
             sources.store.clone(),
             sources.metrics.clone(),
         );
+        let mut tasks = Vec::new();
+        // On its own thread: a hanging certificate volume must not look like a hanging data disk.
+        if let Some(monitor) = sources.certificates.clone() {
+            let check = move || monitor.check(Duration::from_millis(wall_clock_ms()));
+            tasks.push(every_second("certificates", stopping.clone(), check)?);
+        }
         let latest = measurer.latest();
         let measuring = every_second("measure", stopping.clone(), move || measurer.measure())?;
         let (overview, mut maker) = (self.clone(), SummaryMaker::new(sources, latest));
@@ -132,7 +142,8 @@ impl Overview {
             overview.look(&mut maker, draw);
         })?;
         let sharing = tokio::spawn(share::share(self.clone(), stopping.clone()));
-        Ok(vec![measuring, watching, sharing])
+        tasks.extend([measuring, watching, sharing]);
+        Ok(tasks)
     }
 
     fn look(&self, maker: &mut SummaryMaker, draw: fn(&State, Duration, u64) -> String) {
@@ -141,7 +152,10 @@ impl Overview {
         let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
         let mut state = self.state.lock();
         state.hear(now, at_ms, summary.clone());
-        state.look(now, at_ms, self.cluster.addresses());
+        let mut addresses = self.cluster.addresses();
+        // The others ignore a removed store, which is no reason for an alert.
+        addresses.retain(|id, _| *id == self.cluster.store_id || !self.cluster.is_removed());
+        state.look(now, at_ms, addresses);
         // Before the state is ready, the metrics must not say that nothing is wrong.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
             let is_there = state.findings.iter().any(|finding| finding.kind == kind);

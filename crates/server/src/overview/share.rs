@@ -29,7 +29,11 @@ pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver
         if summary.store_id == 0 {
             continue;
         }
-        let others = overview.cluster.others().into_iter();
+        let others = overview
+            .cluster
+            .client_addresses()
+            .into_keys()
+            .filter(|id| *id != summary.store_id);
         let sending = join_all(others.map(|store_id| send(&overview, store_id, summary.clone())));
         tokio::select! {
             _ = sending => {}
@@ -49,7 +53,7 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
         Ok(Ok(_)) => Ok(()),
         // A released version does not know the call.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
-        Ok(Err(status)) => Err(reason(&status)),
+        Ok(Err(status)) => Err(root_cause(&status)),
         Err(_) => Err(format!("no answer within {} s", SHARE_TIME.as_secs())),
     };
     let (mut state, now) = overview.state();
@@ -57,7 +61,7 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
 }
 
 /// The root cause of a failure; the errors around it only say that there was one.
-fn reason(status: &Status) -> String {
+pub(crate) fn root_cause(status: &Status) -> String {
     let mut cause: &dyn std::error::Error = status;
     while let Some(next) = cause.source() {
         cause = next;
@@ -65,12 +69,13 @@ fn reason(status: &Status) -> String {
     match cause.downcast_ref::<Status>() {
         Some(status) => status.message().to_owned(),
         // The number of a system error adds nothing to its text.
-        None => cause
-            .to_string()
-            .split(" (os error")
-            .next()
-            .unwrap_or_default()
-            .to_lowercase(),
+        None => {
+            let text = cause.to_string();
+            match text.split_once(" (os error") {
+                Some((system, _)) => system.to_lowercase(),
+                None => text,
+            }
+        }
     }
 }
 

@@ -168,10 +168,12 @@ impl State {
     fn views(&self, now: Duration) -> Vec<NodeView> {
         let view = |(id, known): (&u64, &Known)| {
             let of_store = |group: &&ReplicaGroup| group.voters.contains(id);
-            let groups = match &known.summary {
+            let mut groups: Vec<_> = match &known.summary {
                 Some(summary) => summary.groups.clone(),
                 None => self.layout.iter().filter(of_store).cloned().collect(),
             };
+            // Regions have moved since then if they name a removed store.
+            groups.retain(|group| group.voters.iter().all(|id| self.nodes.contains_key(id)));
             let build = || known.summary.as_ref().map(|told| told.build.clone());
             let summary = match known.is_there(now) {
                 // Of a node that is alive without a recent summary, only the program is known.
@@ -242,7 +244,9 @@ impl State {
 /// How long a finding must hold before it is reported, as many problems pass by themselves.
 fn patience(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
-        Kind::DiskFull | Kind::NodeSilent => 0,
+        Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
+        // Certificate and key briefly do not match while they are being replaced.
+        Kind::CertificateUnusable => 3,
         // A machine that was paused hears the others only with their next summaries.
         Kind::NoMajority | Kind::NoLeader | Kind::DiskHangs => 6,
         Kind::LeadersChange | Kind::BuildsDiffer | Kind::DiskSlow => 5,

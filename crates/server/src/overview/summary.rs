@@ -80,6 +80,7 @@ impl SummaryMaker {
         let figures = self.figures(&regions, leaders, &lagging);
         let Sources { health, load, .. } = &self.sources;
         let (busy_region, key_load) = load.told();
+        let certificates = self.sources.certificates.as_ref();
         NodeSummary {
             cluster_id,
             store_id,
@@ -91,6 +92,7 @@ impl SummaryMaker {
             lagging: lagging.into_iter().take(LAGGING_MAX).collect(),
             busy_region,
             key_load: Some(key_load),
+            certificate: certificates.map(|monitor| monitor.report()),
         }
     }
 

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use slog::{Logger, debug, warn};
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::stratapb::{ClusterDecisions, RegionReports, StoreStatus};
+use strata_proto::stratapb::{ClusterDecisions, RegionReports, RegionReportsReply, StoreStatus};
 use strata_raftstore::StoreHandle;
 use strata_scheduler::{
-    Directory, Lead, SYSTEM_REGION_ID, SystemState, TimestampOracle, Update, UpdateOutcome,
-    allocate_ids, level_of, read_response,
+    Directory, Lead, Response, SYSTEM_REGION_ID, SystemState, TimestampOracle, Update,
+    UpdateOutcome, allocate_ids, level_of, read_response,
 };
 use tokio::sync::{Notify, broadcast};
 use tokio::time::{Instant, timeout_at};
@@ -43,7 +43,7 @@ pub(crate) struct Leadership {
     pub(crate) term: u64,
     pub(super) store: StoreHandle,
     pub(super) cluster: Arc<Cluster>,
-    logger: Logger,
+    pub(super) logger: Logger,
     pub(super) config: SchedulerConfig,
     pub(super) lead: Mutex<Lead>,
     pub(super) oracle: Mutex<TimestampOracle>,
@@ -95,8 +95,8 @@ impl Leadership {
             .is_some_and(|state| state.term == self.term)
     }
 
-    /// Takes the reports of one store. Returns the decisions for all stores.
-    pub(crate) fn on_reports(self: &Arc<Self>, reports: RegionReports) -> ClusterDecisions {
+    /// Takes the reports of one store.
+    pub(crate) fn on_reports(self: &Arc<Self>, reports: RegionReports) -> RegionReportsReply {
         let now = self.store.now();
         let known = self.cluster.decisions().known();
         let members = self.cluster.addresses().into_keys();
@@ -106,12 +106,19 @@ impl Leadership {
             // Fails if there is no watcher.
             let _ = self.watchers.send(Arc::new(heard.fresh));
         }
-        for update in heard.updates {
+        self.start_updates(heard.updates, heard.decisions.in_use);
+        RegionReportsReply {
+            decisions: Some(heard.decisions),
+            term: self.term,
+            ..heard.reply
+        }
+    }
+
+    pub(super) fn start_updates(self: &Arc<Self>, updates: Vec<Update>, in_use: u64) {
+        for update in updates {
             let this = self.clone();
-            let in_use = heard.decisions.in_use;
             tokio::spawn(async move { this.replicate(update, in_use).await });
         }
-        heard.decisions
     }
 
     /// The decisions for all stores, from their records.
@@ -131,14 +138,15 @@ impl Leadership {
                 debug!(self.logger, "an update was not recorded";
                     "update" => %update, "reason" => reason);
             }
-            let UpdateOutcome { next, refused } = self.lead.lock().written(update, written.is_ok());
+            let UpdateOutcome { next, refused } =
+                self.lead.lock().on_response(update, written.clone().ok());
             if let Some((region_id, reason)) = refused {
                 warn!(self.logger, "a region changed while it was written";
                     "region" => region_id, "reason" => %reason);
             }
             match next {
                 Some(next) => update = next,
-                None => return written,
+                None => return written.map(drop),
             }
         }
     }
@@ -160,13 +168,11 @@ impl Leadership {
         Ok(response.first_id)
     }
 
-    pub(super) async fn write(&self, command: bytes::Bytes) -> Result<(), String> {
+    pub(super) async fn write(&self, command: bytes::Bytes) -> Result<Response, String> {
         let response = write_system(&self.store, command, WRITE_TIME)
             .await
             .map_err(|error| error.to_string())?;
-        read_response(response)
-            .map(|_| ())
-            .map_err(|error| error.to_string())
+        read_response(response).map_err(|error| error.to_string())
     }
 
     /// A connection to a store was opened.
@@ -219,9 +225,12 @@ impl Leadership {
             .collect()
     }
 
-    /// The last report of a region's leader.
+    /// The last report of a region's leader, with the peers on silent stores as down.
     pub(crate) fn region_report(&self, region_id: u64) -> Option<RegionHeartbeatRequest> {
-        self.lead.lock().reports().region(region_id).cloned()
+        self.lead
+            .lock()
+            .reports()
+            .with_down_peers(self.store.now(), region_id)
     }
 
     /// All stores: from their replicated records, else from the command line.

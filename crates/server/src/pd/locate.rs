@@ -1,7 +1,7 @@
 //! Finds the leader of region 1 and forwards calls to it.
 //!
-//! A node with a peer of region 1 knows the leader from that. Any other node asks the stores that hold a
-//! peer, and remembers which one answered as the leader. A forwarded call carries a header. A node that
+//! A node with a peer of region 1 knows the leader from that. Any other node asks the other stores in
+//! turn, and remembers which one answered as the leader. A forwarded call carries a header. A node that
 //! does not lead refuses such a call and names the leader that it knows, so that no call goes in circles.
 //!
 //! A known leader may be down or deposed by now. [`Locator::confirmed_leader`] returns one that has just
@@ -10,15 +10,16 @@
 //! Invariant: every call ends before its caller gives up, so each leg has a margin of its own.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{Logger, info, warn};
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::pd_client::PdClient;
-use strata_proto::pdpb::{AllocIdRequest, GetStoreRequest};
+use strata_proto::pdpb::{AllocIdRequest, GetStoreRequest, RequestHeader};
 use strata_raftstore::StoreHandle;
-use strata_scheduler::{SYSTEM_REGION_ID, SystemState};
+use strata_scheduler::{SYSTEM_REGION_ID, Settings, SystemState};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -59,8 +60,10 @@ pub(crate) struct Locator {
     leading: watch::Sender<Option<Arc<Leadership>>>,
     /// Notified when this store's peer of region 1 may have won or lost leadership.
     wake: Arc<Notify>,
-    /// The store that last answered as the leader. Only nodes without a peer of region 1 use it.
+    /// The store that last answered as the leader. It is used unless the local peer is trusted.
     answered: Mutex<Option<u64>>,
+    doubts_own_peer: AtomicBool,
+    turn: AtomicUsize,
     stopping: watch::Receiver<bool>,
 }
 
@@ -83,8 +86,22 @@ impl Locator {
             leading: watch::channel(None).0,
             wake,
             answered: Mutex::new(None),
+            doubts_own_peer: AtomicBool::new(false),
+            turn: AtomicUsize::new(0),
             stopping,
         })
+    }
+
+    /// What scheduling is configured with.
+    pub(crate) fn settings(&self) -> Settings {
+        Settings {
+            max_store_down_time: self.config.max_store_down_time,
+            balance_delay: self.config.balance_delay,
+            bootstrap_replicas: self
+                .bootstrap
+                .last()
+                .map_or(1, |region| region.peers.len() as u32),
+        }
     }
 
     /// Becomes true when the node ends its streams.
@@ -104,35 +121,35 @@ impl Locator {
 
     /// The store that leads region 1 as far as this node knows.
     pub(crate) fn leader(&self) -> Option<u64> {
-        match self.store.leader_of(SYSTEM_REGION_ID) {
-            Some(peer) => Some(peer.store_id),
-            None if self.has_own_peer() => None,
-            None => *self.answered.lock(),
+        match self.trusts_own_peer() {
+            true => self.leader_by_own_peer(),
+            false => *self.answered.lock(),
         }
     }
 
-    /// True if this store replicates region 1.
-    pub(crate) fn has_own_peer(&self) -> bool {
-        self.system_stores().any(|id| id == self.cluster.store_id)
+    fn leader_by_own_peer(&self) -> Option<u64> {
+        self.store
+            .leader_of(SYSTEM_REGION_ID)
+            .map(|peer| peer.store_id)
     }
 
-    fn system_stores(&self) -> impl Iterator<Item = u64> + '_ {
-        self.bootstrap
-            .iter()
-            .filter(|region| region.id == SYSTEM_REGION_ID)
-            .flat_map(|region| region.peers.iter().map(|peer| peer.store_id))
+    fn trusts_own_peer(&self) -> bool {
+        !self.doubts_own_peer.load(Ordering::Relaxed)
+            && self.store.region_state(SYSTEM_REGION_ID).is_some()
     }
 
-    /// The store to ask: the leader, or any that replicates region 1.
-    fn candidate(&self, attempt: usize) -> Option<u64> {
-        if let Some(leader) = self.leader() {
-            return Some(leader);
-        }
-        if self.has_own_peer() {
-            return None;
-        }
-        let stores: Vec<_> = self.system_stores().collect();
-        stores.get(attempt % stores.len().max(1)).copied()
+    /// No leader has been reached for a while. Region 1 may have moved without this store's peer knowing.
+    pub(super) fn doubt_own_peer(&self) {
+        self.doubts_own_peer.store(true, Ordering::Relaxed);
+    }
+
+    /// The store to ask: the leader, or each other store in turn.
+    fn candidate(&self) -> Option<u64> {
+        self.leader().or_else(|| {
+            let others = (!self.trusts_own_peer()).then(|| self.cluster.others())?;
+            let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+            others.get(turn.checked_rem(others.len())?).copied()
+        })
     }
 
     /// When a call with these headers must be answered.
@@ -200,7 +217,10 @@ impl Locator {
             |leadership| async move { leadership.allocate_ids(count, deadline).await },
             |_, channel, time| async move {
                 let message = AllocIdRequest {
-                    header: None,
+                    header: Some(RequestHeader {
+                        cluster_id: self.cluster.cluster_id,
+                        ..RequestHeader::default()
+                    }),
                     count,
                 };
                 let answer = PdClient::new(channel)
@@ -232,14 +252,16 @@ impl Locator {
         R: Fn(u64, Channel, Duration) -> RF + Send,
         RF: Future<Output = Result<A, Status>> + Send,
     {
-        let mut attempt = 0;
         let mut changes = self.leading_changes();
         loop {
             if let Some(leadership) = self.leading() {
                 return local(leadership).await;
             }
             let own = self.cluster.store_id;
-            match self.candidate(attempt).filter(|id| *id != own) {
+            if forwarded && !self.trusts_own_peer() {
+                return Err(not_leading(self.leader()));
+            }
+            match self.candidate().filter(|id| *id != own) {
                 Some(leader) if forwarded => return Err(not_leading(Some(leader))),
                 Some(leader) => {
                     if let Some(answer) = self.ask(leader, deadline, &remote).await {
@@ -251,7 +273,6 @@ impl Locator {
             if Instant::now() >= deadline {
                 return Err(not_leading(None));
             }
-            attempt += 1;
             let pause = tokio::time::sleep_until((Instant::now() + RETRY_PAUSE).min(deadline));
             tokio::select! {
                 () = pause => {}
@@ -272,7 +293,11 @@ impl Locator {
         R: Fn(u64, Channel, Duration) -> RF + Send,
         RF: Future<Output = Result<A, Status>> + Send,
     {
-        let Some(channel) = self.cluster.channel(leader) else {
+        let Some(channel) = self
+            .cluster
+            .channel(leader)
+            .filter(|_| self.cluster.is_at_its_address(leader))
+        else {
             *self.answered.lock() = None;
             return None;
         };
@@ -314,8 +339,20 @@ impl Locator {
     /// Follows this store's peer of region 1 until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut stopping = self.stopping();
+        let mut last_leader = None;
         while !*stopping.borrow() {
+            let by_own_peer = self.leader_by_own_peer();
+            // A stale peer learns of no new leader.
+            let is_news = std::mem::replace(&mut last_leader, by_own_peer) != by_own_peer;
+            if by_own_peer.is_some() && (is_news || by_own_peer == *self.answered.lock())
+                || self.leading().is_some()
+            {
+                self.doubts_own_peer.store(false, Ordering::Relaxed);
+            }
             self.follow().await;
+            if let Some(leadership) = self.leading() {
+                leadership.tick(&self.settings());
+            }
             tokio::select! {
                 () = tokio::time::sleep(LEADER_POLL) => {}
                 () = self.wake.notified() => {}

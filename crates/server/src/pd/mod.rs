@@ -6,17 +6,18 @@
 //!          `scheduler.forward-time`; a forwarded call is never forwarded again (`locate`).
 //! Report   Each store reports the regions that it leads to the leader of region 1
 //!          (`reporter`).
+//! Schedule The leader ticks the scheduler and replicates changes of the store list (`scheduling`).
 //! Serve    `pdpb.PD` (`service`), its timestamps (`timestamps`) and streams of look-ups
 //!          (`query_region`); `keyspacepb.Keyspace` (`keyspace`).
 
 mod answer;
 mod batch_scan;
-mod forget;
 mod keyspace;
 mod leadership;
 mod locate;
 mod query_region;
 mod reporter;
+mod scheduling;
 mod service;
 mod split;
 mod timestamps;
@@ -24,7 +25,7 @@ mod timestamps;
 pub(crate) use keyspace::KeyspaceService;
 pub(crate) use leadership::Leadership;
 pub(crate) use locate::{Locator, forwarding, is_forwarded, marked};
-pub(crate) use reporter::{ReportQueue, run_reporter};
+pub(crate) use reporter::{ReportQueue, Reporter};
 pub(crate) use service::PdService;
 
 /// The version of TiKV whose protocol the nodes speak. Clients ask for it: API v2 needs 6.1 with some.

@@ -1,9 +1,4 @@
-//! Reports of the regions that this store leads, to the leader of region 1.
-//!
-//! The store reports a region at once when its leader, range or peers change, and otherwise at an
-//! interval. The newest report of each region is queued here until the leader of region 1 has taken it.
-//! After a change of that leader the store reports all regions again, as the new leader starts without
-//! reports.
+//! Runs the store's [`Agent`]: sends its reports to the leader of region 1, and executes what comes back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,28 +9,30 @@ use parking_lot::Mutex;
 use strata_proto::metapb::Store;
 use strata_proto::pdpb::{RegionHeartbeatRequest, StoreStats};
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
-use strata_proto::stratapb::{ClusterDecisions, RegionReports, Version1Use};
-use strata_raftstore::{KNOWN_LEVEL, ReportSink, SplitProposal};
-use strata_scheduler::{SYSTEM_REGION_ID, set_level};
+use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition, Version1Use};
+use strata_raftstore::{ReportSink, Request, RequestHeader, SplitProposal};
+use strata_scheduler::{Action, Agent, SYSTEM_REGION_ID};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::locate::{Locator, forwarding};
 use crate::disk::DiskSpace;
+use crate::health::Health;
+use crate::log_disk::SLOW_SYNC;
+use crate::metrics::ServerMetrics;
 
 /// Pause before reports are sent again that no leader took.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Pause between two reports while the cluster's level may still rise, which their answers tell. Short
-/// after a change, so that a new cluster reaches its highest level at once.
-const LEVEL_PAUSE: Duration = Duration::from_millis(50);
-/// It doubles up to this, as some nodes may be upgraded only days later.
-const LEVEL_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How often the leader of region 1 is compared with the last one.
-const LEADER_POLL: Duration = Duration::from_millis(50);
+/// How often the agent is asked for a message.
+const POLL: Duration = Duration::from_millis(50);
+/// Time without a response after which all stores are asked for the leader.
+const SEARCH_AFTER: Duration = Duration::from_secs(3);
+/// Deadline of an operator's step.
+const STEP_TIME: Duration = Duration::from_secs(5);
 
-/// Reports that wait to be sent: at most one a region.
+/// What the store's threads leave for the control plane.
 pub(crate) struct ReportQueue {
-    waiting: Mutex<BTreeMap<u64, RegionHeartbeatRequest>>,
+    agent: Mutex<Agent>,
     /// Regions to be split, at most one request for each.
     splits: Mutex<BTreeMap<u64, SplitProposal>>,
     request_split: Notify,
@@ -49,7 +46,7 @@ pub(crate) struct ReportQueue {
 impl ReportQueue {
     pub(crate) fn new(system_changed: Arc<Notify>) -> Arc<Self> {
         Arc::new(ReportQueue {
-            waiting: Mutex::new(BTreeMap::new()),
+            agent: Mutex::default(),
             splits: Mutex::new(BTreeMap::new()),
             request_split: Notify::new(),
             busy_split: AtomicU64::new(0),
@@ -58,10 +55,15 @@ impl ReportQueue {
         })
     }
 
-    fn take(&self) -> Vec<RegionHeartbeatRequest> {
-        std::mem::take(&mut *self.waiting.lock())
-            .into_values()
-            .collect()
+    /// See [`Agent::pin`].
+    pub(crate) fn pin(&self, now: Duration, region_id: u64) {
+        self.agent.lock().pin(now, region_id);
+        self.ready.notify_one();
+    }
+
+    /// See [`Agent::lag`].
+    pub(crate) fn lag(&self) -> Option<String> {
+        self.agent.lock().lag()
     }
 
     /// The next region that is to be split.
@@ -83,34 +85,18 @@ impl ReportQueue {
     pub(crate) fn take_busy_splits(&self) -> u64 {
         self.busy_split.swap(0, Ordering::Relaxed)
     }
-
-    /// Puts back reports that were not sent, except where a newer one of the region is queued.
-    fn put_back(&self, reports: Vec<RegionHeartbeatRequest>) {
-        let mut waiting = self.waiting.lock();
-        for report in reports {
-            let id = report.region.as_ref().map_or(0, |region| region.id);
-            waiting.entry(id).or_insert(report);
-        }
-    }
 }
 
 impl ReportSink for ReportQueue {
     fn report(&self, reports: Vec<RegionHeartbeatRequest>) {
-        let mut system_changed = false;
+        if reports
+            .iter()
+            .flat_map(|report| &report.region)
+            .any(|region| region.id == SYSTEM_REGION_ID)
         {
-            let mut waiting = self.waiting.lock();
-            for report in reports {
-                let id = report.region.as_ref().map_or(0, |region| region.id);
-                if id == SYSTEM_REGION_ID {
-                    system_changed = true;
-                } else {
-                    waiting.insert(id, report);
-                }
-            }
-        }
-        if system_changed {
             self.system_changed.notify_one();
         }
+        self.agent.lock().on_reports(reports);
         self.ready.notify_one();
     }
 
@@ -120,61 +106,104 @@ impl ReportSink for ReportQueue {
     }
 }
 
-/// Sends reports until the node stops.
-pub(crate) async fn run_reporter(
-    locator: Arc<Locator>,
-    queue: Arc<ReportQueue>,
-    disk: DiskSpace,
-    mut stopping: watch::Receiver<bool>,
-) {
-    let interval = locator.config.report_interval;
-    let mut told = None;
-    // Term of the leader that has taken the last reports; 0: unknown.
-    let mut term = 0;
-    let mut next = Instant::now();
-    let mut level_pause = LEVEL_PAUSE;
-    while !*stopping.borrow() {
-        let leader = current_leader(&locator);
-        if leader.is_some() && leader != told {
-            // The new leader has no reports. The store adds all of them to the queue.
-            locator.store.report_all_regions();
-            told = leader;
-            term = 0;
-            next = Instant::now();
-        }
-        let reports = queue.take();
-        let asks = locator.cluster.decisions().requested_v1() != Version1Use::Undecided;
-        if !reports.is_empty() || Instant::now() >= next || asks {
-            let known = locator.cluster.decisions().known();
-            if let Some(taken_in) = send(&locator, &disk, &reports).await {
-                if term != 0 && taken_in != term {
-                    // The same store leads anew, which only those see that replicate region 1.
-                    locator.store.report_all_regions();
-                }
-                term = taken_in;
-                let decisions = locator.cluster.decisions();
-                level_pause = match decisions.known() == known {
-                    true => (level_pause * 2).min(LEVEL_PAUSE_MAX),
-                    false => LEVEL_PAUSE,
+/// See the module.
+pub(crate) struct Reporter {
+    pub(crate) locator: Arc<Locator>,
+    pub(crate) queue: Arc<ReportQueue>,
+    pub(crate) own: Store,
+    pub(crate) disk: DiskSpace,
+    pub(crate) reserve_bytes: u64,
+    pub(crate) health: Arc<Health>,
+    pub(crate) metrics: Arc<ServerMetrics>,
+}
+
+impl Reporter {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self, mut stopping: watch::Receiver<bool>) {
+        let (locator, agent) = (&self.locator, &self.queue.agent);
+        let mut reached_at = Instant::now();
+        while !*stopping.borrow() {
+            let action = current_leader(locator).and_then(|leader| agent.lock().on_leader(leader));
+            action.into_iter().for_each(|action| self.execute(action));
+            if let Some(message) = self.next_message() {
+                let Some(reply) = send(locator, &message).await else {
+                    agent.lock().on_failure(message);
+                    if reached_at.elapsed() >= SEARCH_AFTER {
+                        locator.doubt_own_peer();
+                    }
+                    sleep(RETRY_PAUSE).await;
+                    continue;
                 };
-                let is_raised = decisions.in_use().get() >= KNOWN_LEVEL;
-                let pause = if is_raised {
-                    interval
-                } else {
-                    interval.min(level_pause)
-                };
-                next = Instant::now() + pause;
-            } else {
-                queue.put_back(reports);
-                told = None;
-                sleep(RETRY_PAUSE).await;
-                continue;
+                reached_at = Instant::now();
+                let actions = agent.lock().on_reply(
+                    locator.store.now(),
+                    locator.config.report_interval,
+                    reply,
+                );
+                actions.into_iter().for_each(|action| self.execute(action));
+            }
+            tokio::select! {
+                () = self.queue.ready.notified() => {}
+                () = sleep(POLL) => {}
+                _ = stopping.changed() => {}
             }
         }
-        tokio::select! {
-            () = queue.ready.notified() => {}
-            () = sleep_until((Instant::now() + LEADER_POLL).min(next)) => {}
-            _ = stopping.changed() => {}
+    }
+
+    fn next_message(&self) -> Option<RegionReports> {
+        // Until then it may be a wiped node under the id of another store.
+        if !self.health.is_admitted() {
+            return None;
+        }
+        let (cluster, usage) = (&self.locator.cluster, self.disk.usage());
+        let condition = StoreCondition {
+            incarnation: cluster.incarnation,
+            stopping: self.health.is_leaving(),
+            disk_slow: self.metrics.log_sync_seconds.get() >= SLOW_SYNC.as_secs_f64(),
+            spare_bytes: if usage.is_short {
+                0
+            } else {
+                usage.free_bytes.saturating_sub(self.reserve_bytes)
+            },
+            ..StoreCondition::default()
+        };
+        let (now, wished_v1) = (self.locator.store.now(), cluster.decisions().requested_v1());
+        let message = self.queue.agent.lock().next_message(
+            now,
+            condition,
+            wished_v1 != Version1Use::Undecided,
+        )?;
+        Some(RegionReports {
+            cluster_id: cluster.cluster_id,
+            store_id: cluster.store_id,
+            store_stats: Some(stats(&self.locator, &self.disk)),
+            store: Some(self.own.clone()),
+            followed_level: cluster.decisions().known().level,
+            wished_v1: wished_v1.into(),
+            ..message
+        })
+    }
+
+    fn execute(&self, action: Action) {
+        let store = &self.locator.store;
+        match action {
+            Action::ReportAll => store.report_all_regions(),
+            Action::Deliver(message) => store.deliver(vec![*message]),
+            Action::Request {
+                region_id,
+                epoch,
+                body,
+            } => {
+                let header = RequestHeader {
+                    region_id,
+                    epoch: Some(epoch),
+                    deadline: store.now() + STEP_TIME,
+                    ..RequestHeader::default()
+                };
+                store
+                    .execute(Request { header, body }, Box::new(drop))
+                    .detach();
+            }
         }
     }
 }
@@ -197,28 +226,15 @@ fn current_leader(locator: &Locator) -> Option<(u64, u64)> {
     Some((leader, term))
 }
 
-/// Sends one message; returns the term of the leader of region 1 if it took it, 0 if that is not known.
-async fn send(
-    locator: &Locator,
-    disk: &DiskSpace,
-    regions: &[RegionHeartbeatRequest],
-) -> Option<u64> {
-    let message = RegionReports {
-        cluster_id: locator.cluster.cluster_id,
-        store_id: locator.cluster.store_id,
-        regions: regions.to_vec(),
-        store_stats: Some(stats(locator, disk)),
-        store: Some(own_store(locator)),
-        followed_level: locator.cluster.decisions().known().level,
-        wished_v1: locator.cluster.decisions().requested_v1().into(),
-    };
+/// Sends one message, and follows the decisions in the response. `None`: either has failed.
+async fn send(locator: &Locator, message: &RegionReports) -> Option<RegionReportsReply> {
     let deadline = Instant::now() + locator.config.forward_time;
     let sent = locator
         .with_leader(
             deadline,
             false,
             |leadership| {
-                let taken = (leadership.on_reports(message.clone()), leadership.term);
+                let taken = leadership.on_reports(message.clone());
                 async { Ok(taken) }
             },
             |_, channel, time| {
@@ -226,39 +242,24 @@ async fn send(
                 async move {
                     let mut client =
                         StoreTransportClient::new(channel).max_encoding_message_size(usize::MAX);
-                    let reply = client.report_regions(request).await?.into_inner();
-                    // A leader of the first release tells nothing.
-                    Ok((reply.decisions.unwrap_or_default(), reply.term))
+                    Ok(client.report_regions(request).await?.into_inner())
                 }
             },
         )
         .await;
-    let (decisions, term) = sent.ok()?;
-    hear(locator, decisions).await.then_some(term)
-}
-
-/// Follows what region 1 has decided; false: that could not be written.
-async fn hear(locator: &Locator, decisions: ClusterDecisions) -> bool {
-    let cluster = locator.cluster.clone();
-    let heard = tokio::task::spawn_blocking(move || cluster.hear(&decisions)).await;
-    heard.is_ok_and(|heard| heard.is_ok())
-}
-
-/// This store as others shall know it.
-fn own_store(locator: &Locator) -> Store {
-    let cluster = &locator.cluster;
-    let address = cluster.address(cluster.store_id).unwrap_or_default();
-    let mut store = Store {
-        id: cluster.store_id,
-        peer_address: address.clone(),
-        status_address: address.clone(),
-        address,
-        version: super::TIKV_VERSION.to_owned(),
-        start_timestamp: cluster.start_timestamp,
-        ..Default::default()
-    };
-    set_level(&mut store, KNOWN_LEVEL);
-    store
+    let reply = sent.ok()?;
+    // A leader of the first release sends no decisions.
+    let (cluster, decisions) = (
+        locator.cluster.clone(),
+        reply.decisions.clone().unwrap_or_default(),
+    );
+    if decisions != *cluster.decisions().known() {
+        tokio::task::spawn_blocking(move || cluster.hear(&decisions))
+            .await
+            .ok()?
+            .ok()?;
+    }
+    Some(reply)
 }
 
 fn stats(locator: &Locator, disk: &DiskSpace) -> StoreStats {
@@ -276,40 +277,5 @@ fn stats(locator: &Locator, disk: &DiskSpace) -> StoreStats {
             .count() as u32,
         start_time: u32::try_from(locator.cluster.start_timestamp).unwrap_or(0),
         ..Default::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use strata_proto::metapb::Region;
-
-    fn report(region_id: u64, term: u64) -> RegionHeartbeatRequest {
-        RegionHeartbeatRequest {
-            region: Some(Region {
-                id: region_id,
-                ..Default::default()
-            }),
-            term,
-            ..Default::default()
-        }
-    }
-
-    #[test]
-    fn the_newest_report_of_each_region_waits_and_region_1_never() {
-        let queue = ReportQueue::new(Arc::new(Notify::new()));
-        queue.report(vec![report(2, 6), report(3, 6), report(1, 9)]);
-        queue.report(vec![report(2, 7)]);
-        let taken = queue.take();
-        let terms: Vec<_> = taken.iter().map(|report| report.term).collect();
-        assert_eq!(terms, [7, 6]);
-        queue.report(vec![report(2, 8)]);
-        queue.put_back(taken);
-        let terms: Vec<_> = queue.take().iter().map(|report| report.term).collect();
-        assert_eq!(
-            terms,
-            [8, 6],
-            "what is put back does not hide what is newer"
-        );
     }
 }

@@ -75,6 +75,12 @@ impl PdService {
         let forwarded = is_forwarded(request.metadata());
         let message = request.into_inner();
         answer::check_header(header(&message), self.cluster_id())?;
+        if self.locator.cluster.is_removed() {
+            // Clients then ask for the members, and so learn the addresses that remain.
+            return Err(Status::unavailable(
+                "this node is not leader of the scheduler: its store was removed",
+            ));
+        }
         let pass_on = |_, channel: Channel, time: Duration| {
             let client = PdClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
             let answer = remote(client, forwarding(message.clone(), time));
@@ -95,7 +101,7 @@ impl PdService {
     fn members(&self, leader: Option<u64>) -> GetMembersResponse {
         let cluster = &self.locator.cluster;
         let members: Vec<_> = cluster
-            .addresses()
+            .client_addresses()
             .iter()
             .map(|(id, address)| answer::member(*id, cluster.url(address)))
             .collect();

@@ -315,14 +315,18 @@ mod tests {
             logger: logger.clone(),
             runtime: tokio::runtime::Handle::current(),
         };
-        let store =
-            Store::start(1, StoreOptions::default(), engines, snapshots, dependencies).unwrap();
+        let options = StoreOptions {
+            park_time: Duration::from_secs(60),
+            ..StoreOptions::default()
+        };
+        let store = Store::start(1, options, engines, snapshots, dependencies).unwrap();
         let handle = store.handle();
         while handle.leader_of(SYSTEM_REGION_ID).is_none() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let view = read_system(&handle, Duration::from_secs(10)).await.unwrap();
-        let config = Config::default();
+        let view = read_system(&handle, Duration::from_secs(60)).await.unwrap();
+        let mut config = Config::default();
+        config.scheduler.forward_time = Duration::from_secs(10);
         let addresses = BTreeMap::from([(1, "a:1".to_owned())]);
         let cluster = Arc::new(Cluster::new(9, 1, 7, 0, addresses, &config));
         let lead_of = |term| {

@@ -10,16 +10,22 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use slog::{Logger, warn};
-use strata_proto::stratapb::{StoreHello, StoreReply};
+use strata_proto::metapb::NodeState;
+use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreReply};
 use strata_raftstore::KNOWN_LEVEL;
+use strata_scheduler::find_record;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::incarnations::IncarnationError;
 use super::{Admission, Incarnations, RaftTransport};
 use crate::cluster::{Cluster, ConnectFault};
 use crate::config::TransportConfig;
 use crate::wall_clocks::wall_clock_ms;
+
+/// Largest greeting or response to one; most of it is the store list.
+pub(super) const GREETING_BYTES_MAX: usize = 1 << 20;
 
 /// Why a stream is not there.
 pub(super) enum Lost {
@@ -96,14 +102,54 @@ pub(super) async fn accept_reply(
     // All of these sync to disk.
     tokio::task::spawn_blocking(move || {
         let told = reply.decisions.unwrap_or_default();
-        cluster.hear(&told).map_err(Lost::Unwanted)?;
-        incarnations
-            .meet(store_id, reply.incarnation)
-            .map_err(|error| Lost::Rejected(error.to_string()))?;
+        meet(
+            &cluster,
+            &incarnations,
+            (store_id, reply.incarnation),
+            &told,
+        )?;
         admission.on_recorded_by(store_id).map_err(Lost::Broken)
     })
     .await
     .unwrap_or_else(|_| Err(Lost::Broken("the answer could not be checked".to_owned())))
+}
+
+/// Checks another store's incarnation, and takes what it knows. Blocks while either is synced.
+fn meet(
+    cluster: &Cluster,
+    incarnations: &Incarnations,
+    (store_id, found): (u64, u64),
+    told: &ClusterDecisions,
+) -> Result<(), Lost> {
+    let check = || {
+        let checked = match cluster.listed_incarnation(store_id) {
+            Some(known) if known == found => Ok(()),
+            Some(known) => Err(IncarnationError::Differs {
+                store_id,
+                known,
+                found,
+            }),
+            None => incarnations.meet(store_id, found),
+        };
+        checked.map_err(|error| Lost::Rejected(error.to_string()))
+    };
+    // A store that has just joined proves that with its list. Any other must be the known one to be believed.
+    let known = cluster.decisions().known();
+    let is_joining = known
+        .stores
+        .as_ref()
+        .and_then(|list| find_record(list, store_id))
+        .is_some_and(|(store, _)| store.node_state() == NodeState::Preparing);
+    if cluster.is_member(store_id) && !is_joining {
+        check()?;
+    }
+    cluster.hear(told).map_err(Lost::Unwanted)?;
+    match cluster.is_member(store_id) {
+        true => check(),
+        false => Err(Lost::Unwanted(format!(
+            "store {store_id} is no other member of this cluster"
+        ))),
+    }
 }
 
 pub(super) fn one_line(text: &str) -> String {
@@ -171,9 +217,14 @@ impl Greeter {
         check_hello(&self.cluster, &hello).map_err(Status::failed_precondition)?;
         let (cluster, incarnations) = (self.cluster.clone(), self.incarnations.clone());
         let meet = move || {
-            let met = incarnations.meet(hello.store_id, hello.incarnation);
-            met.map_err(|error| error.to_string())?;
-            cluster.hear(&hello.decisions.unwrap_or_default())
+            let told = hello.decisions.unwrap_or_default();
+            let met = meet(
+                &cluster,
+                &incarnations,
+                (hello.store_id, hello.incarnation),
+                &told,
+            );
+            met.map_err(|lost| lost.reason().to_owned())
         };
         tokio::task::spawn_blocking(meet)
             .await
@@ -227,19 +278,37 @@ fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
     if let Some(refusal) = cluster.refusal(hello.store_id, hello.level) {
         return Err(refusal);
     }
-    if hello.store_id == cluster.store_id || !cluster.is_member(hello.store_id) {
+    let list = hello
+        .decisions
+        .as_ref()
+        .and_then(|told| told.stores.as_ref());
+    let may_have_joined = list.is_some_and(|list| find_record(list, hello.store_id).is_some());
+    if hello.store_id == cluster.store_id || !(cluster.is_member(hello.store_id) || may_have_joined)
+    {
         return Err(format!(
             "store {} is no other member of this cluster",
             hello.store_id
         ));
     }
+    check_election_timeout(
+        cluster,
+        &format!("store {}", hello.store_id),
+        hello.election_timeout_us,
+    )
+}
+
+/// Leases rely on all stores having the same election timeout.
+pub(crate) fn check_election_timeout(
+    cluster: &Cluster,
+    who: &str,
+    timeout_us: u64,
+) -> Result<(), String> {
     let own_us = cluster.election_timeout.as_micros() as u64;
-    if hello.election_timeout_us != own_us {
+    if timeout_us != own_us {
         return Err(format!(
-            "store {} has an election time-out of {} ms, store {} of {} ms; reads may be stale \
+            "{who} has an election time-out of {} ms, store {} of {} ms; reads may be stale \
              unless raft.tick-interval times raft.election-ticks is the same on all nodes",
-            hello.store_id,
-            hello.election_timeout_us as f64 / 1000.0,
+            timeout_us as f64 / 1000.0,
             cluster.store_id,
             own_us as f64 / 1000.0
         ));
@@ -251,7 +320,6 @@ fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use strata_proto::stratapb::ClusterDecisions;
 
     fn hello() -> StoreHello {
         StoreHello {

@@ -21,7 +21,7 @@ pub(crate) enum IncarnationError {
     /// Another folder is known under this id.
     #[error(
         "store {store_id} lost its data folder: incarnation {found:016x} is not the {known:016x} \
-         that is known; start it on its own folder, or treat it as lost (docs/operating.md)"
+         that is known; start it on its own folder, or empty this one and start it with --join and without --id (docs/operating.md)"
     )]
     Differs {
         store_id: u64,

@@ -25,7 +25,7 @@ mod receiver;
 mod sender;
 mod snapshot;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -45,7 +45,7 @@ pub(crate) use frames::PREFACE;
 pub(crate) use frames::{
     EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame, put_messages,
 };
-pub(crate) use greet::Greeter;
+pub(crate) use greet::{Greeter, check_election_timeout};
 pub(crate) use incarnations::Incarnations;
 pub(crate) use receiver::ExchangeServer;
 pub(crate) use snapshot::{
@@ -122,17 +122,33 @@ impl RaftTransport {
             admission,
             incarnations,
             liveness,
-            stopping,
+            stopping: stopping.clone(),
         };
         assert!(
             self.running.set(running).is_ok(),
             "the transport of store {} was started twice",
             self.cluster.store_id
         );
-        for store_id in self.cluster.others() {
-            let queue = self.queue(store_id);
-            self.runtime
-                .spawn(sender::run(self.clone(), store_id, queue));
+        self.runtime.spawn(self.clone().start_senders(stopping));
+    }
+
+    /// Starts a sender for each store that is or becomes a member. It ends when its store is removed.
+    async fn start_senders(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        let (mut changes, mut started) = (self.cluster.member_changes(), BTreeSet::new());
+        loop {
+            for store_id in self
+                .cluster
+                .others()
+                .into_iter()
+                .filter(|id| started.insert(*id))
+            {
+                self.runtime
+                    .spawn(sender::run(self.clone(), store_id, self.queue(store_id)));
+            }
+            tokio::select! {
+                _ = changes.changed() => {}
+                _ = stopping.changed() => return,
+            }
         }
     }
 

@@ -26,13 +26,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::Status;
 
 use super::frames::{EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame};
-use super::greet::{Greeter, one_line};
+use super::greet::{GREETING_BYTES_MAX, Greeter, one_line};
 use crate::metrics::ServerMetrics;
 use crate::security::Access;
 use crate::wall_clocks::WallClocks;
 
-/// Largest greeting: ids and an address.
-const HELLO_BYTES_MAX: usize = 4 << 10;
 /// What `transport.keepalive` may be.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(100);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(600);
@@ -102,7 +100,7 @@ impl ExchangeServer {
         let (from, mut socket) = socket.into_split();
         let mut frames = FrameReader::new(from);
         frames.preface().await?;
-        let hello = StoreHello::decode(frames.next(HELLO_BYTES_MAX).await?)?;
+        let hello = StoreHello::decode(frames.next(GREETING_BYTES_MAX).await?)?;
         let accepted = match access.limit() {
             None => self.greeter.accept(&hello).await,
             Some(limit) => Err(Status::unauthenticated(limit)),

@@ -20,13 +20,10 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use super::frames::{FrameError, FrameReader, PREFACE, Ping, put_frame};
-use super::greet::{Lost, accept_reply, hello, one_line};
+use super::greet::{GREETING_BYTES_MAX, Lost, accept_reply, hello, one_line};
 use super::queue::{MessageQueue, Written};
 use super::{RaftTransport, Running};
 use crate::wall_clocks::wall_clock_ms;
-
-/// Largest answer to a greeting: ids and one line.
-const REPLY_BYTES_MAX: usize = 4 << 10;
 
 /// Runs until the node stops, or the store is left out of the cluster.
 pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc<MessageQueue>) {
@@ -50,6 +47,9 @@ pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc
         if logged != lost.reason() {
             logged = lost.reason().to_owned();
             log_lost(&transport, store_id, &lost);
+        }
+        if let Lost::Rejected(refusal) = &lost {
+            transport.cluster.on_greeted(store_id, Some(refusal));
         }
         if let Lost::Refused(_) = lost {
             running.liveness.refused(store_id);
@@ -107,6 +107,7 @@ async fn stream(
         Err(lost) => return lost,
     };
     *stood = true;
+    transport.cluster.on_greeted(store_id, None);
     info!(transport.logger, "stream to a store stands"; "peer_store" => store_id);
     running.liveness.connected(store_id);
     let _attached = Attachment::new(queue, socket.clone());
@@ -202,7 +203,7 @@ async fn open(transport: &RaftTransport, running: &Running, store_id: u64) -> Re
         socket.write_all(&greeting).await?;
         socket.flush().await?;
         let mut replies = FrameReader::new(from);
-        let reply = StoreReply::decode(replies.next(REPLY_BYTES_MAX).await?)?;
+        let reply = StoreReply::decode(replies.next(GREETING_BYTES_MAX).await?)?;
         Ok::<_, FrameError>((reply, replies, socket))
     };
     let (reply, replies, socket) = timeout(patience, greet)

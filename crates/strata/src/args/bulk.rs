@@ -1,17 +1,17 @@
-//! The words of `strata kv import` and `export`.
+//! Arguments of `strata kv import` and `export`.
 
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 use std::str::FromStr;
 
-/// How rows are written.
+/// Row format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Rows {
-    /// `{"key": "k", "value": "v", "ttl": 60}`; bytes that are no text: `{"hex": "00ff"}`.
+    /// `{"key": "k", "value": "v", "ttl": 60}`; binary data is written as `{"hex": "00ff"}`.
     Json,
-    /// Key, value and, where there is one, time to live, with tabs between them; one row a line.
+    /// Tab-separated key, value and optional TTL, one row per line.
     Tsv,
-    /// As spreadsheets and databases write it: a line of column names, quotes around cells that need them.
+    /// Comma-separated values with a header row; fields are quoted where necessary.
     Csv,
 }
 
@@ -20,22 +20,22 @@ pub enum Rows {
 pub enum CsvColumns {
     /// The header names them.
     Named {
-        /// That of the keys.
+        /// Key column.
         key: String,
-        /// That of the values.
+        /// Value column.
         value: String,
-        /// That of the seconds to live. An optional one may be missing.
+        /// TTL column, in seconds.
         ttl: Option<String>,
-        /// The file need not have the last one.
+        /// Whether the TTL column may be missing.
         ttl_optional: bool,
     },
     /// There is no header; counted from 0.
     Placed {
-        /// That of the keys.
+        /// Key column.
         key: usize,
-        /// That of the values.
+        /// Value column.
         value: usize,
-        /// That of the seconds to live.
+        /// TTL column, in seconds.
         ttl: Option<usize>,
     },
 }
@@ -57,7 +57,7 @@ impl FromStr for CsvColumns {
     fn from_str(word: &str) -> Result<Self, String> {
         let parts: Vec<&str> = word.split(',').map(str::trim).collect();
         if !matches!(parts.len(), 2 | 3) || parts.iter().any(|part| part.is_empty()) {
-            return Err("name two columns or three: key, value, seconds to live".into());
+            return Err("expected two or three columns: key, value and optional TTL".into());
         }
         let place = |part: &&str| part.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
         let places: Option<Vec<usize>> = parts.iter().map(place).collect();
@@ -81,13 +81,13 @@ fn separator(word: &str) -> Result<u8, String> {
     match word.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\n' | b'\r') => Ok(*byte),
-        _ => Err("one character, or the word tab".into()),
+        _ => Err("expected a single character or `tab`".into()),
     }
 }
 
 fn encoding(word: &str) -> Result<&'static Encoding, String> {
     let known = Encoding::for_label(word.as_bytes());
-    known.ok_or_else(|| "not known; common ones are utf-8, utf-16 and windows-1252".into())
+    known.ok_or_else(|| "unknown encoding; common ones are utf-8, utf-16 and windows-1252".into())
 }
 
 #[derive(Debug, Args)]
@@ -97,39 +97,38 @@ fn encoding(word: &str) -> Result<&'static Encoding, String> {
   strata kv import customers.csv --columns id,name
   zcat rows.tsv.gz | strata kv import - --rows tsv
 
-A JSON row is {\"key\": \"k\", \"value\": \"v\", \"ttl\": 60}; ttl, in seconds, may be left out.
-Bytes that are no text are {\"hex\": \"00ff\"}. Rows may stand in an array.
+A JSON row is {\"key\": \"k\", \"value\": \"v\", \"ttl\": 60}; ttl is optional and in seconds.
+Write binary data as {\"hex\": \"00ff\"}. Rows may be enclosed in an array.
 
-A TSV row is key, tab, value and maybe tab, seconds, in which \\\\ \\t \\n \\r and \\xNN stand
-for backslash, tab, end of line and any byte. A quote is a quote.
+A TSV row is a key, a value and an optional TTL in seconds, separated by tabs. The escape
+sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special meaning.
 
-A CSV file begins with the names of its columns, of which `key`, `value` and `ttl` are taken
-unless --columns names others. Cells stand as they are, or in quotes.
+A CSV file starts with a header row. The columns `key`, `value` and `ttl` are imported unless
+--columns selects others. Fields are read verbatim and may be quoted.
 
-With --hex all keys and values are pairs of hexadecimal digits. Empty lines are skipped; lines
-may end with \\r\\n. Of two rows with the same key the later one counts.
+With --hex, all keys and values are hexadecimal. Empty lines are skipped, and lines may end
+with \\r\\n. If a key appears more than once, the last row wins.
 
-A bad row ends the import with exit code 3 and names its line; all rows before it are
-written, and how far that is stands in FILE.strata-import. With --resume the same command
-goes on there. The lines before that must not have changed.")]
+An invalid row stops the import with exit code 3 and its line number. All preceding rows are
+written, and progress is saved in FILE.strata-import. Run the same command with --resume to
+continue. Lines that were already imported must not have changed.")]
 pub struct ImportArgs {
-    /// The file to read; `-` is stdin.
+    /// Input file, or `-` for stdin.
     pub file: String,
-    /// How rows are written; by the file's ending (.json, .jsonl, .tsv, .csv) or its first row
-    /// unless given.
+    /// Row format (default: detected from the extension .json, .jsonl, .tsv or .csv, or from the first
+    /// row).
     #[arg(long, value_enum)]
     pub rows: Option<Rows>,
-    /// Columns of a CSV file: by their names in its first row, or by number (1,2) where it has no
-    /// such row.
+    /// CSV columns to import, by header name, or by number (1,2) if the file has no header row.
     #[arg(long, value_name = "KEY,VALUE[,TTL]")]
     pub columns: Option<CsvColumns>,
-    /// What stands between the cells of a CSV file: a character or `tab`. Found out unless given.
+    /// CSV field separator: a single character or `tab` (default: detected automatically).
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     pub separator: Option<u8>,
-    /// How the file's text is encoded, such as utf-16 or windows-1252; UTF-8 unless given.
+    /// Text encoding of the file, such as utf-16 or windows-1252 (default: UTF-8).
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub encoding: Option<&'static Encoding>,
-    /// Go on behind what an earlier run wrote.
+    /// Resume an interrupted import.
     #[arg(long)]
     pub resume: bool,
 }
@@ -140,25 +139,24 @@ pub struct ImportArgs {
   strata kv export rows.tsv --start user/ --end user0
   strata kv export --hex --rows tsv | gzip > rows.tsv.gz
 
-Rows are as `strata kv import --help` says, in key order, with the seconds that are left of
-a time to live. Keys that are written meanwhile may be there in either state. A file is
-made as FILE.part and gets its name when it is complete.")]
+Rows are written in key order with their remaining TTL in seconds; see `strata kv import --help`
+for the formats. A key written during the export may appear in its old or new state. The output
+is written to FILE.part and renamed when complete.")]
 pub struct ExportArgs {
-    /// The file to write; `-` is stdout.
+    /// Output file, or `-` for stdout.
     #[arg(default_value = "-")]
     pub file: String,
-    /// How rows are written; by the file's ending unless given, JSON on stdout. CSV holds text
-    /// alone, or everything with --hex.
+    /// Row format (default: detected from the file extension; JSON for stdout). CSV requires --hex for
+    /// binary data.
     #[arg(long, value_enum)]
     pub rows: Option<Rows>,
-    /// First key; the first of all unless given.
+    /// Start key (inclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub start: Option<String>,
-    /// First key behind the range; no bound unless given.
+    /// End key (exclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub end: Option<String>,
-    /// Do not ask for times to live: faster, and what can expire is written as if it could
-    /// not.
+    /// Skip TTL lookups; this is faster, but all keys are exported without an expiry.
     #[arg(long)]
     pub without_ttl: bool,
 }

@@ -7,33 +7,35 @@ use std::path::PathBuf;
 #[command(after_help = "Examples:
   strata check                                   8 clients for 30 seconds
   strata check --clients 16 --seconds 60 --history run.jsonl
-  strata check --verify run.jsonl                judge a recorded history, without a cluster
+  strata check --verify run.jsonl                verify a recorded history without a cluster
 
-Clients put, get, delete, append, compare and swap, scan, write batches and remove ranges on
-keys of their own that all of them share, in up to eight regions; then the history is judged.
-Meanwhile all stores are asked who leads, and no region may have two leaders in one term. At the
-end the replicas of each region must come to hold the same within 10 seconds: the check's keys,
-and all others where nobody else writes. The keys contain `strata-check-` and are removed. Nodes
-may be killed, cut off or restarted meanwhile; what was found by then is said in any case.
+Clients run put, get, delete, append, compare-and-swap, scan, batch write and delete-range
+operations on shared test keys in up to eight regions, and the history is then verified.
+During the run, all stores are polled to check that no region has two leaders in one term.
+Afterwards, each region's replicas must converge within 10 seconds, on the test keys and, where
+no other client is writing, on all other keys. Test keys contain `strata-check-` and are deleted
+at the end. Nodes may be killed, partitioned or restarted during the run; any violations found
+so far are always reported. Ctrl-C ends the workload early, and the history so far is verified;
+a second Ctrl-C exits at once.
 
-Exit codes: 0 linearizable and nothing else found; 1 not linearizable, two leaders in a term, or
-replicas that differ; 2 the command line is wrong; 3 not decided, replicas that could not be
-compared, or an error.")]
+Exit codes: 0 linearizable, with no other violation; 1 not linearizable, two leaders in a term,
+or inconsistent replicas; 2 usage error; 3 inconclusive (`not decided`), replicas could not be
+compared, or any other error.")]
 pub struct CheckArgs {
-    /// Clients that work side by side.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=256))]
     pub clients: u64,
-    /// How long they work.
+    /// Duration of the workload, in seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub seconds: u64,
-    /// Seed of what the clients choose; another one each time unless given.
+    /// Random seed for the workload (default: different for each run).
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Write the history to a file, one JSON object a line.
+    /// Write the history to a file, one JSON object per line.
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
-    /// Judge the history in a file instead of a cluster. Operations that were not finished
-    /// count as maybe done; a file that was cut short is refused.
+    /// Verify a recorded history instead of a live cluster. Unfinished operations are treated as
+    /// possibly executed; a truncated file is rejected.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["clients", "seconds", "seed", "history"])]
     pub verify: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! The words of `strata debug`.
+//! Arguments of `strata debug`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -9,9 +9,9 @@ use std::path::PathBuf;
   strata debug checksum --region 2 --data-dir /data/1
   strata debug raft-log --region 2 --limit 20 --data-dir /data/1
 
-The node must be stopped: a folder in use is refused. Only `convert` writes to the folder.")]
+Stop the node first: a directory in use is rejected. Only `convert` modifies the directory.")]
 pub struct DebugArgs {
-    /// The folder of a stopped node.
+    /// Data directory of a stopped node.
     #[arg(long, global = true)]
     pub data_dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -20,19 +20,19 @@ pub struct DebugArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum DebugCommand {
-    /// Whose folder it is, and what keeps its raft logs.
+    /// Show the store's identity and Raft engine.
     #[command(after_help = "Examples:
   strata debug store --data-dir /data/1")]
     Store,
-    /// Give the folder the other raft engine, with all that its own holds.
+    /// Convert the data directory to another Raft engine, preserving its contents.
     #[command(after_help = "Examples:
   strata debug convert --raft-engine rocksdb --data-dir /data/1
   strata debug convert --raft-engine log --data-dir /data/1
 
-It needs free space for a second copy of the logs. Killed at any point, the folder has one of the
-two engines, whole; the next start of the node, or another run of this, removes the rest.")]
+Conversion needs free space for a second copy of the logs. If it is interrupted, one of the two
+engines remains intact. Starting the node or rerunning this command removes the leftover files.")]
     Convert {
-        /// The engine that it shall have.
+        /// Raft engine to convert to.
         #[arg(long, value_enum)]
         raft_engine: RaftEngine,
     },
@@ -40,126 +40,125 @@ two engines, whole; the next start of the node, or another run of this, removes 
     Records(RecordsCommand),
 }
 
-/// What keeps the raft logs.
+/// The engine that stores the Raft logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RaftEngine {
-    /// A log in files of its own.
+    /// Dedicated log files.
     Log,
     /// RocksDB.
     Rocksdb,
 }
 
-/// Looks at what the engines hold.
+/// Inspect the records in the storage engines.
 #[derive(Debug, Subcommand)]
 pub enum RecordsCommand {
-    /// Entries of a region's raft log.
+    /// Print the entries in a region's Raft log.
     #[command(after_help = "Examples:
   strata debug raft-log --region 2 --data-dir /data/1
   strata debug raft-log --region 2 --from 1000 --limit 10 --format json --data-dir /data/1
   strata debug raft-log --region 2 --hex --data-dir /data/1
 
-Where there is more, the last line on stderr says how to go on.")]
+If the output is truncated, the last line on stderr shows how to continue.")]
     RaftLog {
-        /// The region's id.
+        /// Region ID.
         #[arg(long, value_name = "ID")]
         region: u64,
-        /// First index; the first of the log unless given.
+        /// Index to start from; 0 means the start of the log.
         #[arg(long, default_value_t = 0, value_name = "INDEX")]
         from: u64,
-        /// Most entries to print.
+        /// Maximum number of entries to print.
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
         limit: u64,
-        /// Keys as hexadecimal digits, and each entry's data in full.
+        /// Print keys in hexadecimal and include each entry's full data.
         #[arg(long)]
         hex: bool,
     },
-    /// Term, vote, commit and log bounds, of one region or of all.
+    /// Print the term, vote, commit index and log bounds of one or all regions.
     #[command(after_help = "Examples:
   strata debug raft-state --data-dir /data/1
   strata debug raft-state --region 2 --format json --data-dir /data/1")]
     RaftState(OneOrAll),
-    /// Applied and truncated index and the region's clock, of one region or of all.
+    /// Print the applied index, truncated index and clock of one or all regions.
     #[command(after_help = "Examples:
   strata debug apply-state --data-dir /data/1
   strata debug apply-state --region 2 --format json --data-dir /data/1")]
     ApplyState(OneOrAll),
-    /// Range, epoch, peers and state, of one region or of all; destroyed ones too.
+    /// Print the range, epoch, peers and state of one or all regions, including destroyed ones.
     #[command(after_help = "Examples:
   strata debug region-state --data-dir /data/1
   strata debug region-state --region 2 --hex --data-dir /data/1")]
     RegionState {
         #[command(flatten)]
         which: OneOrAll,
-        /// Boundaries are written as hexadecimal digits.
+        /// Print region boundaries in hexadecimal.
         #[arg(long)]
         hex: bool,
     },
-    /// Keys as the engine holds them, expired ones too.
+    /// Print the keys stored in the data engine, including expired ones.
     #[command(after_help = "Examples:
   strata debug keys --data-dir /data/1
   strata debug keys --region 2 --limit 10 --data-dir /data/1
   strata debug keys --cf raft --hex --data-dir /data/1
   strata debug keys --start user/ --end user0 --values --data-dir /data/1
 
-Keys of the families raw and raw2 are written as clients write them. Those of default, lock
-and write keep their encoding, API byte and timestamp, those of raft are whole engine keys.
-Where there is more, the last line on stderr says how to go on.")]
+Keys in the raw and raw2 column families are shown as clients wrote them. Keys in default, lock
+and write keep their encoding, API byte and timestamp. Keys in raft are full engine keys.
+If the output is truncated, the last line on stderr shows how to continue.")]
     Keys(KeysArgs),
-    /// One line `region ID keys N crc64 X`: equal on replicas that applied the same index.
+    /// Print `region ID keys N crc64 X`, which is identical on replicas with the same applied index.
     #[command(after_help = "Examples:
   strata debug checksum --region 2 --data-dir /data/1
   strata debug checksum --data-dir /data/1             all regions of the store
 
-The sum covers what the region holds by its own clock: raw keys that have not expired,
-records of transactions, client sessions (in the sum, not in N), and for region 1 the
-scheduler's records.")]
+The checksum covers raw keys that have not expired according to the region's clock, transaction
+records, client sessions (not counted in N) and, for region 1, the scheduler's records.")]
     Checksum(OneOrAll),
 }
 
 #[derive(Debug, Args)]
 pub struct KeysArgs {
-    /// The column family.
+    /// Column family.
     #[arg(long, value_enum, default_value_t = Family::Raw)]
     pub cf: Family,
-    /// Only what belongs to this region.
+    /// Print only the keys in this region.
     #[arg(long, value_name = "ID")]
     pub region: Option<u64>,
-    /// First key; the first of all unless given.
+    /// Start key (inclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub start: Option<String>,
-    /// First key behind the range; no bound unless given.
+    /// End key (exclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub end: Option<String>,
-    /// Most keys to print.
+    /// Maximum number of keys to print.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: u64,
-    /// With values.
+    /// Also print values.
     #[arg(long)]
     pub values: bool,
-    /// Keys and values are written as hexadecimal digits, in and out.
+    /// Use hexadecimal for keys and values, in both input and output.
     #[arg(long)]
     pub hex: bool,
 }
 
 #[derive(Debug, Clone, Copy, Args)]
 pub struct OneOrAll {
-    /// The region's id; all regions of the store unless given.
+    /// Region ID (default: all regions on the store).
     #[arg(long, value_name = "ID")]
     pub region: Option<u64>,
 }
 
-/// A column family of the kv engine.
+/// A column family of the data engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Family {
-    /// Raw keys of API v1.
+    /// API v1 raw keys.
     Raw,
-    /// Raw keys of API v2.
+    /// API v2 raw keys.
     Raw2,
-    /// Values of transactions.
+    /// Transaction values.
     Default,
-    /// Locks of transactions.
+    /// Transaction locks.
     Lock,
-    /// Commit records of transactions.
+    /// Transaction commit records.
     Write,
     /// State records, sessions and the scheduler's records.
     Raft,

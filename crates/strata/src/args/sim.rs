@@ -1,41 +1,40 @@
-//! The words of `strata sim`.
+//! Arguments of `strata sim`.
 
 use clap::Args;
 use std::ops::Range;
 use std::path::PathBuf;
 
-/// Most seeds of one run.
+/// Maximum number of seeds per invocation.
 const SEEDS_MAX: u64 = 10_000_000;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  strata sim                            200 clusters, with a table of what they have reached
-  strata sim --seeds 0..2000            other seeds, one thread a core
-  strata sim --seeds 17..18             one seed: what is wrong, the last events, the fewest faults
-  strata sim --plan plan.json           a plan that a failing seed was shrunk to
-  strata sim --seeds 17..18 --trace run.txt     write down every event
-  strata sim --replay run.txt           does this program, on this machine, do the same?
+  strata sim                            simulate 200 clusters and print a coverage table
+  strata sim --seeds 0..2000            run more seeds, one thread per core
+  strata sim --seeds 17..18             show one seed's failure, last events and minimal faults
+  strata sim --plan plan.json           run the minimized plan of a failing seed
+  strata sim --seeds 17..18 --trace run.txt     record every event
+  strata sim --replay run.txt           check that this binary and machine reproduce the trace
 
-Exit codes: 0 nothing was found; 1 something was; 2 the command line is wrong; 3 a file cannot
-be read or written.")]
+Exit codes: 0 no violation found; 1 violation found; 2 usage error; 3 a file could not be
+read or written.")]
 pub struct SimArgs {
-    /// Seeds from A up to, not including, B; each decides everything about one run.
+    /// Seeds from A (inclusive) to B (exclusive); each seed fully determines one run.
     #[arg(long, default_value = "0..200", value_name = "A..B", value_parser = seeds)]
     pub seeds: Range<u64>,
-    /// Most operations of each run's clients together; as many as 28 simulated seconds allow
-    /// unless given.
+    /// Maximum number of client operations per run (default: as many as fit in 28 simulated seconds).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub ops: Option<u64>,
-    /// Play the plan in this file and no seeds.
+    /// Run the plan in this file instead of a range of seeds.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "replay"])]
     pub plan: Option<PathBuf>,
-    /// Write every event of the run, of one seed or a plan, into this file.
+    /// Write a trace of all events to this file; requires a single seed or a plan.
     #[arg(long, value_name = "FILE", conflicts_with = "replay")]
     pub trace: Option<PathBuf>,
-    /// Play the run that this file holds the trace of, and compare.
+    /// Replay the run recorded in this trace file and compare the events.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "ops"])]
     pub replay: Option<PathBuf>,
-    /// Threads, each with a run of its own; one a core unless given.
+    /// Number of simulations to run in parallel (default: one per core).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     pub threads: Option<u64>,
 }

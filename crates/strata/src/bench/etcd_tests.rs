@@ -108,6 +108,8 @@ async fn serve(fake: Fake) -> String {
 fn options(operation_ms: u64) -> Options {
     Options {
         operation_timeout: Duration::from_millis(operation_ms),
+        attempt_timeout: Duration::from_secs(60),
+        connect_timeout: Duration::from_secs(60),
         connections_per_store: 2,
         ..Options::default()
     }
@@ -117,7 +119,7 @@ fn options(operation_ms: u64) -> Options {
 async fn values_are_written_and_read_over_all_endpoints() {
     let fake = Fake::default();
     let endpoints = [serve(fake.clone()).await, serve(fake.clone()).await];
-    let client = EtcdClient::new(&endpoints, options(10_000)).unwrap();
+    let client = EtcdClient::new(&endpoints, options(60_000)).unwrap();
     assert_eq!(
         client.connections.len(),
         4,
@@ -138,7 +140,7 @@ async fn values_are_written_and_read_over_all_endpoints() {
 async fn a_refused_request_is_repeated_until_its_time_is_over() {
     let fake = Fake::default();
     let endpoints = [serve(fake.clone()).await];
-    let client = EtcdClient::new(&endpoints, options(10_000)).unwrap();
+    let client = EtcdClient::new(&endpoints, options(60_000)).unwrap();
     fake.0.lock().refuse = 3;
     let key = Bytes::from_static(b"k");
     client.put(&key, Bytes::from_static(b"v")).await.unwrap();

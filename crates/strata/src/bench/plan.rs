@@ -18,10 +18,11 @@ use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use strata_client::RegionInfo;
 
-/// Bytes of the pool beyond one value.
-const POOL_BYTES: usize = 64 << 10;
-/// Distance of the values of two neighbouring keys in the pool: a prime.
-const STRIDE: u64 = 8191;
+/// Bytes of the pool beyond one value: so many that the values in one block of a table rarely overlap, and
+/// therefore do not compress.
+const POOL_BYTES: usize = 256 << 10;
+/// An odd multiplier that spreads bits: 2^64 divided by the golden ratio.
+const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// Keys and values; clones share them.
 #[derive(Clone)]
@@ -159,7 +160,9 @@ impl Plan {
         let from = if self.constant {
             0
         } else {
-            (index.wrapping_mul(STRIDE) % POOL_BYTES as u64) as usize
+            // With a fixed stride, values would overlap for some numbers of regions.
+            let spread = index.wrapping_mul(SPREAD);
+            ((spread ^ spread >> 32).wrapping_mul(SPREAD) >> 32) as usize % POOL_BYTES
         };
         from..from + self.value_size
     }

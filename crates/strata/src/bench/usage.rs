@@ -100,9 +100,12 @@ mod tests {
     fn the_own_process_uses_something() {
         let pid = std::process::id();
         let before = Usage::of(&[pid]).unwrap();
-        let until = std::time::Instant::now() + std::time::Duration::from_millis(50);
-        while std::time::Instant::now() < until {
-            std::hint::spin_loop();
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        while Usage::of(&[pid]).unwrap().cpu_seconds <= before.cpu_seconds {
+            assert!(
+                std::time::Instant::now() < deadline,
+                "no CPU time is counted"
+            );
         }
         let after = Usage::of(&[pid, pid]).unwrap();
         assert!(

@@ -57,7 +57,7 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
         .build()
         .map_err(|error| Failure::error(format!("no runtime for the network: {error}")))?;
     let run = runtime.block_on(Run::begin(global, &args))?;
-    let (history, leaders) = runtime.block_on(run.load());
+    let (history, length, leaders) = runtime.block_on(run.load());
     if let (Some(mut file), Some(path)) = (file, &args.history) {
         std::io::Write::write_all(&mut file, history.to_text().as_bytes())
             .map_err(|error| cannot("written", path, &error))?;
@@ -66,7 +66,7 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
     let compared = runtime.block_on(run.close());
     let live = Live {
         clients: args.clients,
-        seconds: args.seconds,
+        seconds: length.as_secs(),
         regions: run.plan.groups.len(),
         leaders,
         compared,
@@ -122,10 +122,10 @@ impl Run {
     }
 
     /// Runs the load, and polls for leaders meanwhile.
-    async fn load(&self) -> (History, leaders::Leaders) {
+    async fn load(&self) -> (History, Duration, leaders::Leaders) {
         let watch = Watch::begin(self.client.scheduler(), &self.plan).await;
-        let history = workload::run(self).await;
-        (history, watch.end().await)
+        let (history, length) = workload::run(self).await;
+        (history, length, watch.end().await)
     }
 
     /// Compares replicas, and removes the keys as far as that is possible in time.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use strata_client::clerk::Clerk;
@@ -19,6 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(8);
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
 /// Longest time for all reads at the end.
 const READS_MAX: Duration = Duration::from_secs(10);
+/// What a shell reports for a process that SIGINT has ended.
+const INTERRUPTED_EXIT_CODE: i32 = 130;
 
 /// The outcomes of a call: for each of its steps one for each key, `None` where the answer does not cover
 /// the key.
@@ -44,13 +47,14 @@ struct Worker {
     seen: Option<(Bytes, Option<Bytes>)>,
 }
 
-/// Runs the clients of a check, then reads every key once more. Returns the history.
-pub(super) async fn run(check: &Run) -> History {
+/// Runs the clients of a check, then reads every key once more. Returns the history and the duration of
+/// the load, which Ctrl-C cuts short.
+pub(super) async fn run(check: &Run) -> (History, Duration) {
     let recorder = Recorder {
         history: Arc::default(),
         began: Instant::now(),
     };
-    let end = recorder.began + check.length;
+    let stop = Arc::new(AtomicBool::new(false));
     let mut workers = JoinSet::new();
     for number in 1..=check.clients {
         let worker = Worker {
@@ -63,8 +67,15 @@ pub(super) async fn run(check: &Run) -> History {
             values: 0,
             seen: None,
         };
-        workers.spawn(worker.run(end));
+        workers.spawn(worker.run(stop.clone()));
     }
+    let _ = tokio::time::timeout(check.length, interrupted()).await;
+    stop.store(true, Ordering::Relaxed);
+    let length = recorder.began.elapsed().min(check.length);
+    tokio::spawn(async {
+        interrupted().await;
+        std::process::exit(INTERRUPTED_EXIT_CODE);
+    });
     while let Some(worker) = workers.join_next().await {
         worker.expect("a client does not panic");
     }
@@ -83,7 +94,13 @@ pub(super) async fn run(check: &Run) -> History {
             tokio::time::sleep(FAILED_PAUSE).await;
         }
     }
-    recorder.lock().clone()
+    (recorder.lock().clone(), length)
+}
+
+async fn interrupted() {
+    if tokio::signal::ctrl_c().await.is_err() {
+        std::future::pending().await
+    }
 }
 
 /// Removes the keys of a check; tries again until it succeeds.
@@ -147,8 +164,8 @@ fn changed_nothing(error: &Error) -> bool {
 }
 
 impl Worker {
-    async fn run(mut self, end: Instant) {
-        while Instant::now() < end {
+    async fn run(mut self, stop: Arc<AtomicBool>) {
+        while !stop.load(Ordering::Relaxed) {
             let pause = match self.work().await {
                 Ok(()) => self.rng.random_range(Duration::ZERO..PAUSE_MAX),
                 Err(_) => FAILED_PAUSE,

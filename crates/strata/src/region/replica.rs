@@ -58,6 +58,8 @@ pub async fn ask_all(
     for peer in &region.region.peers {
         let address = scheduler.store(peer.store_id).await?.address;
         let path = format!("/debug/regions/{}", region.region.id);
+        // A store whose name is not resolved is part of the result.
+        let _ = crate::connect::wait_for_resolver(global, std::slice::from_ref(&address)).await;
         let state = json_page(&address, &path, time, security).await;
         replicas.push(Replica {
             peer: *peer,

@@ -157,16 +157,20 @@ fn start_node(
                 log.display()
             ))
         })?;
-    let members: Vec<String> = (1..)
+    let members: Vec<String> = (1..=folder.cluster.nodes)
         .zip(addresses)
         .map(|(id, address): (u64, _)| format!("{id}={address}"))
         .collect();
+    let (flag, others) = match id <= folder.cluster.nodes {
+        true => ("--initial-cluster", &members[..]),
+        false => ("--join", addresses),
+    };
     let mut command = Command::new(executable);
     command
         .args(["node", "--id", &id.to_string(), "--addr", address])
         .arg("--data-dir")
         .arg(folder.node(id))
-        .args(["--initial-cluster", &members.join(",")])
+        .args([flag, &others.join(",")])
         .args(["--cluster-token", &folder.cluster.token])
         .args(["--regions", &folder.cluster.regions.to_string()])
         .args(["--replicas", &folder.cluster.replicas.to_string()])

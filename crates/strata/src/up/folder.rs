@@ -1,6 +1,6 @@
 //! The record of a local cluster, `cluster.json` in its folder: number of nodes and token.
 //!
-//! It is written before the first node starts and never changed. The token is random, so that two folders
+//! It is written before the first node starts and again when the cluster grows. The token is random, so that two folders
 //! never found the same cluster.
 
 use crate::args::{NODES_MAX, REGIONS_RANGE, REPLICAS, UpArgs};
@@ -23,8 +23,11 @@ const RECORD_BYTES_MAX: u64 = 64 << 10;
 pub struct Record {
     /// Tells the cluster from others.
     pub token: String,
-    /// Number of nodes.
+    /// Number of bootstrap nodes.
     pub nodes: u64,
+    /// Number of nodes that were added later.
+    #[serde(default)]
+    pub joined: u64,
     /// Replicas of each region.
     pub replicas: u64,
     /// Number of regions at the start.
@@ -46,11 +49,11 @@ impl Folder {
     ///
     /// # Errors
     /// A wrong command line when more replicas than nodes are asked for; an error when the
-    /// folder has another number of nodes than was asked for, or cannot be used.
+    /// folder has more nodes than were asked for, or cannot be used.
     pub fn open(args: &UpArgs) -> Result<Self, Failure> {
         let file = args.data_dir.join(FILE);
         let mut is_new = false;
-        let cluster = match read(&file) {
+        let mut cluster = match read(&file) {
             Ok(text) => parse(&text).map_err(|reason| {
                 Failure::error(format!(
                     "{} is damaged ({reason}): restore it, or choose another --data-dir",
@@ -70,14 +73,21 @@ impl Folder {
             }
         };
         if let Some(nodes) = args.nodes
-            && nodes != cluster.nodes
+            && nodes < cluster.nodes + cluster.joined
         {
             return Err(Failure::error(format!(
                 "{} holds a cluster of {} nodes, not {nodes}: leave out --nodes, or choose another \
                  --data-dir",
                 args.data_dir.display(),
-                cluster.nodes
+                cluster.nodes + cluster.joined
             )));
+        }
+        if let Some(nodes) = args
+            .nodes
+            .filter(|nodes| *nodes > cluster.nodes + cluster.joined)
+        {
+            cluster.joined = nodes - cluster.nodes;
+            is_new = true;
         }
         Ok(Self {
             root: args.data_dir.clone(),
@@ -130,7 +140,7 @@ fn read(file: &Path) -> std::io::Result<Vec<u8>> {
 fn parse(text: &[u8]) -> Result<Record, String> {
     let record: Record = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     let (nodes, replicas, regions) = (record.nodes, record.replicas, record.regions);
-    if !(1..=NODES_MAX).contains(&nodes) {
+    if !(1..=NODES_MAX).contains(&nodes) || record.joined > NODES_MAX - nodes {
         return Err(format!("it names {nodes} nodes"));
     }
     if !REPLICAS.contains(&replicas) || replicas > nodes {
@@ -169,6 +179,7 @@ fn new_record(args: &UpArgs) -> Result<Record, Failure> {
     Ok(Record {
         token: random_token()?,
         nodes,
+        joined: 0,
         replicas,
         regions: args.regions.unwrap_or(REGIONS),
     })

@@ -45,7 +45,8 @@ impl Liar {
             count.fetch_add(1, Ordering::Relaxed);
             script(&own, path, request)
         });
-        let incoming = tonic::transport::server::TcpIncoming::from(listener);
+        let incoming =
+            tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
         let server = tonic::transport::Server::builder()
             .add_service(Pd(script.clone()))
             .add_service(Tikv(script.clone()))

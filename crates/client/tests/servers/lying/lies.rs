@@ -3,8 +3,9 @@
 use super::*;
 
 /// One that says of every key that it lies in the first region.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_region_that_does_not_hold_the_key_is_not_believed() {
+    crate::clock::drive();
     let server = server(|path, _| {
         let first = || Say::Answer(found(0).encode_to_vec());
         (path == GET_REGION || path == GET_PREVIOUS).then(first)
@@ -24,8 +25,9 @@ async fn a_region_that_does_not_hold_the_key_is_not_believed() {
 
 /// A scheduler that lags behind the stores: it still has the region as it was before the
 /// split of which a store has told.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_older_range_from_the_scheduler_does_not_send_a_scan_back() {
+    crate::clock::drive();
     let lagging = |version, end: &'static [u8]| {
         let mut found = found(0);
         let region = found.region.as_mut().unwrap();
@@ -55,8 +57,9 @@ async fn an_older_range_from_the_scheduler_does_not_send_a_scan_back() {
 }
 
 /// A full page is followed by the one behind its last key, wherever that is.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pairs_outside_of_a_scan_or_out_of_order_are_refused() {
+    crate::clock::drive();
     for out_of_place in [&b"b"[..], b"z", b"f"] {
         let server = server(move |path, request| {
             (path == RAW_SCAN).then(|| {
@@ -88,8 +91,9 @@ async fn pairs_outside_of_a_scan_or_out_of_order_are_refused() {
 }
 
 /// Followed once, then looked up again: an operation does not end over a wrong hint.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_does_not_exist_is_forgotten() {
+    crate::clock::drive();
     let hints = Arc::new(Mutex::new(0));
     let count = hints.clone();
     let server = server(move |path, request| match path {
@@ -138,8 +142,9 @@ async fn a_leader_that_does_not_exist_is_forgotten() {
 }
 
 /// Members that are no nodes are not asked, and no more of them than a cluster has.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn members_that_are_no_nodes_are_left_out() {
+    crate::clock::drive();
     let server = server(|path, _| {
         (path == GET_MEMBERS).then(|| {
             let wrong = ["http://a b:1", "http://a/b:1", "nonsense", "http://a\n:1"];
@@ -170,8 +175,9 @@ async fn members_that_are_no_nodes_are_left_out() {
 }
 
 /// The nodes of another cluster that has come to the same port.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn members_of_another_cluster_are_refused() {
+    crate::clock::drive();
     let answers = Arc::new(Mutex::new([CLUSTER, CLUSTER, 8, 0].into_iter()));
     let server = server(move |path, _| {
         (path == GET_MEMBERS).then(|| {
@@ -195,8 +201,9 @@ async fn members_of_another_cluster_are_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_begins_and_never_comes_ends_in_time() {
+    crate::clock::drive();
     let server = server(|path, _| match path {
         "/pdpb.PD/GetRegionByID" => {
             let mut found = found(0);
@@ -223,8 +230,9 @@ async fn an_answer_that_begins_and_never_comes_ends_in_time() {
     assert!(error.is_retryable(), "{error:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timestamps_that_are_missing_or_go_back_are_refused() {
+    crate::clock::drive();
     let given = Arc::new(Mutex::new(
         [Some(5), None, Some(5), Some(4), Some(6)].into_iter(),
     ));
@@ -254,8 +262,9 @@ async fn timestamps_that_are_missing_or_go_back_are_refused() {
 }
 
 /// What a server says is one line of the user's terminal.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn words_of_a_server_are_one_line_and_nothing_for_a_terminal() {
+    crate::clock::drive();
     let words = format!("\u{1b}[2J\r{}\nmore", "x".repeat(100_000));
     let server = server(move |path, _| {
         let answer = kvrpcpb::RawGetResponse {

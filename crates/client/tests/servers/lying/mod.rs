@@ -159,6 +159,30 @@ fn damage(mutator: &mut Mutator, honest: Vec<u8>) -> Say {
     }
 }
 
+/// The client would dial a damaged address, which may be anybody's.
+fn names_another_server(own: &str, path: &str, bytes: &[u8]) -> bool {
+    let addresses: Vec<String> = match path {
+        GET_MEMBERS => {
+            let response = pdpb::GetMembersResponse::decode(bytes).unwrap_or_default();
+            let members = response.members.into_iter().chain(response.leader);
+            members.flat_map(|member| member.client_urls).collect()
+        }
+        "/pdpb.PD/GetStore" => {
+            let response = pdpb::GetStoreResponse::decode(bytes).unwrap_or_default();
+            response
+                .store
+                .into_iter()
+                .map(|store| store.address)
+                .collect()
+        }
+        _ => Vec::new(),
+    };
+    let is_own = |address: &String| address.trim_start_matches("http://") == own;
+    addresses
+        .iter()
+        .any(|address| !address.is_empty() && !is_own(address))
+}
+
 /// A region error in the place where all raw answers have it, with any of its parts.
 fn region_error(mutator: &mut Mutator) -> Vec<u8> {
     let some = |mutator: &mut Mutator| mutator.one_in(4);
@@ -212,7 +236,12 @@ async fn case(seed: u64) -> (u64, u64) {
     let server = Liar::start(move |own, path, request| {
         let honest = honest::answer(own, path, request);
         match begun.load(std::sync::atomic::Ordering::Relaxed) {
-            true => damage(&mut lies.lock(), honest),
+            true => match damage(&mut lies.lock(), honest) {
+                Say::Answer(bytes) if names_another_server(own, path, &bytes) => {
+                    Say::Answer(Vec::new())
+                }
+                damaged => damaged,
+            },
             false => Say::Answer(honest),
         }
     })
@@ -242,9 +271,10 @@ async fn case(seed: u64) -> (u64, u64) {
 }
 
 /// Cases run side by side: most of their time is pauses.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fuzz_answers_of_servers() {
     const AT_ONCE: usize = 16;
+    crate::clock::drive();
     let seeds = strata_fuzz::seeds("answers of servers", 240);
     let (mut answered, mut failed) = (0, 0);
     for some in seeds.chunks(AT_ONCE) {

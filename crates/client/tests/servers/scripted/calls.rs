@@ -3,8 +3,9 @@
 use super::*;
 use strata_client::{Error, Scan};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn scans_walk_over_regions_in_both_directions() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     let names: Vec<Bytes> = (b'a'..=b'z')
@@ -40,8 +41,9 @@ async fn scans_walk_over_regions_in_both_directions() {
     assert_eq!(scan(part).await, expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusals_are_repeated_until_the_leader_is_found() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     server.plant([not_leader(None), not_leader(Some(20)), not_leader(Some(21))]);
@@ -50,8 +52,9 @@ async fn refusals_are_repeated_until_the_leader_is_found() {
     assert_eq!(server.requests(), 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_point_at_each_other_do_not_burn_the_budget() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     server.plant((0..10_000).map(|i| not_leader(Some(20 + i % 2))));
@@ -65,8 +68,9 @@ async fn nodes_that_point_at_each_other_do_not_burn_the_budget() {
     assert!(server.state.lock().unwrap().pairs.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_answer_of_a_write_is_unknown_and_a_swap_is_never_repeated() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     server.plant([Fault::Lose]);
@@ -91,8 +95,9 @@ async fn a_lost_answer_of_a_write_is_unknown_and_a_swap_is_never_repeated() {
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_undetermined_answer_is_unknown_whatever_stands_beside_it() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     server.plant([Fault::Refuse(Box::new(errorpb::Error {
@@ -108,8 +113,9 @@ async fn an_undetermined_answer_is_unknown_whatever_stands_beside_it() {
     assert_eq!(server.requests(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_epoch_is_taken_from_the_answer() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     client.put(b"a", "1").await.unwrap();
@@ -124,14 +130,15 @@ async fn a_new_epoch_is_taken_from_the_answer() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_never_answers_ends_in_time_and_typed() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server
         .client(|options| options.operation_timeout = Duration::from_secs(1))
         .await;
     server.plant((0..100).map(|_| Fault::Hang));
-    let begun = std::time::Instant::now();
+    let begun = tokio::time::Instant::now();
     let error = client.get(b"a").await.unwrap_err();
     assert!(matches!(error, Error::Exhausted { .. }), "{error:?}");
     assert!(
@@ -141,8 +148,9 @@ async fn a_server_that_never_answers_ends_in_time_and_typed() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_is_too_large_is_asked_for_in_halves() {
+    crate::clock::drive();
     let store = Scripted::start().await;
     let client = store.client(|_| {}).await;
     let keys: Vec<Bytes> = (b'a'..=b'z').map(|c| Bytes::from(vec![c])).collect();
@@ -164,8 +172,9 @@ async fn an_answer_that_is_too_large_is_asked_for_in_halves() {
     assert_eq!(client.batch_get(keys).await.unwrap(), everything);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn split_whose_answer_was_lost_is_known_by_its_parts() {
+    crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     let split = async |keys: &[&'static str]| {

@@ -76,7 +76,8 @@ impl Scripted {
             state: Arc::default(),
         };
         scripted.state.lock().unwrap().version = 1;
-        let incoming = tonic::transport::server::TcpIncoming::from(listener);
+        let incoming =
+            tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
         tokio::spawn(
             tonic::transport::Server::builder()
                 .add_service(PdServer::new(scripted.clone()))

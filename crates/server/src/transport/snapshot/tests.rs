@@ -81,7 +81,8 @@ struct Node {
 fn small_config() -> Config {
     let mut config = Config::default();
     config.snapshot.chunk_size = Size(CHUNK);
-    config.transport.handshake_time = Duration::from_secs(1);
+    config.transport.handshake_time = PATIENCE;
+    config.transport.keepalive = PATIENCE;
     config
 }
 

@@ -83,7 +83,9 @@ async fn bad_input_stranger_sends_a_snapshot() {
 
 #[tokio::test]
 async fn bad_input_stream_that_never_greets_is_let_go() {
-    let pair = pair().await;
+    let mut config = small_config();
+    config.transport.handshake_time = Duration::from_secs(1);
+    let pair = pair_with(&config, Vec::new()).await;
     let address = format!("http://{}", pair.wire.address);
     let mut client = StoreTransportClient::connect(address).await.unwrap();
     let refused = client.send_snapshot(tokio_stream::pending()).await;

@@ -49,7 +49,10 @@ async fn a_restarted_receiver_resumes_at_what_was_synced() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     // Behind the first sync of 16 MiB.
-    let wire = Wire::to(address, vec![(17 << 20, Fault::Freeze)]).await;
+    let mut faults = vec![(17 << 20, Fault::Freeze)];
+    // Retries must not complete the transfer before the receiver is restarted.
+    faults.resize(1_000, (0, Fault::Cut));
+    let wire = Wire::to(address, faults).await;
     let addresses = ["127.0.0.1:1", &wire.address];
     let mut leader = Node::new(&config, LEADER, &MemFiles::new(), addresses);
     let files = MemFiles::new();
@@ -58,7 +61,7 @@ async fn a_restarted_receiver_resumes_at_what_was_synced() {
     let snapshot = make(&leader, 7, 5_000);
     leader.link.clone().send(FOLLOWER, message(&snapshot));
     eventually("the wire is frozen", || {
-        wire.faults.load(Ordering::Relaxed) == 1
+        wire.faults.load(Ordering::Relaxed) >= 1
     })
     .await;
     // What is on the wire has arrived when 16.5 MiB have; none of it is answered any more.
@@ -91,8 +94,10 @@ async fn a_restarted_receiver_resumes_at_what_was_synced() {
 #[tokio::test]
 async fn a_frozen_stream_is_given_up_and_holds_a_window_at_most() {
     let mut config = small_config();
-    config.snapshot.stall_time = Duration::from_millis(300);
-    config.snapshot.send_timeout = Duration::from_secs(2);
+    // Long enough for the first stream to reach the fault even if the thread stalls.
+    config.transport.handshake_time = Duration::from_secs(4);
+    config.snapshot.stall_time = Duration::from_secs(4);
+    config.snapshot.send_timeout = Duration::from_secs(6);
     config.snapshot.max_waiting = 1;
     let frozen = (40 * CHUNK as usize, Fault::Freeze);
     // Frozen before the greeting is answered from the second connection on.

@@ -7,6 +7,9 @@
 //!                          changes to them; else one line that says so
 //! ```
 
+mod handshake_log;
+mod monitor;
+
 use std::io;
 use std::sync::Arc;
 
@@ -21,6 +24,9 @@ use tonic::codegen::http;
 use crate::config::{SecurityConfig, Switch};
 use crate::options::NodeError;
 
+pub(crate) use handshake_log::HandshakeLog;
+pub(crate) use monitor::CertificateMonitor;
+
 /// What is served to clients without a certificate.
 const PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
@@ -30,6 +36,7 @@ const PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// One line that names the file and what is wrong with it.
 pub(crate) fn open(
     config: &SecurityConfig,
+    advertised: &str,
     logger: &Logger,
 ) -> Result<Option<Arc<Security>>, NodeError> {
     if config.ca_path.is_empty() {
@@ -42,16 +49,16 @@ pub(crate) fn open(
     };
     let logger = logger.clone();
     let credentials = Credentials::read(files, move |change| match change {
-        Ok(()) => info!(logger, "the certificates were read again"),
-        Err(error) => warn!(logger, "changed certificates are not used"; "reason" => %error),
+        Ok(()) => info!(logger, "reloaded the TLS certificates"),
+        Err(error) => warn!(logger, "keeping the previous TLS certificates"; "reason" => %error),
     })
     .map_err(|error| {
         NodeError::Refused(format!(
-            "{error}; security.ca-path, security.cert-path and security.key-path name the files"
+            "{error}; check security.ca-path, security.cert-path and security.key-path"
         ))
     })?;
     Ok(Some(Arc::new(Security {
-        credentials,
+        credentials: credentials.serving_at(advertised),
         allow_plaintext: config.transition == Switch::On,
     })))
 }

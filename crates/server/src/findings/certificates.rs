@@ -1,0 +1,48 @@
+//! Findings about TLS certificates.
+
+use super::{Finding, Kind, NodeView, finding};
+
+/// Adds the problems that nodes report. Runs last, because it amends the advice of other findings.
+pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
+    let mut first_defective = None;
+    for node in nodes {
+        let summary = node.summary.as_ref().ok();
+        let Some(report) = summary.and_then(|summary| summary.certificate.as_ref()) else {
+            continue;
+        };
+        let id = node.store_id;
+        let mut causes = Vec::new();
+        if !report.defect.is_empty() {
+            first_defective.get_or_insert(id);
+            causes.push(format!("on node {id}, {}", report.defect));
+        }
+        if !report.rejected_renewal.is_empty() {
+            causes.push(format!(
+                "node {id} keeps its previous certificate: {}",
+                report.rejected_renewal
+            ));
+        }
+        if !causes.is_empty() {
+            found.push(finding(
+                Kind::CertificateUnusable,
+                Some(id),
+                causes.join("; "),
+            ));
+        }
+        if !report.expiry_warning.is_empty() {
+            let cause = format!("on node {id}, {}", report.expiry_warning);
+            found.push(finding(Kind::CertificateExpiring, Some(id), cause));
+        }
+    }
+    // Running nodes appear to be down when a certificate keeps them apart.
+    if let Some(id) = first_defective {
+        for finding in found {
+            if matches!(finding.kind, Kind::NoMajority | Kind::NodeSilent) {
+                finding.help = format!(
+                    "fix the certificate of node {id}; if the problem persists, {}",
+                    finding.help
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Drives the scheduling of the leader of region 1, and replicates requested changes of the store list. All
+//! decisions are those of [`Lead`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use slog::info;
+use strata_proto::metapb::Store;
+use strata_proto::stratapb::SchedulingResponse;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_scheduler::{ChangeRefused, Lead, LeaveOutRefused, SYSTEM_REGION_ID, Settings, Update};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::leadership::Leadership;
+use crate::store_call::read_system;
+
+/// Pause before a request looks at the store list again.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+impl Leadership {
+    pub(super) fn tick(self: &Arc<Self>, settings: &Settings) {
+        let Some(system) = self.store.region_state(SYSTEM_REGION_ID) else {
+            return;
+        };
+        let in_use = self.cluster.decisions().in_use().get();
+        let mut lead = self.lead.lock();
+        let updates = lead.tick(self.store.now(), settings, system.region, in_use);
+        let ended = lead.take_ended();
+        drop(lead);
+        self.start_updates(updates, in_use);
+        for operator in ended {
+            let outcome = if operator.step == "done" {
+                "finished"
+            } else {
+                "cancelled"
+            };
+            info!(self.logger, "operator {}", outcome; "region" => operator.region_id, "reason" => operator.reason,
+                "from" => ?operator.from_stores, "to" => ?operator.to_stores, "step" => operator.step,
+                "ms" => operator.age_ms);
+        }
+    }
+
+    pub(crate) fn scheduling(&self, settings: &Settings) -> Result<SchedulingResponse, Status> {
+        let response = self.lead.lock().scheduling(self.store.now(), settings);
+        response.ok_or_else(|| Status::unavailable("the scheduler is starting; try again"))
+    }
+
+    pub(crate) async fn change_cluster(
+        self: &Arc<Self>,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<(), Status> {
+        self.change(deadline, |lead, now| lead.change_cluster(now, change))
+            .await?;
+        info!(self.logger, "the cluster was changed"; "change" => ?change);
+        Ok(())
+    }
+
+    pub(crate) async fn join(
+        self: &Arc<Self>,
+        store: &Store,
+        incarnation: u64,
+        deadline: Instant,
+    ) -> Result<(), Status> {
+        self.change(deadline, |lead, now| lead.join(now, store, incarnation))
+            .await?;
+        info!(self.logger, "a store has joined"; "address" => &store.address);
+        Ok(())
+    }
+
+    /// Removes a lost store at once.
+    pub(crate) async fn forget(
+        self: &Arc<Self>,
+        store_id: u64,
+        deadline: Instant,
+    ) -> Result<(), Status> {
+        let forget = |lead: &mut Lead, now| {
+            let system = self
+                .store
+                .region_state(SYSTEM_REGION_ID)
+                .map(|state| state.region);
+            let decided = lead.leave_out(
+                now,
+                store_id,
+                self.cluster.address(store_id),
+                system.as_ref(),
+            );
+            decided.map_err(|refused| match refused {
+                LeaveOutRefused::Busy => ChangeRefused::Busy,
+                LeaveOutRefused::Unknown(id) => ChangeRefused::Unknown(id),
+                refused => ChangeRefused::Invalid(refused.to_string()),
+            })
+        };
+        self.change(deadline, forget).await
+    }
+
+    /// Replicates what `decide` returns, until it finds nothing left to change.
+    async fn change(
+        self: &Arc<Self>,
+        deadline: Instant,
+        decide: impl Fn(&mut Lead, Duration) -> Result<Option<Update>, ChangeRefused>,
+    ) -> Result<(), Status> {
+        // A deposed leader would judge the request by an old list.
+        let confirmed = read_system(
+            &self.store,
+            deadline.saturating_duration_since(Instant::now()),
+        )
+        .await
+        .is_ok();
+        while confirmed && self.is_of_present_term() && Instant::now() < deadline {
+            let decided = decide(&mut self.lead.lock(), self.store.now());
+            match decided {
+                Ok(None) => return Ok(()),
+                // In its own task, as the caller may disconnect.
+                Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
+                Err(ChangeRefused::Busy) => {}
+                Err(refused @ ChangeRefused::Unknown(_)) => {
+                    return Err(Status::not_found(refused.to_string()));
+                }
+                Err(ChangeRefused::Invalid(line)) => return Err(Status::invalid_argument(line)),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Err(Status::unavailable(ChangeRefused::Busy.to_string()))
+    }
+}

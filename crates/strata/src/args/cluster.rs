@@ -1,0 +1,97 @@
+//! Arguments of `strata store`, `strata cluster` and `strata operator`.
+
+use super::replicas;
+use clap::{Args, Subcommand};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  strata store list
+  strata store show 1 --format json")]
+pub struct StoreArgs {
+    #[command(subcommand)]
+    pub command: StoreCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum StoreCommand {
+    /// List all stores.
+    #[command(after_help = "Examples:
+  strata store list")]
+    List,
+    /// Show a store.
+    #[command(after_help = "Examples:
+  strata store show 1")]
+    Show {
+        /// Store ID.
+        id: u64,
+    },
+    /// Move all replicas off a running or lost store, then remove it permanently.
+    ///
+    /// Waits until the store is removed. The drain continues if this command is interrupted.
+    #[command(after_help = "Examples:
+  strata store drain 3
+  strata store drain 3 --no-wait
+  strata store drain 3 --cancel")]
+    Drain {
+        /// Store ID.
+        id: u64,
+        /// Return once the drain has started.
+        #[arg(long)]
+        no_wait: bool,
+        /// Stop the drain and keep the store.
+        #[arg(long, conflicts_with = "no_wait")]
+        cancel: bool,
+    },
+    /// Permanently remove a lost store so that it does not block upgrades.
+    ///
+    /// The store is rejected if it returns. Its replicas are rebuilt afterwards, where there is a store for
+    /// them. Prefer `drain`, which rebuilds them first.
+    #[command(after_help = "Examples:
+  strata store forget 3")]
+    Forget {
+        /// Store ID.
+        id: u64,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata cluster set replicas 3")]
+pub enum ClusterCommand {
+    /// Change a setting of the whole cluster.
+    #[command(subcommand)]
+    Set(Setting),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata cluster set replicas 3")]
+pub enum Setting {
+    /// Set the number of replicas per region. Replicas are added or removed in the background.
+    #[command(after_help = "Examples:
+  strata cluster set replicas 3")]
+    Replicas {
+        /// 1, 3 or 5.
+        #[arg(value_parser = replicas)]
+        count: u64,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata operator list
+  strata operator pause")]
+pub enum OperatorCommand {
+    /// List the running operators, and what is left or stuck.
+    #[command(after_help = "Examples:
+  strata operator list --format json")]
+    List,
+    /// Start no more operators, not even repairs. Running ones finish.
+    #[command(after_help = "Examples:
+  strata operator pause")]
+    Pause,
+    /// Resume scheduling.
+    #[command(after_help = "Examples:
+  strata operator resume")]
+    Resume,
+}

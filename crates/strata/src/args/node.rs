@@ -1,0 +1,72 @@
+//! Arguments of `strata node`.
+
+use super::{REGIONS_RANGE, replicas};
+use clap::Args;
+use std::path::PathBuf;
+use strata_proto::metapb::StoreLabel;
+
+fn label(word: &str) -> Result<StoreLabel, String> {
+    let (key, value) = word
+        .split_once('=')
+        .ok_or("expected zone=NAME or host=NAME")?;
+    Ok(StoreLabel {
+        key: key.into(),
+        value: value.into(),
+    })
+}
+
+fn member(word: &str) -> Result<(u64, String), String> {
+    let (id, address) = word.split_once('=').ok_or("expected ID=HOST:PORT")?;
+    match id.trim().parse::<u64>() {
+        Ok(id) if id > 0 => Ok((id, address.trim().to_string())),
+        _ => Err(format!("{id:?} is not a valid ID: expected ID=HOST:PORT")),
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  strata node --id 1 --addr 127.0.0.1:2379 --data-dir /data/1 \\
+      --initial-cluster 1=127.0.0.1:2379,2=127.0.0.1:2380,3=127.0.0.1:2381
+  strata node --id 1 --addr 0.0.0.0:2379 --advertise-addr node1.example:2379 --data-dir /data/1 \\
+      --initial-cluster 1=node1.example:2379 --config strata.toml
+  strata node --join 127.0.0.1:2379,127.0.0.1:2380 --addr 127.0.0.1:2382 --data-dir /data/4")]
+pub struct NodeArgs {
+    /// Store ID, unique within the cluster. With --join, the cluster assigns one by default.
+    #[arg(long, required_unless_present = "join", value_parser = clap::value_parser!(u64).range(1..))]
+    pub id: Option<u64>,
+    /// Address to listen on for both gRPC and HTTP.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub addr: String,
+    /// Data directory.
+    #[arg(long)]
+    pub data_dir: PathBuf,
+    /// Nodes that bootstrap the cluster, including this one.
+    #[arg(long, value_name = "1=HOST:PORT,...", value_delimiter = ',', required_unless_present = "join", value_parser = member)]
+    pub initial_cluster: Vec<(u64, String)>,
+    /// Nodes of a running cluster to join. Later starts use the same command.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        conflicts_with = "initial_cluster"
+    )]
+    pub join: Vec<String>,
+    /// Where the node runs. The replicas of a region are kept in distinct zones, then hosts.
+    #[arg(long, value_name = "zone=NAME,host=NAME", value_delimiter = ',', value_parser = label)]
+    pub labels: Vec<StoreLabel>,
+    /// Token that distinguishes clusters with the same initial nodes (default: `strata`).
+    #[arg(long)]
+    pub cluster_token: Option<String>,
+    /// Number of regions in a new cluster, 6 to 10000 (default: 6).
+    #[arg(long, value_parser = clap::value_parser!(u64).range(REGIONS_RANGE))]
+    pub regions: Option<u64>,
+    /// Replicas per region: 1, 3 or 5 (default: 3, or 1 with fewer than three nodes).
+    #[arg(long, value_parser = replicas)]
+    pub replicas: Option<u64>,
+    /// Address advertised to clients and other nodes (default: --addr).
+    #[arg(long, value_name = "HOST:PORT")]
+    pub advertise_addr: Option<String>,
+    /// TOML configuration file; STRATA_SECTION_KEY environment variables override it.
+    #[arg(long)]
+    pub config: Option<PathBuf>,
+}

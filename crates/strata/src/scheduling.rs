@@ -1,0 +1,114 @@
+//! `strata operator` and `strata cluster`: watch and steer the scheduler.
+
+use crate::args::{ClusterCommand, Global, OperatorCommand, Setting};
+use crate::connect::connect;
+use crate::exit::Outcome;
+use crate::output;
+use serde_json::{Value, json};
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_proto::stratapb::{OperatorStatus, SchedulingResponse};
+
+pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
+    let ClusterCommand::Set(Setting::Replicas { count }) = command;
+    connect(global)
+        .await?
+        .admin()
+        .change_cluster(Change::Replicas(count as u32))
+        .await?;
+    output::print(global.format, &json!({ "replicas": count }), || {
+        format!(
+            "each region gets {}: `strata operator list` shows the progress",
+            output::count(count, "replica")
+        )
+    })
+}
+
+pub async fn operator(global: &Global, command: OperatorCommand) -> Outcome {
+    let admin = connect(global).await?.admin();
+    let (paused, text) = match command {
+        OperatorCommand::List => return list(global, &admin.scheduling().await?),
+        OperatorCommand::Pause => (
+            true,
+            "scheduling is paused: nothing is repaired until `strata operator resume`",
+        ),
+        OperatorCommand::Resume => (false, "scheduling is resumed"),
+    };
+    admin.change_cluster(Change::Paused(paused)).await?;
+    output::print(global.format, &json!({ "paused": paused }), || {
+        text.to_owned()
+    })
+}
+
+fn list(global: &Global, scheduling: &SchedulingResponse) -> Outcome {
+    let entry = |operator: &OperatorStatus| {
+        json!({
+            "region_id": operator.region_id,
+            "reason": operator.reason,
+            "from_stores": operator.from_stores,
+            "to_stores": operator.to_stores,
+            "step": operator.step,
+            "age_ms": operator.age_ms,
+        })
+    };
+    let ids = |ids: &[u64]| Vec::from_iter(ids.iter().map(u64::to_string)).join(",");
+    let row = |operator: &OperatorStatus| {
+        vec![
+            operator.region_id.to_string(),
+            operator.reason.clone(),
+            ids(&operator.from_stores),
+            ids(&operator.to_stores),
+            operator.step.clone(),
+            format!("{} s", operator.age_ms / 1000),
+        ]
+    };
+    let mut json = summary_json(scheduling);
+    json["operators"] = scheduling.operators.iter().map(entry).collect();
+    output::print(global.format, &json, || {
+        let summary = summary(scheduling).unwrap_or_else(|| "nothing is moving".to_owned());
+        let rows: Vec<_> = scheduling.operators.iter().map(row).collect();
+        let table = output::table(&["region", "reason", "from", "to", "step", "age"], &rows);
+        if rows.is_empty() {
+            summary
+        } else {
+            format!("{table}\n\n{summary}")
+        }
+    })
+}
+
+fn is_paused(scheduling: &SchedulingResponse) -> bool {
+    scheduling.stores.as_ref().is_some_and(|list| list.paused)
+}
+
+pub fn summary_json(scheduling: &SchedulingResponse) -> Value {
+    json!({
+        "paused": is_paused(scheduling),
+        "replicas": scheduling.stores.as_ref().map(|list| list.replicas),
+        "running": scheduling.operators.len(),
+        "regions_left": scheduling.regions_left,
+        "stuck": Some(&scheduling.stuck).filter(|stuck| !stuck.is_empty()),
+    })
+}
+
+/// `None` if there is nothing to say.
+pub fn summary(scheduling: &SchedulingResponse) -> Option<String> {
+    let (running, left) = (scheduling.operators.len() as u64, scheduling.regions_left);
+    if left == 0 && is_paused(scheduling) {
+        return Some("scheduling is paused: run `strata operator resume`".to_owned());
+    }
+    (running > 0 || left > 0).then(|| {
+        format!(
+            "{} running, {} left to change{}",
+            output::count(running, "operator"),
+            output::count(left, "region"),
+            stuck(scheduling)
+        )
+    })
+}
+
+/// A clause that says what is stuck, if anything is.
+pub fn stuck(scheduling: &SchedulingResponse) -> String {
+    match scheduling.stuck.as_str() {
+        "" => String::new(),
+        stuck => format!("; {stuck}"),
+    }
+}
