@@ -1,12 +1,12 @@
 # StrataKV. `make run` and `make test` do all the set-up on a fresh Debian machine.
 # One environment for all targets, so that going from one to another compiles nothing twice.
 
-CACHE ?= $(HOME)/.cache/strata
+CACHE ?= $(or $(STRATA_CACHE),$(HOME)/.cache/strata)
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 export ROCKSDB_LIB_DIR ?= $(CACHE)/rocksdb
 export ROCKSDB_STATIC ?= 1
-export STRATA_BIN ?= $(CARGO_TARGET_DIR)/release/strata
-export PATH := $(HOME)/.cargo/bin:$(PATH)
+STRATA_BIN ?= $(CARGO_TARGET_DIR)/release/strata
+export PATH := $(CACHE)/bin:$(HOME)/.cargo/bin:$(PATH)
 SHELL := /bin/bash
 
 # Arguments for `strata up`, for example: make run UP="--nodes 1 --port 4000"
@@ -23,7 +23,14 @@ UPDATE ?=
 
 # Every cargo command names the whole workspace: for another choice of packages cargo takes other
 # features of the dependencies, and compiles those anew.
-ALL := --release --locked --workspace
+WORKSPACE := --locked --workspace
+ALL := --release $(WORKSPACE)
+
+# Test targets that Cargo builds only if they are named (tests/Cargo.toml).
+CLIENTS := --test clients_go --test clients_java --test clients_python
+EXTERNAL := $(CLIENTS) --test browser --test upgrade
+# Long process tests run the release binary: an unoptimised one would saturate two cores.
+WITH_RELEASE := STRATA_BIN=$(STRATA_BIN) scripts/nextest.sh
 
 # The tests of faults that are planted on purpose. Only what they break is compiled once more.
 PLANTED := --features strata-sim/planted-faults --test planted_faults \
@@ -32,7 +39,7 @@ PLANTED := --features strata-sim/planted-faults --test planted_faults \
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup run build test test-clients test-upgrade package test-package list-tests lint bench bench-quick hot-paths sim planted
+.PHONY: help setup run build test test-extended test-containers test-clients test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -42,35 +49,54 @@ setup: ## install what is missing; compile RocksDB once
 
 build: setup ## build the strata binary
 	cargo build $(ALL) --bin strata
-# Process tests refuse a binary older than its sources. Cargo has just found it up to date, also
-# where a file was changed that does not go into it, such as a test beside the code.
-	@touch $(CARGO_TARGET_DIR)/release/strata
 
 run: build ## build and run a three-node cluster until Ctrl-C
 	$(STRATA_BIN) up $(UP)
 
-test: build ## run all tests
-	scripts/test.sh
+test: setup ## unit, golden and fixed-seed tests, and the core process tests
+	cd scripts && python3 -B -m unittest -q test_hot_paths bench_test
+	scripts/nextest.sh core
+	scripts/nextest.sh default $(PLANTED)
+	cargo test $(WORKSPACE) --doc -q
+
+test-extended: build ## all other process tests, the browser, clients, the upgrade and the alerts
+	scripts/test-tools.sh chromium promtool go java
+	cd monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml
+	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(WITH_RELEASE) core \
+		--test process --test nemesis $(EXTERNAL) --ignore-default-filter \
+		-E 'not default() - (binary(upgrade) and test(first_release))'
 
 # RESTART=10: a node of each cluster is restarted every ten seconds while the clients make their calls.
 RESTART ?=
 
 test-clients: build ## run the official Go, Java and Python clients against clusters
-	RESTART_EVERY=$(RESTART) cargo test $(ALL) --features strata-tests/clients --test clients_go --test clients_java \
-		--test clients_python --no-fail-fast -- --test-threads 1
+	RESTART_EVERY=$(RESTART) $(WITH_RELEASE) default $(CLIENTS)
 
-test-upgrade: build ## replace the nodes of a cluster of the first release one by one, under load
-	STRATA_RELEASED=$$(scripts/released.sh) cargo test $(ALL) --features strata-tests/clients --test upgrade
+UPGRADE := $(WITH_RELEASE) default --test upgrade
+
+test-upgrade: build ## upgrade a cluster of the latest release node by node, under load
+	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
+
+SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 $(WITH_RELEASE) default
+
+soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older releases; needs an idle machine
+	scripts/test-tools.sh chromium go java
+	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000))
+	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
+	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
+		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
+	$(SOAK) $(CLIENTS) --test browser --test latency
 
 list-tests: setup ## list every test
-	@cargo test $(ALL) -q -- --list
-	@cargo test $(ALL) $(PLANTED) -q -- --list
+	@cargo test $(WORKSPACE) --tests $(EXTERNAL) --test latency -q -- --list
+	@cargo test $(WORKSPACE) $(PLANTED) -q -- --list
 
-lint: setup ## formatting, clippy and docs, warnings denied
+lint: setup ## formatting, clippy, docs and scripts, warnings denied
 	cargo fmt --all -- --check
-	cargo clippy $(ALL) --all-targets -- -D warnings
-	cargo clippy $(ALL) $(PLANTED) -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(ALL) --no-deps -q
+	scripts/lint-scripts.sh
+	cargo clippy $(WORKSPACE) --all-targets $(EXTERNAL) --test latency -- -D warnings
+	cargo clippy $(WORKSPACE) $(PLANTED) --example planted_table -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc $(WORKSPACE) --no-deps -q
 
 planted: setup ## how many seeds find each fault that is planted on purpose
 	cargo build $(ALL) --features strata-sim/planted-faults --example planted_table
@@ -83,8 +109,16 @@ package: setup ## make a Debian package of a program that is built for speed
 test-package: build ## install the package into a root of its own, run it and remove it
 	scripts/test-package.sh
 
+test-containers: build ## run the commands of the Dockerfile and compose.yaml as local processes
+	STRATA_BIN=$(STRATA_BIN) scripts/test-containers.sh
+
 bench: build ## measure StrataKV and etcd side by side; SECONDS=10 a run, QUICK=1 writes nothing
+	$(if $(ONLY),,@$(MAKE) --no-print-directory bench-data)
 	scripts/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
+
+bench-data: build ## measure large data, slow disks, queues and expiring values; options as for bench
+	@cargo build $(ALL) -q --example queue
+	scripts/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
 bench-quick: build ## the key ratios, and what hot-paths does; UPDATE=1 writes docs/benchmarks.json
 	@cargo build $(ALL) -q --bin hot-paths
@@ -92,8 +126,7 @@ bench-quick: build ## the key ratios, and what hot-paths does; UPDATE=1 writes d
 
 hot-paths: build ## count instructions of the hot paths; 10 % more than docs/benchmarks.json fails
 	@cargo build $(ALL) -q --bin hot-paths
-	@if command -v python3 >/dev/null; then scripts/hot_paths.py $(if $(UPDATE),--update); \
-	else echo 'hot paths: python3 is missing, so no instructions are counted'; fi
+	@scripts/hot_paths.py $(if $(UPDATE),--update)
 
 sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000
 	$(STRATA_BIN) sim --seeds $(SEEDS)

@@ -12,7 +12,7 @@
 
 Each path of `hot-paths` (crates/hot-paths) runs under callgrind, which counts the
 instructions within one function of that program. Without valgrind it prints one line and
-ends with exit code 0.
+ends with exit code 0, or 1 in CI.
 """
 import argparse
 import json
@@ -152,9 +152,9 @@ def tools():
 
 
 def judged(before, now, wrong):
-    """The faults `wrong`, or none if the counts before are of other tools."""
+    """The faults `wrong`, or none if the counts before are of other tools. CI always judges."""
     others = [f"{name} {now[name]}" for name in now if before.get(name) != now[name]]
-    if before and others:
+    if before and others and "CI" not in os.environ:
         print(f"now {', '.join(others)}: the counts are not judged; see docs/benchmarks.md")
         return []
     return wrong
@@ -185,7 +185,7 @@ def main():
         sys.exit("--update writes all paths: leave --only out")
     if shutil.which("valgrind") is None:
         print("hot paths: valgrind is missing, so no instructions are counted")
-        return 0
+        return 1 if "CI" in os.environ else 0
     paths = listed()
     unknown = [name for name in options.only or [] if name not in paths]
     if unknown:

@@ -24,6 +24,7 @@ put "$program" usr/bin/strata 755
 # Names of functions stay, for backtraces.
 strip --strip-debug "$root/usr/bin/strata"
 put packaging/debian/strata.service lib/systemd/system/strata.service
+put packaging/debian/start-node usr/lib/strata/start-node 755
 put packaging/debian/default etc/default/strata
 put packaging/debian/needrestart.conf etc/needrestart/conf.d/strata.conf
 put LICENSE usr/share/doc/strata/copyright
@@ -31,6 +32,9 @@ put CHANGELOG.md usr/share/doc/strata/changelog
 gzip -9n "$root/usr/share/doc/strata/changelog"
 # Messages name pages by their place in the repository, such as docs/operating.md.
 for page in README.md CHANGELOG.md docs/*.md docs/*.png docs/*/*.md docs/*/*.svg; do put "$page" "usr/share/doc/strata/$page"; done
+# Not under /usr/share/doc, which minimal systems exclude. The symlink keeps the manual's links working.
+for file in monitoring/{alerts.yml,grafana.json}; do put "$file" "usr/share/strata/$file"; done
+ln -s ../../strata/monitoring "$root/usr/share/doc/strata/monitoring"
 install -d "$root/etc/strata" "$root/usr/share/man/man1"
 # Each setting in a comment, with its default: the file stays right when a default changes.
 sed 's/^\([a-z].*=\)/# \1/' config/strata.toml > "$root/etc/strata/strata.toml"

@@ -3,11 +3,12 @@
 #
 #   1. system packages: a C and C++ compiler, make, git; libclang (for RocksDB's bindings);
 #      pkg-config and OpenSSL's headers (the published TiKV client of the tests links it);
-#      optional ones: iproute2 (tests put nodes into network namespaces), valgrind and
+#      optional ones: iproute2 (network namespaces), openssl and curl (TLS tests), valgrind and
 #      python3 (which count the instructions of the hot paths)
 #   2. a Rust toolchain, checked only
 #   3. RocksDB, compiled once (6 to 10 minutes on two cores) and kept as
 #      $HOME/.cache/strata/rocksdb/librocksdb.a, which every later build links
+#   4. .cargo/config.toml, which tells Cargo where that library is
 #
 # Safe to run again at any time, also when an earlier run was cut off.
 set -euo pipefail
@@ -37,8 +38,11 @@ ls /usr/include/openssl/ssl.h >/dev/null 2>&1 || missing+=(libssl-dev)
 # counted.
 optional=()
 [ -x /usr/sbin/ip ] || command -v ip >/dev/null || optional+=(iproute2)
+command -v openssl >/dev/null || optional+=(openssl)
+command -v curl >/dev/null || optional+=(curl)
 command -v valgrind >/dev/null || optional+=(valgrind)
 command -v python3 >/dev/null || optional+=(python3)
+python3 -c 'import ensurepip' 2>/dev/null || optional+=(python3-venv)
 if [ "$(id -u)" = 0 ]; then
     as_root=()
 elif command -v sudo >/dev/null && sudo -n true 2>/dev/null; then
@@ -86,5 +90,23 @@ if [ ! -f "$library/librocksdb.a" ] || [ "$(cat "$library/VERSION" 2>/dev/null)"
     # What linked an earlier library would keep it: cargo does not look at the library itself.
     target=${CARGO_TARGET_DIR:-target}
     [ ! -d "$target/release" ] || cargo clean --release --locked -q -p librocksdb-sys --target-dir "$target"
+    [ ! -d "$target/debug" ] || cargo clean --locked -q -p librocksdb-sys --target-dir "$target"
     printf '%s\n' "$build" >"$library/VERSION"
+fi
+
+# 4. Cargo -------------------------------------------------------------------
+config=.cargo/config.toml
+header="# Written by \`make setup\`, so that Cargo and editors share the builds of make."
+if [ ! -e "$config" ] || [ "$(head -n 1 "$config")" = "$header" ]; then
+    mkdir -p .cargo
+    wanted="$header
+[build]
+target-dir = '${CARGO_TARGET_DIR:-$cache/target}'
+
+[env]
+ROCKSDB_LIB_DIR = '$library'
+ROCKSDB_STATIC = '1'"
+    [ "$(cat "$config" 2>/dev/null)" = "$wanted" ] || printf '%s\n' "$wanted" >"$config"
+elif ! grep -q ROCKSDB_LIB_DIR "$config"; then
+    say "keeping your $config; add ROCKSDB_LIB_DIR = '$library' and ROCKSDB_STATIC = '1' under [env]"
 fi

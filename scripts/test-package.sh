@@ -10,18 +10,36 @@ package=$(PACKAGE_DIR=$CARGO_TARGET_DIR/test-package scripts/package.sh)
 # The page that messages of a damaged node name.
 dpkg-deb --contents "$package" | grep docs/operating.md >/dev/null
 dpkg-deb --info "$package" | sed -n 's/^ \(Version\|Depends\): /&/p'
+(
+    files=$(mktemp -d)
+    trap 'rm -rf "$files"' EXIT
+    dpkg-deb -x "$package" "$files"
+    data_dir=$(sed -n 's/^DATA_DIR=//p' "$files/etc/default/strata")
+    grep -qxF "RequiresMountsFor=$data_dir" "$files/lib/systemd/system/strata.service" ||
+        { echo "the service does not wait for $data_dir to be mounted"; exit 1; }
+    for file in monitoring/{alerts.yml,grafana.json}; do
+        cmp "$file" "$files/usr/share/strata/$file"
+        # The target of the links in docs/monitoring.md.
+        cmp "$file" "$files/usr/share/doc/strata/$file"
+    done
+)
+[ -z "${CI:-}" ] || scripts/test-tools.sh systemd-analyze
 if command -v systemd-analyze >/dev/null; then
     unit=$(mktemp -d)
     dpkg-deb -x "$package" "$unit"
     # The program is not installed here.
-    sed "s|/usr/bin/strata|$unit/usr/bin/strata|; /^Documentation/d" "$unit/lib/systemd/system/strata.service" \
+    sed "s|/usr/lib/strata|$unit/usr/lib/strata|; /^Documentation/d" "$unit/lib/systemd/system/strata.service" \
         > "$unit/strata.service"
     systemd-analyze verify "$unit/strata.service" 2>&1 | grep "strata.service" && exit 1
     rm -rf "$unit"
+else
+    echo "package: the unit is not verified: that needs systemd-analyze" >&2
+    [ -z "${CI:-}" ]
 fi
 if [ "$(id -u)" != 0 ] || ! unshare -mn true 2>/dev/null; then
     echo "package: made, and not installed: that needs root and namespaces" >&2
-    exit 0
+    [ -z "${CI:-}" ]
+    exit
 fi
 exec unshare -mnpf --propagation private --kill-child bash -euo pipefail -s "$package" <<'INNER'
 package=$1
@@ -36,7 +54,8 @@ make_root() {
 }
 if ! make_root; then
     echo "package: made, and not installed: this system has no root of its own for it" >&2
-    exit 0
+    [ -z "${CI:-}" ]
+    exit
 fi
 cp "$package" "$top/root/strata.deb"
 inside() { chroot "$top/root" "$@"; }
@@ -52,7 +71,7 @@ start() {
     # As the unit does.
     line=$(sed -n 's/^ExecStart=//p' "$top/root/lib/systemd/system/strata.service")
     chroot "$top/root" setpriv --reuid=strata --regid=strata --clear-groups \
-        /bin/sh -c ". /etc/default/strata; exec $line" > "$top/log" 2>&1 &
+        /bin/sh -c "set -a; . /etc/default/strata; exec $line" > "$top/log" 2>&1 &
     node=$!
     for _ in $(seq 300); do
         inside /usr/bin/strata kv get greeting >/dev/null 2>&1 && return
@@ -77,6 +96,15 @@ inside test -e /var/lib/strata/FORMAT
 inside dpkg --install /strata.deb
 start
 [ "$(inside strata kv get greeting)" = hello ]
+chroot "$top/root" setpriv --reuid=strata --regid=strata --clear-groups /bin/sh -c "set -a; . /etc/default/strata
+    JOIN=127.0.0.1:2379 NODE_ADDRESS=127.0.0.1:2380 DATA_DIR=/tmp/joined; exec $line" > "$top/joined.log" 2>&1 &
+joined=$!
+until inside strata --endpoints 127.0.0.1:2380 store show 2 2>/dev/null; do
+    kill -0 "$joined" || { cat "$top/joined.log"; exit 1; }
+    sleep 0.1
+done
+kill -TERM "$joined"
+wait "$joined"
 stop
 inside dpkg --purge strata
 inside test -e /var/lib/strata/FORMAT

@@ -1,29 +1,69 @@
 #!/usr/bin/env bash
-# Brings what only the tests need, and does nothing where it is there:
+# Installs the named test tools if they are missing, and fails if it cannot.
 #
-#   chromium    opens the page of a cluster
-#   promtool    plays the alerts of monitoring/; out of Debian's prometheus, which is not installed
+#   scripts/test-tools.sh nextest|chromium|promtool|go|java|rsync|systemd-analyze...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
-say() { printf 'test tools: %s\n' "$*" >&2; }
+nextest_version=0.9.132
+mkdir -p "$cache/bin"
+PATH=$cache/bin:$PATH
+as_root=()
+[ "$(id -u)" = 0 ] || as_root=(sudo -n)
 
-command -v apt-get >/dev/null || { say "no apt-get here; the tests look for chromium and promtool on the PATH"; exit 0; }
-if [ "$(id -u)" = 0 ]; then
-    as_root=()
-else
-    as_root=(sudo -n)
-fi
-if ! command -v chromium >/dev/null; then
-    say "installing chromium"
-    "${as_root[@]}" apt-get update -qq </dev/null || true
-    DEBIAN_FRONTEND=noninteractive "${as_root[@]}" apt-get install -y -qq --no-install-recommends chromium </dev/null >/dev/null
-fi
-if ! command -v promtool >/dev/null && [ ! -x "$cache/promtool" ]; then
-    say "fetching promtool"
-    folder=$(mktemp -d)
-    trap 'rm -rf "$folder"' EXIT
-    (cd "$folder" && apt-get download -qq prometheus </dev/null 2>/dev/null && dpkg-deb -x prometheus_*.deb .)
-    mkdir -p "$cache"
-    mv "$folder/usr/bin/promtool" "$cache/promtool"
-fi
+has() { command -v "$1" >/dev/null; }
+apt_update() { "${as_root[@]}" apt-get update -qq </dev/null || true; }
+apt_install() {
+    echo "test tools: installing $*" >&2
+    apt_update
+    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
+        apt-get install -y -qq --no-install-recommends "$@" </dev/null >/dev/null
+}
+
+# A prebuilt one if possible: compiling it takes longer than running the tests.
+install_nextest() {
+    echo "test tools: installing cargo-nextest" >&2
+    if has micromamba && micromamba create -qy -p "$cache/nextest" -c conda-forge "cargo-nextest=$nextest_version"; then
+        ln -sf "$cache/nextest/bin/cargo-nextest" "$cache/bin/"
+        return
+    fi
+    local platform=linux
+    [ "$(uname -m)" != aarch64 ] || platform=linux-arm
+    if curl -fsSL --max-time 300 "https://get.nexte.st/$nextest_version/$platform" | tar -xz -C "$scratch"; then
+        mv "$scratch/cargo-nextest" "$cache/bin/"
+    else
+        cargo install --locked --debug --root "$cache" --target-dir "$scratch" "cargo-nextest@$nextest_version"
+    fi
+}
+
+# From 1.21 on, Go downloads the toolchain that a module names. Debian 12 has 1.19.
+has_go() { has go && [ -n "$(go env GOTOOLCHAIN)" ]; }
+install_go() {
+    if has micromamba && micromamba create -qy -p "$cache/go" -c conda-forge go-nocgo; then
+        ln -sf "$cache/go/bin/go" "$cache/bin/"
+    else
+        apt_install golang-go
+    fi
+    hash -r
+    has_go || { echo "test tools: install Go 1.21 or later" >&2; exit 1; }
+}
+
+# Installing Debian's package would start a Prometheus server.
+install_promtool() {
+    apt_update
+    (cd "$scratch" && apt-get download -qq prometheus </dev/null && dpkg-deb -x prometheus_*.deb .)
+    mv "$scratch/usr/bin/promtool" "$cache/bin/"
+}
+
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+for tool; do
+    case $tool in
+    nextest) has cargo-nextest || install_nextest ;;
+    promtool) has promtool || install_promtool ;;
+    go) has_go || install_go ;;
+    java) { has javac && has mvn; } || apt_install default-jdk-headless maven ;;
+    systemd-analyze) has systemd-analyze || apt_install systemd ;;
+    *) has "$tool" || apt_install "$tool" ;;
+    esac
+done

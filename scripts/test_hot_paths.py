@@ -2,6 +2,7 @@
 """Tests of scripts/hot_paths.py, with given counts in place of valgrind's. `make test` runs them."""
 import io
 import json
+import os
 import pathlib
 import tempfile
 import unittest
@@ -36,6 +37,10 @@ class Compare(unittest.TestCase):
 
 class Run(unittest.TestCase):
     def setUp(self):
+        environment = mock.patch.dict(os.environ)
+        environment.start()
+        self.addCleanup(environment.stop)
+        os.environ.pop("CI", None)
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         results = pathlib.Path(folder.name) / "benchmarks.json"
@@ -93,6 +98,11 @@ class Run(unittest.TestCase):
         code, printed = self.run_with({"put": 1000.0}, valgrind=None)
         self.assertEqual(code, 0)
         self.assertEqual(len(printed.splitlines()), 1)
+
+    def test_ci_skips_nothing(self):
+        os.environ["CI"] = "true"
+        self.assertEqual(self.run_with({"put": 1000.0}, valgrind=None)[0], 1)
+        self.assertEqual(hot_paths.judged({"compiler": "a"}, {"compiler": "b"}, ["put"]), ["put"])
 
     def test_counts_that_differ_fail_when_counted_twice(self):
         for counts, wanted in (([1000.0, 1009.0], 0), ([1000.0, 1011.0], 1)):

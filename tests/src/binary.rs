@@ -1,137 +1,85 @@
 //! The binary under test.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
-/// Sources of the binary, relative to the repository.
-const SOURCES: [&str; 11] = [
-    "Cargo.toml",
-    "Cargo.lock",
-    "proto",
-    "crates/raft",
-    "crates/storage",
-    "crates/raftstore",
-    "crates/scheduler",
-    "crates/client",
-    "crates/server",
-    "crates/sim",
-    "crates/strata",
-];
-
-/// The binary that `STRATA_BIN` names, else the one in the target folder.
+/// The binary that `STRATA_BIN` names, or else the one that was built in the profile of this test.
 ///
 /// # Panics
-/// When there is none, or when it is older than its sources: a test of an old binary proves nothing.
+/// If the latter is missing or older than its sources, as after `cargo test -p strata-tests`.
 pub fn strata_binary() -> PathBuf {
-    let path = match std::env::var_os("STRATA_BIN") {
-        Some(path) => PathBuf::from(path),
-        None => target_folder().join("release/strata"),
-    };
-    if let Err(error) = check_not_older(&path, &repository()) {
-        panic!("{error:#}");
+    if let Some(path) = std::env::var_os("STRATA_BIN") {
+        return path.into();
+    }
+    let path = ancestor(2).join("strata");
+    // Read at run time: one target directory may serve several checkouts.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
+    if let Err(error) = check_not_older(&path, &Path::new(&package).join("..")) {
+        panic!("{error:#}; run `cargo build --workspace`");
     }
     path
 }
 
-/// Cargo's target folder, in which the tests keep their lock and their builds.
+/// Cargo's target directory, where tests keep what they build.
 pub(crate) fn target_folder() -> PathBuf {
-    match std::env::var_os("CARGO_TARGET_DIR") {
-        Some(path) => PathBuf::from(path),
-        None => repository().join("target"),
-    }
+    ancestor(3)
 }
 
-fn repository() -> PathBuf {
-    // Asked for at run time: one target folder may serve several checkouts.
-    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
-    Path::new(&package).join("..")
+/// A directory above this test, which is `TARGET/PROFILE/deps/NAME`.
+fn ancestor(levels: usize) -> PathBuf {
+    let test = std::env::current_exe().expect("the path of this test");
+    let directory = test.ancestors().nth(levels);
+    directory.expect("a target directory").to_owned()
 }
 
-/// Refuses a binary that is missing, or older than a source file of `repository`.
-///
-/// # Errors
-/// Says what to run.
-pub fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
-    let built = binary
-        .metadata()
-        .and_then(|metadata| metadata.modified())
-        .with_context(|| format!("{} is missing: run `make build`", binary.display()))?;
-    for source in SOURCES {
-        let path = repository.join(source);
-        if let Some((newest, when)) = newest(&path)?
-            && when > built
-        {
-            bail!(
-                "{} is older than {}: run `make build`",
-                binary.display(),
-                newest.display()
-            );
-        }
+/// Compares the binary with the sources that Cargo lists beside it.
+fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
+    let modified = |path: &Path| path.metadata()?.modified();
+    let built = modified(binary).with_context(|| binary.display().to_string())?;
+    let rule = std::fs::read_to_string(binary.with_extension("d"))
+        .unwrap_or_else(|_| library_rules(binary));
+    for source in rule.split_whitespace().filter(|word| word.ends_with(".rs")) {
+        let is_newer = modified(&repository.join(source)).is_ok_and(|changed| changed > built);
+        ensure!(!is_newer, "{} is older than {source}", binary.display());
     }
     Ok(())
 }
 
-/// The file below `path` that was changed last.
-fn newest(path: &Path) -> anyhow::Result<Option<(PathBuf, SystemTime)>> {
-    if !path.exists() {
-        return Ok(None);
-    }
-    let metadata = path.metadata()?;
-    if metadata.is_file() {
-        let is_source = path.extension().is_some_and(|ending| {
-            ["rs", "proto", "toml", "lock"]
-                .iter()
-                .any(|known| ending == *known)
-        });
-        // Lint settings do not go into the binary.
-        let is_lint = path.file_name().is_some_and(|name| name == "clippy.toml");
-        return Ok((is_source && !is_lint)
-            .then(|| Ok((path.into(), metadata.modified()?)))
-            .transpose()
-            .map_err(|error: std::io::Error| error)?);
-    }
-    let mut latest: Option<(PathBuf, SystemTime)> = None;
-    for entry in path.read_dir()? {
-        let entry = entry?.path();
-        // Tests and their data do not go into the binary either.
-        if ["tests", "testdata", "benches"]
-            .iter()
-            .any(|name| entry.ends_with(name))
-        {
-            continue;
-        }
-        if let Some(found) = newest(&entry)?
-            && latest.as_ref().is_none_or(|(_, when)| found.1 > *when)
-        {
-            latest = Some(found);
-        }
-    }
-    Ok(latest)
+/// Only `cargo build` writes that list. After `cargo test` there are those of the libraries.
+fn library_rules(binary: &Path) -> String {
+    let deps = binary.with_file_name("deps");
+    let rules = deps.read_dir().into_iter().flatten().filter_map(|entry| {
+        let name = entry.ok()?.file_name().into_string().ok()?;
+        let stem = name.strip_prefix("libstrata_")?.strip_suffix(".rlib")?;
+        let is_linked = !stem.starts_with("tests-") && !stem.starts_with("fuzz-");
+        is_linked.then(|| std::fs::read_to_string(deps.join(format!("strata_{stem}.d"))).ok())?
+    });
+    rules.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::{Duration, SystemTime};
 
     #[test]
     fn a_binary_older_than_a_source_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let source = folder.path().join("crates/raft/src");
-        std::fs::create_dir_all(&source).unwrap();
-        let binary = folder.path().join("strata");
-        let missing = check_not_older(&binary, folder.path()).unwrap_err();
-        assert!(missing.to_string().contains("make build"), "{missing:#}");
-        let at = |seconds| SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
-        let write = |path: &Path, when| {
-            let file = std::fs::File::create(path).unwrap();
-            file.set_modified(when).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        let check = || check_not_older(&root.join("strata"), root);
+        let write = |name, seconds| {
+            let file = std::fs::File::create(root.join(name)).unwrap();
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+            file.set_modified(time).unwrap();
         };
-        write(&binary, at(2000));
-        write(&source.join("lib.rs"), at(1000));
-        check_not_older(&binary, folder.path()).unwrap();
-        write(&source.join("log.rs"), at(3000));
-        let older = check_not_older(&binary, folder.path()).unwrap_err();
+        check().unwrap_err();
+        std::fs::write(root.join("strata.d"), "strata: lib.rs log.rs\n").unwrap();
+        write("strata", 2000);
+        write("lib.rs", 1000);
+        write("tests.rs", 3000);
+        check().unwrap();
+        write("log.rs", 3000);
+        let older = check().unwrap_err();
         assert!(older.to_string().contains("log.rs"), "{older:#}");
     }
 }

@@ -1,7 +1,6 @@
 //! Programs in other languages that use a published client against a cluster.
 //!
-//! Find   Looks for the tools of the language. If one is missing, a line says so and the test is
-//!        skipped.
+//! Find   Looks for the tools of the language. If one is missing, the test is skipped, or fails in CI.
 //! Build  Compiles the program below cargo's target folder. Nothing is installed on the machine.
 //! Run    The program prints a line for each step. The test waits for lines, changes the cluster
 //!        between them, and writes lines to the program's input.
@@ -10,9 +9,11 @@
 
 use crate::binary::target_folder;
 use crate::process::end_with_thread;
+use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::fs::File;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -33,6 +34,9 @@ const REASON_CHARS: usize = 300;
 
 /// True if all `tools` of a language are on the machine. Otherwise a line on standard error says that the
 /// test is skipped, even if the test harness captures output.
+///
+/// # Panics
+/// If a tool is missing and `CI` is set.
 pub fn has_tools(language: &str, tools: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found =
@@ -40,11 +44,9 @@ pub fn has_tools(language: &str, tools: &[&str]) -> bool {
     let Some(missing) = tools.iter().find(|tool| !found(tool)) else {
         return true;
     };
-    let line = format!(
-        "the {language} client is passed over: install `{missing}`, which is not on the PATH\n"
-    );
-    // A closed standard error is no reason to fail.
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    crate::skip(&format!(
+        "the {language} client needs `{missing}` on the PATH"
+    ));
     false
 }
 
@@ -72,6 +74,39 @@ pub struct ClientProgram {
 }
 
 impl ClientProgram {
+    /// Excludes other tests of a language, in any process, until the result is dropped. They share a build
+    /// folder and output files.
+    ///
+    /// # Panics
+    /// When the file system has no locks.
+    #[must_use]
+    pub fn lock(language: &str) -> Flock<File> {
+        let path = client_folder(language).with_extension("lock");
+        let file = File::create(path).expect("the lock file can be created");
+        Flock::lock(file, FlockArg::LockExclusive).expect("the lock is acquired")
+    }
+
+    /// Runs `commands` to fill the language's [`client_folder`] from scratch, unless they have already
+    /// succeeded with the same `inputs`. The caller holds [`ClientProgram::lock`].
+    ///
+    /// # Panics
+    /// As [`ClientProgram::run`].
+    pub async fn build(language: &str, inputs: impl Hash, commands: Vec<Command>) {
+        let mut hasher = DefaultHasher::new();
+        inputs.hash(&mut hasher);
+        let folder = client_folder(language);
+        let stamp = folder.join(format!("built-{:016x}", hasher.finish()));
+        if stamp.exists() {
+            return;
+        }
+        std::fs::remove_dir_all(&folder).expect("the old build can be removed");
+        std::fs::create_dir(&folder).expect("the build folder can be created");
+        for command in commands {
+            Self::run(&format!("{language}-build"), command).await;
+        }
+        std::fs::write(stamp, "").expect("the stamp can be written");
+    }
+
     /// Starts a program. `name` is also the name of the file with its output. Must be called on a thread that
     /// outlives the program, as the kernel kills it with the thread that started it.
     ///
@@ -233,7 +268,11 @@ mod tests {
     #[test]
     fn a_missing_tool_is_found_out() {
         assert!(has_tools("Shell", &["sh"]));
-        assert!(!has_tools("No", &["sh", "strata-no-such-tool"]));
+        let missing = std::panic::catch_unwind(|| has_tools("No", &["sh", "strata-no-such-tool"]));
+        assert_eq!(
+            missing.ok(),
+            std::env::var_os("CI").is_none().then_some(false)
+        );
     }
 
     #[tokio::test]

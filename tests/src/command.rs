@@ -1,8 +1,11 @@
 //! Runs the command line and returns its output.
 
-use crate::strata_binary;
+use crate::process::{end_with_thread, strata_command};
+use crate::{DEADLINE, strata_binary};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::{Child, Stdio};
 
 /// How a command ended.
 #[derive(Debug, Clone)]
@@ -20,14 +23,7 @@ pub struct Finished {
 /// # Panics
 /// When it cannot be started or is killed by a signal.
 pub fn strata(words: &[&str], input: &[u8]) -> Finished {
-    let mut process = Command::new(strata_binary())
-        .args(words)
-        .env_remove("STRATA_ENDPOINTS")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
+    let mut process = Running::start(words).0;
     let mut stdin = process.stdin.take().expect("stdin is a pipe");
     let input = input.to_vec();
     // On a thread, as the command may print before it has read everything; it may also
@@ -35,12 +31,52 @@ pub fn strata(words: &[&str], input: &[u8]) -> Finished {
     let writer = std::thread::spawn(move || {
         let _ = stdin.write_all(&input);
     });
-    let output = process.wait_with_output().expect("the command ends");
+    let finished = Running(process).wait();
     writer.join().expect("the input is written");
-    Finished {
-        code: output.status.code().expect("the command ends by itself"),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    finished
+}
+
+/// A command in the background. It is killed with the thread that started it.
+#[derive(Debug)]
+pub struct Running(Child);
+
+impl Running {
+    /// Starts `strata` with these arguments.
+    ///
+    /// # Panics
+    /// If it cannot be started.
+    pub fn start(words: &[&str]) -> Self {
+        let mut command = strata_command(strata_binary());
+        command
+            .args(words)
+            .env_remove("STRATA_ENDPOINTS")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        end_with_thread(&mut command);
+        Self(command.spawn().expect("the binary starts"))
+    }
+
+    /// Presses Ctrl-C and waits for the end.
+    ///
+    /// # Panics
+    /// If the command does not exit by itself within [`DEADLINE`].
+    pub async fn interrupt(self) -> Finished {
+        kill(Pid::from_raw(self.0.id() as i32), Signal::SIGINT).expect("the command runs");
+        let finished = tokio::time::timeout(DEADLINE, tokio::task::spawn_blocking(|| self.wait()));
+        finished
+            .await
+            .expect("the command ends")
+            .expect("it has an exit code")
+    }
+
+    fn wait(self) -> Finished {
+        let output = self.0.wait_with_output().expect("the command ends");
+        Finished {
+            code: output.status.code().expect("the command ends by itself"),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use strata_client::Security;
 use strata_socket::dial;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Status and body of an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]

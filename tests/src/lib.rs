@@ -18,8 +18,7 @@
 //! | the published client of another language | [`ClientProgram`] |
 //!
 //! Invariants
-//! * Two clusters at a time on the machine, or one that measures: a [`Cluster`] holds lock files.
-//! * A test waits for a condition, at most [`DEADLINE`]; it asserts no time.
+//! * A test waits for a condition, at most [`DEADLINE`]; it asserts a time only if [`is_soak`].
 //! * No process outlives its test.
 
 mod acknowledged;
@@ -33,21 +32,24 @@ pub mod nemesis;
 pub mod network;
 mod node_shim;
 mod open_loop;
+pub mod overload;
 mod power_cut;
 mod process;
 mod proxy;
+mod read_shim;
 mod replicas;
 mod reserve;
 mod shim;
 mod small_disk;
 mod splits;
+mod tier;
 mod wait;
 
 pub use acknowledged::Acknowledged;
-pub use binary::{check_not_older, strata_binary};
+pub use binary::strata_binary;
 pub use client_program::{CLIENT_DEADLINE, ClientProgram, client_folder, has_tools};
-pub use cluster::{Cluster, ClusterOptions, Host, RAFT_ENGINE, WHOLE_LOGS};
-pub use command::{Finished, strata};
+pub use cluster::{Cluster, ClusterOptions, Host, RAFT_ENGINE, STABLE_LEADERS, WHOLE_LOGS};
+pub use command::{Finished, Running, strata};
 pub use http_get::{HttpAnswer, http_get};
 pub use load::{Load, LoadOptions, Recorded};
 pub use node_shim::NodeClocks;
@@ -57,9 +59,11 @@ pub use open_loop::{
 pub use power_cut::cut_to_synced;
 pub use process::{Node, NodeSpec, RAFT_FOLDERS};
 pub use proxy::{Link, Proxy, Weather};
+pub use read_shim::ReadShim;
 pub use replicas::replicas_equal;
 pub use reserve::{ReservedPort, reserve_consecutive};
 pub use shim::{SyncRecord, SyncShim};
 pub use small_disk::SmallDisk;
 pub use splits::Splits;
+pub use tier::{is_soak, skip};
 pub use wait::{DEADLINE, eventually, eventually_sync};

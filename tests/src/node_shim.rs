@@ -12,7 +12,8 @@
 //! Invariant: a node's `CLOCK_BOOTTIME` never goes back and never jumps. A reader first reads the true
 //! time, then the state, and waits while the state is being written. The writer takes the time from which a
 //! new rate holds while readers wait. So readers of the old state have an earlier time, for which both
-//! states give the same result.
+//! states give the same result. The state holds only one earlier rate, so a reader that was descheduled
+//! across several changes reads the true time again.
 
 use crate::shim::compile;
 use nix::time::{ClockId, clock_gettime};
@@ -105,9 +106,16 @@ static int raw_gettime(clockid_t clock, struct timespec *time) {
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
-    int result = raw_gettime(clock, time);
-    if (result != 0 || !shared) return result;
-    struct clocks seen = now_shared();
+    if (!shared) return raw_gettime(clock, time);
+    struct clocks seen;
+    uint64_t before;
+    int result;
+    do {
+        before = __atomic_load_n(&shared->version, __ATOMIC_ACQUIRE);
+        result = raw_gettime(clock, time);
+        if (result != 0) return result;
+        seen = now_shared();
+    } while (seen.version - before > 2); /* Each change adds two. */
     if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) {
         *time = moved(*time, seen.wall_offset);
     } else if (clock == CLOCK_BOOTTIME) {

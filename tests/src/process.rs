@@ -17,6 +17,15 @@ pub(crate) fn end_with_thread(command: &mut Command) {
     }
 }
 
+/// A command without the variables of the tests, which a node would report as unknown settings.
+pub(crate) fn strata_command(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command
+        .env_remove("STRATA_SOAK")
+        .env_remove("STRATA_RELEASED");
+    command
+}
+
 /// Folders of the two kinds of raft engine: a log in files of its own, and RocksDB.
 pub const RAFT_FOLDERS: [&str; 2] = ["raft", "raftdb"];
 
@@ -69,10 +78,12 @@ impl Node {
             .expect("the log can be written");
         let mut words = spec.enter.iter().map(OsString::from).collect::<Vec<_>>();
         words.push(spec.program.clone().unwrap_or_else(strata_binary).into());
-        let mut command = Command::new(&words[0]);
+        let mut command = strata_command(&words[0]);
+        command.args(&words[1..]).arg("node");
+        if !spec.words.iter().any(|word| word == "--join") {
+            command.args(["--id", &spec.id.to_string()]);
+        }
         command
-            .args(&words[1..])
-            .args(["node", "--id", &spec.id.to_string()])
             .args(["--addr", &spec.address, "--data-dir"])
             .arg(&spec.folder)
             .args(&spec.words)

@@ -261,11 +261,12 @@ mod tests {
         assert_eq!(exchange(&mut stream, b"first").await, b"first");
         for link in [forth, back] {
             link.set_closed(true);
-            let held = exchange(&mut stream, b"later");
+            stream.write_all(b"later").await.unwrap();
+            let mut answer = [0; 5];
+            let held = stream.read_exact(&mut answer);
             let held = tokio::time::timeout(Duration::from_millis(200), held).await;
             assert!(held.is_err(), "it passed a closed link");
             link.set_closed(false);
-            let mut answer = [0; 5];
             stream.read_exact(&mut answer).await.unwrap();
             assert_eq!(&answer, b"later");
         }

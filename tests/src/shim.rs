@@ -12,7 +12,10 @@
 //!
 //! `STRATA_SYNC_DELAY_MS` delays each sync of a raft engine's log, as on a slower disk. While the file exists
 //! that `STRATA_SYNC_STALL` names, no such sync returns. Both apply after the sync itself.
-//! `STRATA_SYNC_DATA_DELAY_MS` delays each sync of the data engine.
+//!
+//! `STRATA_SYNC_KILL_AT=N` kills the process before its Nth sync. With `STRATA_SYNC_KILL_THREAD`, only syncs
+//! of the data engine count, starting with the first one by the thread of that name. While the file exists
+//! that `STRATA_SYNC_SNAPSHOT_STALL` names, a snapshot file of 24 MiB or more cannot be synced.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -20,163 +23,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-const SOURCE: &str = r#"
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <errno.h>
-#include <fcntl.h>
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-#include <sys/stat.h>
-#include <time.h>
-#include <unistd.h>
-
-static int log_fd = -1;
-static long delay_ms = 0, data_delay_ms = 0;
-static const char *stall = NULL;
-
-__attribute__((constructor)) static void open_log(void) {
-    const char *path = getenv("STRATA_SYNC_LOG");
-    if (path) log_fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
-    const char *delay = getenv("STRATA_SYNC_DELAY_MS");
-    if (delay) delay_ms = atol(delay);
-    const char *data_delay = getenv("STRATA_SYNC_DATA_DELAY_MS");
-    if (data_delay) data_delay_ms = atol(data_delay);
-    stall = getenv("STRATA_SYNC_STALL");
-}
-
-#define FILES 65536
-/* Ends of records plus one; 0 where nothing was written. */
-static long long written[FILES], synced[FILES];
-static pthread_mutex_t ends = PTHREAD_MUTEX_INITIALIZER;
-
-static int path_of(int fd, char *path, size_t room) {
-    char link[64];
-    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    ssize_t length = readlink(link, path, room - 1);
-    if (length <= 0) return 0;
-    path[length] = 0;
-    return 1;
-}
-
-static int is_below(const char *path, const char *name, const char *folder) {
-    size_t length = strlen(folder);
-    return name - path >= (long)length && strncmp(name - length, folder, length) == 0;
-}
-
-/* RocksDB appends to its logs, so nothing that is said of places in files concerns these. */
-static int is_raft_log(const char *path) {
-    const char *name = strrchr(path, '/');
-    if (!name || !(is_below(path, name, "/raft") || is_below(path, name, "/raftdb"))) return 0;
-    size_t length = strlen(name);
-    return length > 4 && strcmp(name + length - 4, ".log") == 0;
-}
-
-static int is_of_data_engine(const char *path) {
-    const char *name = strrchr(path, '/');
-    return name && is_below(path, name, "/kv");
-}
-
-static void rest_ms(long ms) {
-    struct timespec rest = {ms / 1000, ms % 1000 * 1000000};
-    while (nanosleep(&rest, &rest) != 0 && errno == EINTR) {}
-}
-
-static void pass_time(void) {
-    rest_ms(delay_ms);
-    struct timespec pause = {0, 2 * 1000000};
-    while (stall && access(stall, F_OK) == 0) nanosleep(&pause, NULL);
-}
-
-static int recorded(const char *name, int fd) {
-    int (*real)(int) = (int (*)(int))dlsym(RTLD_NEXT, name);
-    struct stat before;
-    int known = fstat(fd, &before) == 0 && fd < FILES;
-    pthread_mutex_lock(&ends);
-    long long end = known ? written[fd] : 0;
-    pthread_mutex_unlock(&ends);
-    int result = real(fd);
-    int saved = errno;
-    if (result == 0 && known && (log_fd >= 0 || delay_ms > 0 || data_delay_ms > 0 || stall)) {
-        char path[4096], line[4352];
-        if (path_of(fd, path, sizeof path)) {
-            if ((delay_ms > 0 || stall) && is_raft_log(path)) pass_time();
-            if (data_delay_ms > 0 && is_of_data_engine(path)) rest_ms(data_delay_ms);
-            /* Two syncs of a file may end in another order than they began. */
-            pthread_mutex_lock(&ends);
-            if (end > synced[fd]) synced[fd] = end;
-            long long length = synced[fd] ? synced[fd] - 1 : (long long)before.st_size;
-            int bytes = snprintf(line, sizeof line, "%s %lld %s\n", name, length, path);
-            if (log_fd >= 0 && write(log_fd, line, bytes) != bytes) _exit(111);
-            pthread_mutex_unlock(&ends);
-        }
-    }
-    errno = saved;
-    return result;
-}
-
-static ssize_t placed(const char *name, int fd, const void *data, size_t bytes, off_t at) {
-    ssize_t (*real)(int, const void *, size_t, off_t) =
-        (ssize_t (*)(int, const void *, size_t, off_t))dlsym(RTLD_NEXT, name);
-    char path[4096], there[64];
-    static const char zeros[32];
-    int is_fill = bytes >= sizeof zeros && memcmp(data, zeros, sizeof zeros) == 0;
-    /* A header that is written once more begins nothing. */
-    int is_again = at == 0 && bytes <= sizeof there &&
-        pread(fd, there, bytes, 0) == (ssize_t)bytes && memcmp(data, there, bytes) == 0;
-    ssize_t result = real(fd, data, bytes, at);
-    int saved = errno;
-    if (result > 0 && log_fd >= 0 && fd < FILES && !is_fill && !is_again &&
-        path_of(fd, path, sizeof path) && is_raft_log(path)) {
-        pthread_mutex_lock(&ends);
-        written[fd] = at + result + 1;
-        if (at == 0) synced[fd] = 0;
-        pthread_mutex_unlock(&ends);
-    }
-    errno = saved;
-    return result;
-}
-
-ssize_t pwrite(int fd, const void *data, size_t bytes, off_t at) {
-    return placed("pwrite", fd, data, bytes, at);
-}
-
-ssize_t pwrite64(int fd, const void *data, size_t bytes, off64_t at) {
-    return placed("pwrite64", fd, data, bytes, at);
-}
-
-/* A log gets its name with its header in it, synced under another name. */
-int rename(const char *from, const char *to) {
-    int (*real)(const char *, const char *) =
-        (int (*)(const char *, const char *))dlsym(RTLD_NEXT, "rename");
-    struct stat made;
-    int known = log_fd >= 0 && is_raft_log(to) && stat(from, &made) == 0;
-    int result = real(from, to);
-    int saved = errno;
-    if (result == 0 && known) {
-        char line[4352];
-        int bytes = snprintf(line, sizeof line, "rename %lld %s\n", (long long)made.st_size, to);
-        if (write(log_fd, line, bytes) != bytes) _exit(111);
-    }
-    errno = saved;
-    return result;
-}
-
-int close(int fd) {
-    if (fd >= 0 && fd < FILES) {
-        pthread_mutex_lock(&ends);
-        written[fd] = synced[fd] = 0;
-        pthread_mutex_unlock(&ends);
-    }
-    int (*real)(int) = (int (*)(int))dlsym(RTLD_NEXT, "close");
-    return real(fd);
-}
-
-int fdatasync(int fd) { return recorded("fdatasync", fd); }
-int fsync(int fd) { return recorded("fsync", fd); }
-"#;
+const SOURCE: &str = include_str!("sync_shim.c");
 
 /// Compiles a library for `LD_PRELOAD`, unless this or another test process has done so, and
 /// returns where it is: among the compiled tests, under a name that follows from its text.
@@ -278,6 +125,14 @@ impl SyncShim {
         vec![
             ("LD_PRELOAD".into(), self.library.display().to_string()),
             ("STRATA_SYNC_STALL".into(), file.display().to_string()),
+        ]
+    }
+
+    /// The variables that load it into a process, with one of the settings above.
+    pub fn with(&self, name: &str, value: impl ToString) -> [(String, String); 2] {
+        [
+            ("LD_PRELOAD".into(), self.library.display().to_string()),
+            (name.into(), value.to_string()),
         ]
     }
 
@@ -407,24 +262,23 @@ os.fdatasync(fd)
     fn the_shim_slows_the_syncs_of_a_raft_engine_alone() {
         const DELAY: Duration = Duration::from_millis(700);
         let folder = tempfile::tempdir().unwrap();
-        let took = |name: &str| {
+        let took = |name: &str, delay| {
             let file = folder.path().join(name);
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             let begun = std::time::Instant::now();
             let output = Command::new("dd")
                 .args(["if=/dev/zero", "bs=10", "count=1", "conv=fdatasync"])
                 .arg(format!("of={}", file.display()))
-                .envs(SyncShim::build().slow_environment(DELAY))
+                .envs(SyncShim::build().slow_environment(delay))
                 .output()
                 .unwrap();
             assert!(output.status.success(), "{output:?}");
             begun.elapsed()
         };
-        assert!(took("raft/000004.log") >= DELAY);
-        assert!(took("raftdb/000004.log") >= DELAY);
-        // A busy machine may be slow by itself: one of many tries is fast.
+        assert!(took("raft/000004.log", DELAY) >= DELAY);
+        assert!(took("raftdb/000004.log", DELAY) >= DELAY);
         for other in ["kv/000004.log", "raftdb/000004.sst", "raft/log/IDENT"] {
-            let fast = (0..20).any(|_| took(other) < DELAY);
+            let fast = took(other, crate::DEADLINE) < crate::DEADLINE;
             assert!(fast, "{other} is slowed");
         }
     }

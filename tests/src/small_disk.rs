@@ -33,6 +33,9 @@ impl SmallDisk {
             at.display()
         );
         let mut command = Command::new("unshare");
+        if !is_root() {
+            command.arg("--map-root-user");
+        }
         command
             .args(["--mount", "sh", "-c", &script])
             .stdin(Stdio::null())
@@ -43,7 +46,7 @@ impl SmallDisk {
         let stdout = holder.stdout.as_mut().expect("stdout is a pipe");
         stdout
             .read_exact(&mut first_line)
-            .expect("a disk is mounted (this needs the right to mount)");
+            .expect("a disk is mounted (this needs root or user namespaces)");
         assert_eq!(&first_line, b"mounted\n");
         Self {
             holder,
@@ -54,7 +57,12 @@ impl SmallDisk {
     /// Words in front of a command by which it sees this disk.
     pub fn enter(&self) -> Vec<String> {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.holder.id());
-        vec!["nsenter".into(), namespace]
+        let mut words = vec!["nsenter".into(), namespace];
+        if !is_root() {
+            words.push(format!("--user=/proc/{}/ns/user", self.holder.id()));
+            words.push("--preserve-credentials".into());
+        }
+        words
     }
 
     /// Where the test finds the disk's files.
@@ -86,7 +94,8 @@ impl SmallDisk {
         let words = self.enter();
         let status = Command::new(&words[0])
             .args(&words[1..])
-            .args(["mount", "-o", &format!("remount,size={bytes}")])
+            .args(["mount", "--options-mode=ignore", "-o"])
+            .arg(format!("remount,size={bytes}"))
             .arg(&self.at)
             .status();
         assert!(
@@ -113,21 +122,31 @@ impl SmallDisk {
     pub fn fill_but(&self, bytes: u64) {
         let path = self.path().join(FILLER);
         let mut file = std::fs::File::create(&path).expect("the filler is made");
-        let mut written = 0;
+        if bytes > 0 {
+            // Never completely, even for a moment: that would end a node that is writing.
+            let disk = nix::sys::statvfs::fstatvfs(&file).expect("the free space is known");
+            let length = (disk.blocks_available() * disk.fragment_size()).saturating_sub(bytes);
+            std::io::copy(&mut std::io::repeat(0).take(length), &mut file)
+                .expect("the filler fits");
+            return;
+        }
         for step in STEPS {
             let block = vec![0; step];
             loop {
                 match file.write(&block) {
                     Ok(0) => break,
-                    Ok(count) => written += count as u64,
+                    Ok(_) => {}
                     Err(error) if error.kind() == ErrorKind::StorageFull => break,
                     Err(error) => panic!("{}: {error}", path.display()),
                 }
             }
         }
-        file.set_len(written.saturating_sub(bytes))
-            .expect("the filler is cut");
     }
+}
+
+fn is_root() -> bool {
+    // SAFETY: the call has no preconditions.
+    unsafe { libc::geteuid() == 0 }
 }
 
 impl Drop for SmallDisk {

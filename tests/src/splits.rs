@@ -6,7 +6,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use strata_client::{Options, RawClient, RegionInfo, Scan};
 use tokio::task::JoinHandle;
@@ -20,7 +20,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Splits a region again and again, until it is stopped.
 pub struct Splits {
     stop: Arc<AtomicBool>,
-    task: JoinHandle<usize>,
+    task: JoinHandle<()>,
+    done: Arc<AtomicUsize>,
 }
 
 impl Splits {
@@ -40,8 +41,19 @@ impl Splits {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         let stop = Arc::new(AtomicBool::new(false));
-        let task = tokio::spawn(run(client, random, pause, stop.clone()));
-        Self { stop, task }
+        let done = Arc::new(AtomicUsize::new(0));
+        let task = tokio::spawn(run(client, random, pause, stop.clone(), done.clone()));
+        Self { stop, task, done }
+    }
+
+    /// Waits for `more` further splits.
+    ///
+    /// # Panics
+    /// After [`DEADLINE`].
+    pub async fn wait_for(&self, more: usize) {
+        let count = || self.done.load(Ordering::Relaxed);
+        let goal = count() + more;
+        crate::eventually_sync("splits", || (count() >= goal).then_some(()).ok_or(count())).await;
     }
 
     /// Ends; returns how many splits there were after the first.
@@ -51,7 +63,8 @@ impl Splits {
     pub async fn stop(mut self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         let task = &mut self.task;
-        task.await.expect("regions are split to the end")
+        task.await.expect("regions are split to the end");
+        self.done.load(Ordering::Relaxed)
     }
 
     /// Ends; there was at least one split after the first.
@@ -74,15 +87,16 @@ async fn run(
     mut random: ChaCha8Rng,
     pause: Duration,
     stop: Arc<AtomicBool>,
-) -> usize {
-    let mut done = 0;
+    done: Arc<AtomicUsize>,
+) {
     tokio::time::sleep(pause).await;
     while !stop.load(Ordering::Relaxed) {
         // Nodes may be down, and regions may have changed: there will be others.
         match split_one(&client, &mut random).await {
             Ok(()) => {
-                done += 1;
-                tokio::time::sleep(pause).await;
+                // On a slow machine, ever more regions would slow the test down ever more.
+                let earlier = done.fetch_add(1, Ordering::Relaxed) as u32;
+                tokio::time::sleep(pause * (1 + earlier / 10).pow(2)).await;
             }
             Err(error) => {
                 println!("no split: {error}");
@@ -90,7 +104,6 @@ async fn run(
             }
         }
     }
-    done
 }
 
 async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<(), String> {

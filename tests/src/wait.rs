@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Longest time that a test waits for one condition.
-pub const DEADLINE: Duration = Duration::from_secs(60);
+/// Longest time that a test waits for one condition. It only detects a hang.
+pub const DEADLINE: Duration = Duration::from_secs(120);
 
 const PAUSE: Duration = Duration::from_millis(20);
 

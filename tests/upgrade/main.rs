@@ -1,18 +1,22 @@
-//! From the first release to this version, node by node, while clients write.
+//! From a release to this version, node by node, while clients write. Each test needs the binary of its
+//! release in `STRATA_RELEASED`.
+
+mod latest;
 
 use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use rand::{RngCore as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
+use strata_client::Error;
 use strata_tests::{
     Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, eventually, eventually_sync, strata,
 };
 
-/// The program of the first release.
+/// The binary of the release.
 fn released() -> PathBuf {
     let path = std::env::var_os("STRATA_RELEASED");
-    path.expect("run by `make test-upgrade`, which builds the first release")
+    path.expect("run by `make test-upgrade` or `make soak`, which build the release")
         .into()
 }
 
@@ -36,10 +40,8 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     for n in 0..64 {
         let mut value = vec![0; 32 << 10];
         random.fill_bytes(&mut value);
-        client
-            .put(format!("large/{n:03}").as_bytes(), value)
-            .await
-            .unwrap();
+        let key = format!("large/{n:03}");
+        eventually("a large put", || client.put(key.as_bytes(), value.clone())).await;
     }
     let regions = async || {
         let found = eventually("regions", || client.scheduler().all_regions()).await;
@@ -49,7 +51,13 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     for id in cluster.ids() {
         assert_eq!(regions().await, before);
         // A store of the first release would refuse it when it applies it, and the others not.
-        let refusal = client.put(b"", "early").await.unwrap_err();
+        let refusal = eventually("the empty key to be refused", || async {
+            match client.put(b"", "early").await.unwrap_err() {
+                error @ (Error::Exhausted { .. } | Error::Unknown { .. }) => Err(error),
+                refusal => Ok(refusal),
+            }
+        })
+        .await;
         assert!(refusal.to_string().contains("empty"), "{refusal}");
         cluster.stop(id, Signal::SIGTERM).await;
         let spec = cluster.spec_mut(id);
@@ -67,15 +75,18 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
             b"",
         )
     };
-    eventually_sync("the cluster to be at level 2", || {
-        let status: serde_json::Value = serde_json::from_str(&status().stdout).unwrap();
-        (status["level"] == 2).then_some(()).ok_or(status)
+    eventually_sync("the cluster to be at level 3", || {
+        // The command prints no JSON if it times out during an election.
+        let status: serde_json::Value = serde_json::from_str(&status().stdout).unwrap_or_default();
+        (status["level"] == 3).then_some(()).ok_or(status)
     })
     .await;
     // The store that leads the first region hears of it with its next report.
     eventually("the empty key to be written", || client.put(b"", "value")).await;
     assert_eq!(
-        client.get(b"").await.unwrap().as_deref(),
+        eventually("the empty key to be read", || client.get(b""))
+            .await
+            .as_deref(),
         Some(&b"value"[..])
     );
     eventually("the region to be split", async || {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"fmt"
@@ -22,8 +23,9 @@ const (
 	benchTime    = 10 * time.Second
 )
 
-// load writes and reads until a line comes in. Each writer has keys of its own, so that every read
+// load writes and reads until told to stop. Each writer has keys of its own, so that every read
 // must find what was written last; what the cluster goes through meanwhile is the client's to hide.
+// It prints "under load" after its first calls, and after more calls for each input line "progress".
 func load(ctx context.Context, client *rawkv.Client) {
 	var stop atomic.Bool
 	var calls, slowest atomic.Int64
@@ -55,13 +57,17 @@ func load(ctx context.Context, client *rawkv.Client) {
 			}
 		})
 	}
-	for calls.Load() < loadWriters*keysPerWriter {
-		time.Sleep(time.Millisecond)
+	input := bufio.NewScanner(os.Stdin)
+	for {
+		for goal := calls.Load() + loadWriters*keysPerWriter; calls.Load() < goal; {
+			time.Sleep(time.Millisecond)
+		}
+		fmt.Println("under load")
+		expect(input.Scan(), "the input ended without a stop")
+		if input.Text() != "progress" {
+			break
+		}
 	}
-	fmt.Println("under load")
-	line := make([]byte, 1)
-	_, err := os.Stdin.Read(line)
-	check(err, "wait for the end")
 	stop.Store(true)
 	writers.Wait()
 	fmt.Printf("no error in %d calls, the slowest took %v\n",

@@ -6,6 +6,7 @@
 //
 // calls-router and calls-v2 make the same calls in another way: see options.go. Where the environment
 // names certificates, as it does for strata, connections are under TLS.
+// BACKOFF_WEIGHT sets the client's retry budget, in multiples of 20 seconds.
 // A line is printed for each step. The client logs to the same output.
 package main
 
@@ -13,15 +14,22 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 
 	"github.com/tikv/client-go/v2/config"
+	"github.com/tikv/client-go/v2/kv"
 	"github.com/tikv/client-go/v2/rawkv"
 )
 
 func main() {
 	if len(os.Args) < 3 {
 		fail("usage: %s calls|load|bench PD...", os.Args[0])
+	}
+	if text := os.Getenv("BACKOFF_WEIGHT"); text != "" {
+		weight, err := strconv.Atoi(text)
+		check(err, "BACKOFF_WEIGHT")
+		kv.DefaultVars.BackOffWeight = weight
 	}
 	ctx := context.Background()
 	what, way, _ := strings.Cut(os.Args[1], "-")

@@ -6,7 +6,9 @@ use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use strata_tests::{ClientProgram, Cluster, ClusterOptions, Splits, client_folder, has_tools};
+use strata_tests::{
+    ClientProgram, Cluster, ClusterOptions, Splits, client_folder, eventually, has_tools, is_soak,
+};
 
 /// The newest client in all ways in which it looks for regions and keys, and the older one as it is.
 const CALLS: [(&str, &str); 4] = [
@@ -56,6 +58,10 @@ async fn caller(version: &str) -> PathBuf {
 fn start(program: &Path, name: &str, what: &str, cluster: &Cluster) -> ClientProgram {
     let mut command = Command::new(program);
     command.arg(what).args(cluster.endpoints());
+    if !is_soak() {
+        // Five times the default retry budget, so that exhausting it means a hang.
+        command.env("BACKOFF_WEIGHT", "10");
+    }
     if cluster.security.is_some() {
         let files = cluster.certificates();
         command
@@ -67,19 +73,25 @@ fn start(program: &Path, name: &str, what: &str, cluster: &Cluster) -> ClientPro
 }
 
 /// A cluster of which a region is split every second.
-async fn cluster() -> (Cluster, Splits) {
-    cluster_with(Duration::from_secs(1)).await
+async fn cluster(options: ClusterOptions) -> (Cluster, Splits) {
+    cluster_with(options, Duration::from_secs(1)).await
 }
 
 /// A cluster of which a region is split after each pause.
-async fn cluster_with(pause: Duration) -> (Cluster, Splits) {
+async fn cluster_with(options: ClusterOptions, pause: Duration) -> (Cluster, Splits) {
     let options = ClusterOptions {
         regions: Some(REGIONS),
-        ..ClusterOptions::default()
+        ..options
     };
     let cluster = Cluster::start_with(options).await;
     let splits = Splits::start(cluster.endpoints(), pause, 1).await;
     (cluster, splits)
+}
+
+/// Waits until the load has completed more calls.
+async fn progress(load: &mut ClientProgram) {
+    load.write_line("progress");
+    load.wait_for_line("under load").await;
 }
 
 #[tokio::test]
@@ -87,9 +99,10 @@ async fn go_every_raw_call_and_its_limits() {
     if !has_tools("Go", &["go"]) {
         return;
     }
+    let _lock = ClientProgram::lock("go");
     for (version, what) in CALLS {
         let program = caller(version).await;
-        let (mut cluster, splits) = cluster().await;
+        let (mut cluster, splits) = cluster(ClusterOptions::default().stable()).await;
         let mut calls = start(&program, &format!("go-{version}-{what}"), what, &cluster);
         let right = calls.wait_for_line("all calls are right");
         match version {
@@ -98,6 +111,10 @@ async fn go_every_raw_call_and_its_limits() {
             _ => right.await,
         };
         calls.succeeded().await;
+        // Whether a split completes before the calls do depends on timing.
+        if !is_soak() {
+            splits.wait_for(1).await;
+        }
         splits.happened().await;
     }
 }
@@ -109,20 +126,47 @@ async fn go_sees_no_error_while_all_nodes_restart_and_a_leader_is_killed() {
     if !has_tools("Go", &["go"]) {
         return;
     }
+    let _lock = ClientProgram::lock("go");
     let program = caller("new").await;
-    let (mut cluster, splits) = cluster().await;
+    let (mut cluster, splits) = cluster(ClusterOptions::default()).await;
     let mut load = start(&program, "go-load", "load", &cluster);
     load.wait_for_line("under load").await;
     for id in cluster.ids() {
         cluster.stop(id, Signal::SIGTERM).await;
         cluster.start_node(id);
         cluster.wait_ready().await;
+        progress(&mut load).await;
     }
     // With so many regions each node leads some.
     cluster.kill(1);
     cluster.start_node(1);
     cluster.wait_ready().await;
+    progress(&mut load).await;
+    splits.wait_for(1).await;
     splits.happened().await;
+    load.write_line("stop");
+    load.wait_for_line("no error in ").await;
+    load.succeeded().await;
+}
+
+#[tokio::test]
+async fn go_sees_no_error_while_every_node_is_replaced() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = caller("new").await;
+    let mut cluster = Cluster::start_with(ClusterOptions {
+        nodes: 1,
+        regions: Some(12),
+        ..ClusterOptions::default()
+    })
+    .await;
+    let mut load = start(&program, "go-replace", "load", &cluster);
+    load.wait_for_line("under load").await;
+    cluster.grow_and_drain().await;
+    cluster.retire_drained().await;
+    progress(&mut load).await;
     load.write_line("stop");
     load.wait_for_line("no error in ").await;
     load.succeeded().await;
@@ -134,6 +178,7 @@ async fn go_sees_no_error_under_tls_while_a_node_restarts() {
     if !has_tools("Go", &["go"]) {
         return;
     }
+    let _lock = ClientProgram::lock("go");
     let program = caller("new").await;
     let mut cluster = Cluster::start_with(ClusterOptions {
         tls: true,
@@ -145,6 +190,7 @@ async fn go_sees_no_error_under_tls_while_a_node_restarts() {
     cluster.stop(2, Signal::SIGTERM).await;
     cluster.start_node(2);
     cluster.wait_ready().await;
+    progress(&mut load).await;
     load.write_line("stop");
     load.wait_for_line("no error in ").await;
     load.succeeded().await;
@@ -156,7 +202,8 @@ async fn go_example_runs() {
     if !has_tools("Go", &["go"]) {
         return;
     }
-    let (cluster, _splits) = cluster().await;
+    let _lock = ClientProgram::lock("go");
+    let (cluster, _splits) = cluster(ClusterOptions::default()).await;
     let file = source("go").join("example/main.go");
     let text = std::fs::read_to_string(&file).unwrap();
     let (there, here) = ("127.0.0.1:2379", cluster.address(1));
@@ -179,13 +226,17 @@ async fn go_ycsb_runs_every_workload_without_an_error() {
     if !has_tools("Go", &["go"]) {
         return;
     }
+    let _lock = ClientProgram::lock("go");
     const PACKAGE: &str = "github.com/pingcap/go-ycsb";
     let program = build("ycsb", "ycsb", &[], &format!("{PACKAGE}/cmd/go-ycsb")).await;
     let found = go("ycsb", &["list", "-m", "-f", "{{.Dir}}", PACKAGE]).output();
     let folder = String::from_utf8(found.unwrap().stdout).unwrap();
     let workloads = Path::new(folder.trim()).join("workloads");
-    // All workloads together take two seconds on a fast machine.
-    let (cluster, splits) = cluster_with(Duration::from_millis(100)).await;
+    let (cluster, splits) = cluster_with(
+        ClusterOptions::default().stable(),
+        Duration::from_millis(100),
+    )
+    .await;
     let run = async |what: &str, workload: char| {
         let name = format!("go-ycsb-{what}-{workload}");
         let mut command = Command::new(&program);
@@ -202,8 +253,23 @@ async fn go_ycsb_runs_every_workload_without_an_error() {
         assert!(!output.contains("ERROR"), "{name}:\n{output}");
     };
     run("load", 'a').await;
+    let client = cluster.client().await;
+    let regions = async || {
+        let found = eventually("regions", || client.scheduler().all_regions()).await;
+        found.len()
+    };
+    let before = regions().await;
     for workload in WORKLOADS {
         run("run", workload).await;
     }
-    splits.happened().await;
+    // A fast machine may finish all workloads between two splits.
+    eventually("a split under load", || async {
+        if regions().await > before {
+            return Ok(());
+        }
+        run("run", 'a').await;
+        Err(before)
+    })
+    .await;
+    splits.stop().await;
 }

@@ -1,4 +1,4 @@
-//! The official Java client against a real cluster, with its own settings: every raw call, and load
+//! The official Java client against a real cluster: every raw call, and load
 //! while nodes are restarted and killed, of which its user must see no error.
 //!
 //! The programs are in `src/`; `Example.java` is the one in the README.
@@ -9,10 +9,24 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, Splits, client_folder, eventually, has_tools,
+    ClientProgram, Cluster, ClusterOptions, Splits, client_folder, eventually, has_tools, is_soak,
 };
 
 const REGIONS: u64 = 50;
+
+/// Timeouts that outlast a stalled process. By default the client resends a request after 200 ms, gives up
+/// after 2 s, and considers a store dead if a health check takes 100 ms. The first value cannot be much
+/// larger: the client retries a dead scheduler for twice that time before it tries another node.
+const LONG_TIMEOUTS: [&str; 8] = [
+    "-Dtikv.grpc.timeout_in_ms=3000ms",
+    "-Dtikv.grpc.forward_timeout_in_ms=3000ms",
+    "-Dtikv.grpc.health_check_timeout=3000",
+    "-Dtikv.grpc.keepalive_timeout=60",
+    "-Dtikv.grpc.warm_up_timeout_in_ms=60000ms",
+    "-Dtikv.rawkv.default_backoff_in_ms=60000",
+    "-Dtikv.rawkv.read_timeout_in_ms=60000",
+    "-Dtikv.rawkv.write_timeout_in_ms=60000",
+];
 
 /// The programs, ready to run; `None` where the tools for them are missing.
 async fn build() -> Option<PathBuf> {
@@ -23,19 +37,32 @@ async fn build() -> Option<PathBuf> {
     // Asked for at run time: one target folder may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let project = PathBuf::from(package).join("clients/java/pom.xml");
+    let sources = std::fs::read_dir(project.with_file_name("src")).unwrap();
+    let mut files: Vec<_> = sources.map(|entry| entry.unwrap().path()).collect();
+    files.push(project.clone());
+    files.sort();
+    let inputs: Vec<_> = files
+        .iter()
+        .map(|file| std::fs::read(file).unwrap())
+        .collect();
     let mut maven = Command::new("mvn");
     maven
         .args(["--batch-mode", "--quiet", "--file"])
         .arg(project)
         .arg(format!("-Doutput={}", folder.display()))
         .arg("compile");
-    ClientProgram::run("java-build", maven).await;
+    ClientProgram::build("java", inputs, vec![maven]).await;
     Some(folder)
 }
 
 /// Starts one of the programs with the addresses of all nodes.
 fn start(name: &str, folder: &std::path::Path, cluster: &Cluster, words: &[&str]) -> ClientProgram {
     let mut java = Command::new("java");
+    // The programs are too short-lived to repay the optimising compiler and a parallel collector.
+    java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+    if !is_soak() {
+        java.args(LONG_TIMEOUTS);
+    }
     if cluster.security.is_some() {
         let files = cluster.certificates();
         java.arg("-Dtikv.tls_enable=true")
@@ -58,10 +85,10 @@ fn start(name: &str, folder: &std::path::Path, cluster: &Cluster, words: &[&str]
 }
 
 /// A cluster of which a region is split every second.
-async fn cluster_of_many_regions() -> (Cluster, Splits) {
+async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
     let options = ClusterOptions {
         regions: Some(REGIONS),
-        ..ClusterOptions::default()
+        ..options
     };
     let cluster = Cluster::start_with(options).await;
     let splits = Splits::start(cluster.endpoints(), Duration::from_secs(1), 1).await;
@@ -70,10 +97,11 @@ async fn cluster_of_many_regions() -> (Cluster, Splits) {
 
 #[tokio::test]
 async fn every_raw_call_is_answered_right() {
+    let _lock = ClientProgram::lock("java");
     let Some(folder) = build().await else {
         return;
     };
-    let (mut cluster, splits) = cluster_of_many_regions().await;
+    let (mut cluster, splits) = cluster_of_many_regions(ClusterOptions::default().stable()).await;
     let mut example = start("Example", &folder, &cluster, &[]);
     example.wait_for_line("hello").await;
     example.succeeded().await;
@@ -86,18 +114,23 @@ async fn every_raw_call_is_answered_right() {
     let right = calls.wait_for_line("all calls are right");
     cluster.while_restarting(right).await;
     calls.succeeded().await;
+    // Whether a split completes before the calls do depends on timing.
+    if !is_soak() {
+        splits.wait_for(1).await;
+    }
     splits.happened().await;
 }
 
 #[tokio::test]
 async fn every_raw_call_is_answered_right_under_tls() {
+    let _lock = ClientProgram::lock("java");
     let Some(folder) = build().await else {
         return;
     };
     let mut cluster = Cluster::start_with(ClusterOptions {
         regions: Some(REGIONS),
         tls: true,
-        ..ClusterOptions::default()
+        ..ClusterOptions::default().stable()
     })
     .await;
     let mut calls = start("Calls", &folder, &cluster, &[&REGIONS.to_string()]);
@@ -108,10 +141,11 @@ async fn every_raw_call_is_answered_right_under_tls() {
 
 #[tokio::test]
 async fn user_sees_no_error_while_all_nodes_are_restarted() {
+    let _lock = ClientProgram::lock("java");
     let Some(folder) = build().await else {
         return;
     };
-    let (mut cluster, splits) = cluster_of_many_regions().await;
+    let (mut cluster, splits) = cluster_of_many_regions(ClusterOptions::default()).await;
     let mut load = start("Load", &folder, &cluster, &[]);
     load.wait_for_line("progress ").await;
     for id in cluster.ids() {
@@ -123,6 +157,7 @@ async fn user_sees_no_error_while_all_nodes_are_restarted() {
         load.write_line("progress");
         load.wait_for_line("progress ").await;
     }
+    splits.wait_for(1).await;
     splits.happened().await;
     load.write_line("stop");
     load.wait_for_line("stopped").await;
@@ -131,10 +166,11 @@ async fn user_sees_no_error_while_all_nodes_are_restarted() {
 
 #[tokio::test]
 async fn user_sees_no_error_when_the_scheduler_or_a_leader_is_killed() {
+    let _lock = ClientProgram::lock("java");
     let Some(folder) = build().await else {
         return;
     };
-    let (mut cluster, splits) = cluster_of_many_regions().await;
+    let (mut cluster, splits) = cluster_of_many_regions(ClusterOptions::default()).await;
     let client = cluster.client().await;
     // The client goes to the scheduler's leader as soon as it starts, and stays there.
     let scheduler = scheduler_leader(&client).await;
@@ -152,7 +188,31 @@ async fn user_sees_no_error_when_the_scheduler_or_a_leader_is_killed() {
     })
     .await;
     kill_under_load(&mut cluster, &mut load, leader).await;
+    splits.wait_for(1).await;
     splits.happened().await;
+    load.write_line("stop");
+    load.wait_for_line("stopped").await;
+    load.succeeded().await;
+}
+
+#[tokio::test]
+async fn user_sees_no_error_while_every_node_is_replaced() {
+    let _lock = ClientProgram::lock("java");
+    let Some(folder) = build().await else {
+        return;
+    };
+    let mut cluster = Cluster::start_with(ClusterOptions {
+        nodes: 1,
+        regions: Some(12),
+        ..ClusterOptions::default()
+    })
+    .await;
+    let mut load = start("Load", &folder, &cluster, &[]);
+    load.wait_for_line("progress ").await;
+    cluster.grow_and_drain().await;
+    cluster.retire_drained().await;
+    load.write_line("progress");
+    load.wait_for_line("progress ").await;
     load.write_line("stop");
     load.wait_for_line("stopped").await;
     load.succeeded().await;

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use strata_tests::{ClientProgram, Cluster, ClusterOptions, Splits, client_folder, has_tools};
+use strata_tests::{
+    ClientProgram, Cluster, ClusterOptions, Splits, client_folder, has_tools, is_soak,
+};
 
 const REGIONS: u64 = 50;
 
@@ -23,24 +25,27 @@ async fn python() -> Option<PathBuf> {
     let folder = client_folder("python");
     let mut make = Command::new("python3");
     make.args(["-m", "venv"]).arg(&folder);
-    ClientProgram::run("python-venv", make).await;
     let python = folder.join("bin/python");
     let mut install = Command::new(&python);
     install
         .args(["-m", "pip", "install", "--quiet", "--requirement"])
         .arg(source("requirements.txt"));
-    ClientProgram::run("python-install", install).await;
+    let version = Command::new("python3").arg("--version").output().unwrap();
+    let requirements = std::fs::read(source("requirements.txt")).unwrap();
+    let inputs = (version.stdout, requirements);
+    ClientProgram::build("python", inputs, vec![make, install]).await;
     Some(python)
 }
 
 #[tokio::test]
 async fn python_every_raw_call_and_the_example() {
+    let _lock = ClientProgram::lock("python");
     let Some(python) = python().await else {
         return;
     };
     let options = ClusterOptions {
         regions: Some(REGIONS),
-        ..ClusterOptions::default()
+        ..ClusterOptions::default().stable()
     };
     let cluster = Cluster::start_with(options).await;
     let splits = Splits::start(cluster.endpoints(), Duration::from_secs(1), 1).await;
@@ -59,6 +64,10 @@ async fn python_every_raw_call_and_the_example() {
         let mut calls = start(client, "calls.py", &[client]);
         calls.wait_for_line("all calls are right").await;
         calls.succeeded().await;
+    }
+    // Whether a split completes before the calls do depends on timing.
+    if !is_soak() {
+        splits.wait_for(1).await;
     }
     splits.happened().await;
 }

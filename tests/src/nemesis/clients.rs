@@ -30,7 +30,7 @@ use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_sim::history::{Action, Outcome};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 /// How long a set of shared keys is in use.
 const GENERATION: Duration = Duration::from_secs(3);
@@ -42,7 +42,7 @@ const GROUP_KEYS: [&str; 3] = ["a", "b", "c"];
 /// Pause of a client between two operations.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Longest time of one operation. A clerk repeats within it.
-const OPERATION_TIME: Duration = Duration::from_secs(3);
+pub(super) const OPERATION_TIME: Duration = Duration::from_secs(3);
 /// A direct reader waits longer than any store is stopped.
 const DIRECT_TIME: Duration = Duration::from_secs(20);
 const DIRECT_PAUSE: Duration = Duration::from_millis(20);
@@ -338,7 +338,7 @@ impl Client {
 }
 
 /// One read through the client.
-pub(super) async fn read(client: &RawClient, recorder: &Recorder, number: u64, key: &Bytes) {
+async fn read(client: &RawClient, recorder: &Recorder, number: u64, key: &Bytes) {
     let id = recorder.invoke(number, key, Action::Get);
     match client.get(key).await {
         Ok(seen) => recorder.complete(id, Outcome::Value(seen)),
@@ -364,38 +364,67 @@ async fn read_directly(store: u64, address: String, common: Common, seed: u64) {
             None => common.register(place),
             Some(place) => common.list(place),
         };
-        let peers = &info.region.peers;
-        let Some(peer) = peers.iter().find(|peer| peer.store_id == store) else {
+        let Some(request) = get_request(info, store, key, random.random()) else {
             continue;
         };
-        let mut request = tonic::Request::new(kvrpcpb::RawGetRequest {
-            context: Some(kvrpcpb::Context {
-                region_id: info.region.id,
-                region_epoch: info.region.region_epoch,
-                peer: Some(*peer),
-                replica_read: random.random(),
-                ..Default::default()
-            }),
-            key: key.clone(),
-            ..Default::default()
-        });
-        request.set_timeout(DIRECT_TIME);
-        let (recorder, mut client) = (common.recorder.clone(), TikvClient::new(channel.clone()));
+        let (recorder, channel) = (common.recorder.clone(), channel.clone());
         reads.spawn(async move {
-            let id = recorder.invoke(DIRECT_CLIENT + store, &key, Action::Get);
-            let answer = tokio::time::timeout(DIRECT_TIME, client.raw_get(request)).await;
-            match answer.map(|answer| answer.map(tonic::Response::into_inner)) {
-                Ok(Ok(answer)) if answer.region_error.is_none() && answer.error.is_empty() => {
-                    let value = (!answer.not_found).then_some(answer.value);
-                    recorder.complete(id, Outcome::Value(value));
-                }
-                _ => recorder.retract(id),
-            }
+            let number = DIRECT_CLIENT + store;
+            // Refusals and timeouts are expected during faults.
+            let _ = read_replica(channel, &recorder, number, request, DIRECT_TIME).await;
             drop(permit);
         });
     }
     // Reads that are still under way are not waited for.
     reads.detach_all();
+}
+
+/// A get for the region's replica on `store`, if it has one.
+pub(super) fn get_request(
+    info: &RegionInfo,
+    store: u64,
+    key: Bytes,
+    replica_read: bool,
+) -> Option<kvrpcpb::RawGetRequest> {
+    let peers = &info.region.peers;
+    let peer = peers.iter().find(|peer| peer.store_id == store)?;
+    Some(kvrpcpb::RawGetRequest {
+        context: Some(kvrpcpb::Context {
+            region_id: info.region.id,
+            region_epoch: info.region.region_epoch,
+            peer: Some(*peer),
+            replica_read,
+            ..Default::default()
+        }),
+        key,
+        ..Default::default()
+    })
+}
+
+/// Sends one get without routing or retries, and records it if it is served.
+pub(super) async fn read_replica(
+    channel: Channel,
+    recorder: &Recorder,
+    number: u64,
+    request: kvrpcpb::RawGetRequest,
+    timeout: Duration,
+) -> Result<Option<Bytes>, String> {
+    let id = recorder.invoke(number, &request.key, Action::Get);
+    let mut request = tonic::Request::new(request);
+    request.set_timeout(timeout);
+    let mut client = TikvClient::new(channel);
+    let answer = tokio::time::timeout(timeout, client.raw_get(request)).await;
+    match answer.map(|answer| answer.map(tonic::Response::into_inner)) {
+        Ok(Ok(answer)) if answer.region_error.is_none() && answer.error.is_empty() => {
+            let value = (!answer.not_found).then_some(answer.value);
+            recorder.complete(id, Outcome::Value(value.clone()));
+            Ok(value)
+        }
+        other => {
+            recorder.retract(id);
+            Err(format!("{other:?}"))
+        }
+    }
 }
 
 /// Takes timestamps one after the other.

@@ -1,12 +1,12 @@
 //! The checks at the end of a run.
 
 use super::Nemesis;
-use super::clients::read;
 use crate::{DEADLINE, eventually_sync, strata};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 use strata_client::RawClient;
+use strata_sim::history::{Action, Outcome};
 use strata_sim::linearizability;
 
 /// Client of the reads at the end.
@@ -44,6 +44,15 @@ impl Nemesis {
     /// # Panics
     /// When the cluster does not answer in time.
     pub async fn judge(&mut self) -> Vec<String> {
+        // Without these the checks below would pass vacuously.
+        eventually_sync("acknowledged writes and calls on several keys", || {
+            let counts = [
+                self.recorder.acknowledged().len(),
+                self.recorder.several_keys(),
+            ];
+            (!counts.contains(&0)).then_some(()).ok_or(counts)
+        })
+        .await;
         if let Some(clients) = self.clients.take() {
             clients.stop().await;
         }
@@ -51,7 +60,6 @@ impl Nemesis {
         let client = self.cluster.client().await;
         let mut findings = self.recorder.unexpected();
         let acknowledged = self.recorder.acknowledged();
-        assert!(!acknowledged.is_empty(), "nothing was acknowledged");
         let missing =
             crate::eventually("acknowledged writes", || acknowledged.missing(&client)).await;
         if !missing.is_empty() {
@@ -77,10 +85,6 @@ impl Nemesis {
             acknowledged.len(),
             self.recorder.errors()
         );
-        assert!(
-            self.recorder.several_keys() > 0,
-            "no scan, batch or removal of a range was answered"
-        );
         if let Err(fault) = linearizability::check(&history) {
             findings.push(fault.to_string());
         }
@@ -103,7 +107,9 @@ impl Nemesis {
             .flat_map(|operation| operation.touches.iter().map(|touch| touch.key.clone()))
             .collect();
         for key in keys {
-            read(client, &self.recorder, LAST_READS, &key).await;
+            let id = self.recorder.invoke(LAST_READS, &key, Action::Get);
+            let seen = crate::eventually("a final read", || client.get(&key)).await;
+            self.recorder.complete(id, Outcome::Value(seen));
         }
     }
 

@@ -11,11 +11,13 @@
 //!                 their checksums too, on the folders of the stopped nodes
 //! ```
 //!
-//! All random choices come from one seed, which is printed; `NEMESIS_SEED` sets it. The seed repeats the
-//! faults, but not the run, as the machine schedules the processes.
+//! All random choices come from one seed, which is printed. It is fixed, except in the soak tier;
+//! `NEMESIS_SEED` overrides it. The seed repeats the faults, but not the run, as the machine schedules the
+//! processes.
 
 mod clients;
 mod judge;
+mod probe;
 mod recorder;
 mod together;
 
@@ -27,6 +29,7 @@ use clients::Clients;
 pub use clients::ClientsOptions;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+pub use probe::Probe;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -38,6 +41,8 @@ use tempfile::TempDir;
 
 /// Variable that sets the seed.
 const SEED: &str = "NEMESIS_SEED";
+/// The seed outside the soak tier.
+const FIXED_SEED: u64 = 1;
 /// Threads of the test beside its own; the nodes need the machine.
 const THREADS: usize = 2;
 /// Regions of a new cluster that hold user data.
@@ -141,14 +146,14 @@ where
 }
 
 fn seed() -> u64 {
-    let given = std::env::var(SEED).ok();
-    given.map_or_else(
-        || {
+    match std::env::var(SEED) {
+        Ok(word) => word.parse().expect("a number as seed"),
+        Err(_) if crate::is_soak() => {
             let time = SystemTime::now().duration_since(UNIX_EPOCH);
             time.unwrap_or_default().as_millis() as u64 % 1_000_000_000
-        },
-        |word| word.parse().expect("a number as seed"),
-    )
+        }
+        Err(_) => FIXED_SEED,
+    }
 }
 
 impl Nemesis {

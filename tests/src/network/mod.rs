@@ -51,6 +51,7 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
     }
     match Namespaces::create(nodes) {
         Ok(namespaces) if needs == Needs::Weather && !namespaces.has_netem() => {
+            // Not a skip: proxies inject the same faults, and netem is a kernel option, not a tool.
             println!("network: proxies, as this kernel has no netem");
             None
         }
@@ -60,7 +61,7 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
         }
         Err(reason) => {
             assert_ne!(choice, "namespaces", "{CHOICE}, but: {reason}");
-            println!("network: proxies, as there are no namespaces: {reason}");
+            crate::skip(&format!("no network namespaces, using proxies: {reason}"));
             None
         }
     }

@@ -245,17 +245,14 @@ mod tests {
     use std::net::UdpSocket;
     use std::time::Duration;
 
-    /// Reports a skipped test on stderr directly, as the test harness hides the output of tests that pass.
-    /// For nextest, `success-output` in `.config/nextest.toml` shows it.
+    /// Skips the test, unless namespaces were explicitly requested.
     fn not_tested(reason: &str) {
         assert_ne!(
             std::env::var(super::super::CHOICE).as_deref(),
             Ok("namespaces"),
             "there are no namespaces: {reason}"
         );
-        let line = format!("NOT TESTED, there are no network namespaces here: {reason}\n");
-        let written = std::io::stderr().write_all(line.as_bytes());
-        written.expect("stderr takes a line");
+        crate::skip(&format!("no network namespaces: {reason}"));
     }
 
     /// Runs on a thread in a node's namespace.
@@ -272,17 +269,22 @@ mod tests {
     fn bound(namespaces: &Namespaces, id: u64) -> UdpSocket {
         inside(namespaces, id, || {
             let socket = UdpSocket::bind(format!("10.99.0.{id}:7000")).unwrap();
-            let limit = Some(Duration::from_millis(300));
+            let limit = Some(crate::DEADLINE);
             socket.set_read_timeout(limit).unwrap();
             socket
         })
     }
 
-    /// Whether one of several packets arrives.
+    fn send(sockets: &[UdpSocket], from: usize, to: usize, packet: &[u8]) {
+        let address = format!("10.99.0.{to}:7000");
+        sockets[from - 1].send_to(packet, address).unwrap();
+    }
+
+    /// Sends a packet, and returns whether it is the next one that its target receives.
     fn arrives(sockets: &[UdpSocket], from: usize, to: usize) -> bool {
-        let (source, target) = (&sockets[from - 1], &sockets[to - 1]);
-        source.send_to(b"x", format!("10.99.0.{to}:7000")).unwrap();
-        target.recv_from(&mut [0; 8]).is_ok()
+        send(sockets, from, to, b"open");
+        let mut packet = [0; 4];
+        sockets[to - 1].recv_from(&mut packet).is_ok() && &packet == b"open"
     }
 
     #[test]
@@ -294,7 +296,8 @@ mod tests {
         let sockets = [1, 2, 3].map(|id| bound(&namespaces, id));
         assert!(arrives(&sockets, 1, 2) && arrives(&sockets, 2, 1));
         namespaces.cut(&one_way(1, &[2]));
-        assert!(!arrives(&sockets, 1, 2));
+        // If this packet got through, the last assertion would receive it first.
+        send(&sockets, 1, 2, b"lost");
         assert!(arrives(&sockets, 2, 1) && arrives(&sockets, 1, 3));
         namespaces.cut(&Cuts::new());
         assert!(arrives(&sockets, 1, 2));

@@ -87,7 +87,11 @@ fn nemesis_clock_that_sleeps_is_harmless_without_leases() {
     };
     run_nemesis(options, async |nemesis| {
         for _ in 0..3 {
-            pause_machine_of_leader(nemesis).await;
+            let (leader, probe) = pause_machine_of_leader(nemesis).await;
+            // The read waits for a quorum that it cannot reach. A slow machine cannot make this fail.
+            let read = nemesis.read_probe(&probe, leader);
+            let seen = tokio::time::timeout(Duration::from_secs(1), read).await;
+            assert!(!matches!(seen, Ok(Ok(_))), "a stale read: {seen:?}");
             nemesis.heal().await;
         }
         nemesis.finish().await;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strata_tests::eventually_sync;
 use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
 /// Space that must stay free. With less, leaders refuse writes.
 const RESERVE: u64 = 16 * MIB;
+/// Responses after which a node must have used up the space that its files had preallocated.
+const ANSWERS_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
     let environment = [
@@ -40,10 +41,12 @@ fn nemesis_disk_full_under_load() {
             let follower = nemesis.pick(&others);
             nemesis.fill_disk(follower, 0);
             nemesis.progress(200).await;
-            eventually_sync("the node with the full disk to end", || {
-                nemesis.is_out(follower).then_some(()).ok_or("it runs")
-            })
-            .await;
+            let mut answers = 0;
+            while !nemesis.is_out(follower) {
+                assert!(answers < ANSWERS_MAX, "the node survives a full disk");
+                nemesis.progress(50).await;
+                answers += 50;
+            }
             nemesis.disk(follower).empty();
             nemesis.start_all();
             nemesis.cluster.wait_ready().await;

@@ -1,6 +1,6 @@
 //! kill -9 of random nodes.
 
-use rand::Rng;
+use rand::seq::SliceRandom;
 use std::time::Duration;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 
@@ -8,11 +8,14 @@ use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 #[test]
 fn nemesis_kill_and_restart_of_random_nodes() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
-        for _ in 0..6 {
+        // Every seed covers every case.
+        let mut victims = [1, 1, 2, 2, 3, 3];
+        victims.shuffle(&mut nemesis.random);
+        for count in victims {
             let order = nemesis.shuffled();
-            match nemesis.random.random_range(0..3) {
-                0 => nemesis.kill(order[0]),
-                1 => {
+            match count {
+                1 => nemesis.kill(order[0]),
+                2 => {
                     nemesis.kill(order[0]);
                     nemesis.kill(order[1]);
                 }

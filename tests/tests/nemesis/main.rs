@@ -1,4 +1,4 @@
-//! Faults on real processes under load, one cluster at a time. Each row ends with all checks of
+//! Faults on real processes under load. Each test ends with all checks of
 //! [`strata_tests::nemesis::Nemesis::finish`].
 
 mod clock;

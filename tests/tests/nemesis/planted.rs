@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
-use strata_tests::nemesis::{Nemesis, NemesisOptions, run_nemesis};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use strata_tests::eventually;
+use strata_tests::nemesis::{Nemesis, NemesisOptions, Probe, run_nemesis};
 use strata_tests::network::between;
 
 fn assert_found(findings: &[String], words: &str) {
@@ -82,6 +82,9 @@ fn planted_fault_nemesis_wiped_writes_are_found() {
         }
         nemesis.start_all();
         nemesis.progress(500).await;
+        // The load may overwrite its shared keys before it reads them, which would hide their loss.
+        let probe = nemesis.probe().await;
+        nemesis.write_probe(&probe).await;
         nemesis.kill_all();
         for folder in folders(nemesis) {
             std::fs::remove_dir_all(&folder).unwrap();
@@ -97,42 +100,33 @@ fn planted_fault_nemesis_wiped_writes_are_found() {
     });
 }
 
-/// Stops a leader and its clock, as when its virtual machine is paused. Another node takes over; then the old
-/// leader goes on, cut off from the others.
-pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) {
-    let leader = nemesis.leader().await;
-    nemesis.set_rate(leader, -1_000_000);
-    // Some rounds of heartbeats, each of which renews the lease at that time.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+/// Stops a leader and its clock, as when its virtual machine is paused. Another node takes over and writes a
+/// probe; then the old leader resumes, cut off from the others. Returns the old leader and the probe.
+pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
+    // All clocks stand still until the cut is in place, so the leader cannot learn of a successor.
+    let (leader, probe) = nemesis.freeze_with_leader().await;
     nemesis.pause(leader);
     let others = nemesis.others(&[leader]);
     nemesis.cut("the leader off", &between(&[leader], &others));
+    for other in others {
+        nemesis.set_rate(other, 0);
+    }
     nemesis.another_leads(leader).await;
+    nemesis.write_probe(&probe).await;
     nemesis.progress(300).await;
     nemesis.resume(leader);
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    (leader, probe)
 }
 
 /// A paused machine stops the clock of the leader's lease, which is more drift than `raft.max-clock-drift`
 /// allows. When the old leader goes on, cut off, its lease seems valid and its answers are stale.
 #[test]
 fn planted_fault_nemesis_clock_that_sleeps_is_found() {
-    // A client must read from the old leader before that hears of the new one. On a busy machine a run may
-    // miss this moment.
-    const RUNS: usize = 6;
-    let found = Arc::new(AtomicBool::new(false));
-    for _ in 0..RUNS {
-        let seen = found.clone();
-        run_nemesis(NemesisOptions::default(), async move |nemesis| {
-            pause_machine_of_leader(nemesis).await;
-            nemesis.heal().await;
-            let findings = nemesis.judge().await;
-            let is_found = findings.iter().any(|finding| finding.contains(NO_ORDER));
-            seen.store(is_found, Ordering::Relaxed);
-        });
-        if found.load(Ordering::Relaxed) {
-            return;
-        }
-    }
-    panic!("{RUNS} runs without a stale read");
+    run_nemesis(NemesisOptions::default(), async |nemesis| {
+        let (leader, probe) = pause_machine_of_leader(nemesis).await;
+        let seen = eventually("a stale read", || nemesis.read_probe(&probe, leader)).await;
+        assert_eq!(seen, None, "the old leader cannot know of the write");
+        nemesis.heal().await;
+        assert_found(&nemesis.judge().await, NO_ORDER);
+    });
 }

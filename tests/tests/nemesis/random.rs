@@ -1,14 +1,17 @@
 //! All faults at once, chosen by a seed.
 
 use rand::Rng;
+use rand::seq::SliceRandom;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-use strata_tests::Weather;
+use std::time::Duration;
 use strata_tests::nemesis::{ClientsOptions, Nemesis, NemesisOptions, run_nemesis};
 use strata_tests::network::{Needs, between, one_way, ring};
+use strata_tests::{Weather, is_soak};
 
-/// Length of the longer row.
-const RUN: Duration = Duration::from_secs(30);
+/// Number of cases in [`strike`].
+const KINDS: u32 = 12;
+/// How many times longer a run is in the soak tier.
+const SOAK_FACTOR: u32 = 4;
 const DISK: u64 = 512 << 20;
 /// The node with the small disk.
 const SMALL: u64 = 5;
@@ -47,11 +50,11 @@ fn random_cut(nemesis: &mut Nemesis) {
 }
 
 /// One step of the run.
-fn strike(nemesis: &mut Nemesis) {
+fn strike(nemesis: &mut Nemesis, kind: u32) {
     let out = out(nemesis);
     let running = nemesis.others(&out);
     let may_lose = out.len() < 2;
-    match nemesis.random.random_range(0..12) {
+    match kind {
         0 | 1 if may_lose => {
             let id = nemesis.pick(&running);
             nemesis.kill(id);
@@ -106,11 +109,14 @@ fn strike(nemesis: &mut Nemesis) {
     }
 }
 
-fn run(needs: Needs, time: Duration) {
+/// Draws each kind of fault `repeats` times, in random order, so that a fixed seed omits none.
+fn run(needs: Needs, repeats: u32) {
+    let steps = KINDS * repeats * if is_soak() { SOAK_FACTOR } else { 1 };
     run_nemesis(everything(needs), async move |nemesis| {
-        let begun = Instant::now();
-        while begun.elapsed() < time {
-            strike(nemesis);
+        let mut kinds: Vec<u32> = (0..steps).map(|step| step % KINDS).collect();
+        kinds.shuffle(&mut nemesis.random);
+        for kind in kinds {
+            strike(nemesis, kind);
             nemesis.last(Duration::from_millis(300)).await;
         }
         nemesis.disk(SMALL).empty();
@@ -120,11 +126,11 @@ fn run(needs: Needs, time: Duration) {
 
 #[test]
 fn nemesis_all_faults_at_random() {
-    run(Needs::Cuts, RUN);
+    run(Needs::Cuts, 3);
 }
 
 /// Including packet loss and delay.
 #[test]
 fn nemesis_all_faults_at_random_in_bad_weather() {
-    run(Needs::Weather, RUN / 2);
+    run(Needs::Weather, 2);
 }

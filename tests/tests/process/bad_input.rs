@@ -201,7 +201,7 @@ async fn bad_input_stranger_on_the_port() {
         let answer = speak(&address, &hello.encode_to_vec());
         let reply = stratapb::StoreReply::decode(&answer[4..]).unwrap();
         assert!(reply.refusal.contains("--cluster-token"), "{reply:?}");
-        // A greeting that claims to be longer than any.
+        // A greeting that does not decode.
         assert_eq!(speak(&address, &[0; 5000]), [0; 0]);
         assert!(cluster.node(id).ended().is_none(), "node {id} ended");
     }

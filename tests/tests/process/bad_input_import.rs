@@ -6,7 +6,7 @@ use strata_tests::{Cluster, strata};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_import_bad_row() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
     let folder = tempfile::tempdir().unwrap();

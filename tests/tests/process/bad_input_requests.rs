@@ -2,8 +2,11 @@
 
 use crate::direct::{get, place, put, region_error, store};
 use bytes::Bytes;
-use strata_proto::{kvrpcpb, metapb};
-use strata_tests::{Cluster, strata};
+use strata_proto::{kvrpcpb, metapb, stratapb};
+use strata_tests::{Cluster, ClusterOptions, strata};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
+use tonic_prost::prost::Message;
 
 const KEY: &[u8] = b"a-key";
 
@@ -19,9 +22,30 @@ async fn assert_untouched(cluster: &Cluster, value: Option<&[u8]>) {
     cluster.assert_replicas_equal().await;
 }
 
+/// Plays a store 3 that admits the others and never reports, so that the cluster stays at level 0.
+async fn hold_level(listener: TcpListener) {
+    let reply = stratapb::StoreReply {
+        store_id: 3,
+        incarnation: 1,
+        ..Default::default()
+    }
+    .encode_to_vec();
+    while let Ok((mut socket, _)) = listener.accept().await {
+        let _ = socket.write_u32_le(reply.len() as u32).await;
+        let _ = socket.write_all(&reply).await;
+        tokio::spawn(async move { tokio::io::copy(&mut socket, &mut tokio::io::sink()).await });
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_empty_key() {
-    let cluster = Cluster::start().await;
+    let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
+    let held = tokio::spawn(hold_level(
+        TcpListener::bind(cluster.address(3)).await.unwrap(),
+    ));
+    (1..=2).for_each(|id| cluster.start_node(id));
+    cluster.wait_ready().await;
+    held.abort();
     let client = cluster.client().await;
     let place = place(&cluster, &client, b"").await;
     let mut store = store(&cluster, place.store_id).await;
@@ -64,19 +88,29 @@ async fn bad_input_empty_key() {
         "{many:?}"
     );
     let flag = cluster.endpoints_flag();
-    for words in [
-        &["kv", "get", ""][..],
-        &["kv", "put", "", "v"],
-        &["kv", "delete", ""],
-    ] {
-        strata(&[&["--endpoints", flag.as_str()], words].concat(), b"").expect(3);
-    }
+    // The CLI leaves the decision to the cluster, which accepts the key once all nodes support it.
+    let kv = |words: &[&str]| strata(&[&["--endpoints", &flag, "kv"], words].concat(), b"");
+    kv(&["get", ""]).expect(1);
+    kv(&["put", "", "v"]).expect(3);
+    strata_tests::eventually_sync("the empty key to be written", || {
+        strata(&["--endpoints", &flag, "store", "forget", "3"], b"");
+        match kv(&["put", "", "v"]) {
+            written if written.code == 0 => Ok(()),
+            refused => Err(refused.expect(3)),
+        }
+    })
+    .await;
+    kv(&["append", "", "w"]).expect(0);
+    kv(&["cas", "", "--old", "vw", "--new", "x"]).expect(0);
+    assert_eq!(kv(&["get", ""]).expect(0).stdout, "x\n");
+    kv(&["delete", ""]).expect(0);
+    kv(&["get", ""]).expect(1);
     assert_untouched(&cluster, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_oversized_key() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let key = vec![b'a'; (8 << 10) + 1];
     let place = place(&cluster, &client, &key).await;
@@ -114,7 +148,7 @@ async fn bad_input_oversized_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_oversized_value() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     client.put(KEY, "before").await.unwrap();
     let value = vec![7; 8 << 20];
@@ -152,7 +186,7 @@ async fn bad_input_oversized_value() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_oversized_batch() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
@@ -183,7 +217,7 @@ async fn bad_input_oversized_batch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_wrong_region() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
@@ -211,7 +245,7 @@ async fn bad_input_wrong_region() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_wrong_epoch() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
@@ -249,7 +283,7 @@ async fn bad_input_wrong_epoch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_wrong_peer() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
@@ -269,7 +303,7 @@ async fn bad_input_wrong_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_wrong_store() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
@@ -289,7 +323,7 @@ async fn bad_input_wrong_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_put_to_follower() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let leader = place.context.peer.unwrap();
@@ -314,7 +348,7 @@ async fn bad_input_put_to_follower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_scan_end_before_start() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     client.put(KEY, "v").await.unwrap();
     let place = place(&cluster, &client, KEY).await;

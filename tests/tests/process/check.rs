@@ -3,21 +3,25 @@
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
-use strata_tests::{Cluster, DEADLINE, Finished, eventually, strata};
-use tokio::task::JoinHandle;
+use strata_tests::{Cluster, Finished, Running, eventually, eventually_sync, strata};
 
-/// Starts a check of some seconds that writes its history into a file.
-fn start_check(cluster: &Cluster, seconds: u64, file: &str) -> JoinHandle<Finished> {
+/// Starts a check that runs until it is interrupted, and writes its history to a file.
+async fn start_check(cluster: &Cluster, file: &str) -> Running {
     let words = format!(
-        "check --clients 6 --seconds {seconds} --seed 7 --format json --history {file} \
-         --endpoints {}",
-        cluster.endpoints().join(",")
+        "check --clients 6 --seconds 3600 --seed 7 --format json --history {file} --endpoints {}",
+        cluster.endpoints_flag()
     );
-    tokio::task::spawn_blocking(move || {
-        let words: Vec<&str> = words.split(' ').collect();
-        strata(&words, b"")
-    })
+    let check = Running::start(&words.split(' ').collect::<Vec<_>>());
+    wait_for_writes(cluster).await;
+    check
+}
+
+/// Waits until the check has used each of its keys many times.
+async fn wait_for_writes(cluster: &Cluster) {
+    let proposed = |id| cluster.metric(id, "strata_store_proposed_commands");
+    let count = || cluster.running().into_iter().map(proposed).sum::<f64>();
+    let goal = count() + 500.0;
+    eventually_sync("writes", || (count() >= goal).then_some(()).ok_or(goal)).await;
 }
 
 fn json(finished: &Finished) -> Value {
@@ -49,16 +53,16 @@ async fn strata_check_finds_a_live_cluster_linearizable_while_leaders_are_killed
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("run.jsonl");
     let file = file.to_str().unwrap().to_owned();
-    let check = start_check(&cluster, 12, &file);
+    let check = start_check(&cluster, &file).await;
     for _ in 0..2 {
-        tokio::time::sleep(Duration::from_secs(3)).await;
         let victim = leading_store(&cluster).await;
         cluster.kill(victim);
-        tokio::time::sleep(Duration::from_millis(1500)).await;
+        wait_for_writes(&cluster).await;
         cluster.start_node(victim);
         cluster.wait_ready().await;
+        wait_for_writes(&cluster).await;
     }
-    let finished = check.await.unwrap().expect(0);
+    let finished = check.interrupt().await.expect(0);
     let report = json(&finished);
     assert_eq!(report["verdict"], "linearizable", "{report}");
     assert_eq!(report["violations"], serde_json::json!([]), "{report}");
@@ -147,11 +151,9 @@ async fn strata_check_writes_and_judges_its_history_when_the_cluster_is_gone_at_
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("run.jsonl");
     let file = file.to_str().unwrap();
-    let check = start_check(&cluster, 6, file);
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    let check = start_check(&cluster, file).await;
     cluster.kill_all();
-    let finished = tokio::time::timeout(DEADLINE, check);
-    let finished = finished.await.expect("the end is bounded").unwrap();
+    let finished = check.interrupt().await;
     let finished = finished.expect(3);
     assert!(
         finished.stderr.contains("could not be compared"),
@@ -188,8 +190,7 @@ async fn planted_fault_strata_check_finds_lost_writes_of_a_cluster_that_is_gone_
     cluster.wait_ready().await;
     let file = copies.path().join("run.jsonl");
     let file = file.to_str().unwrap();
-    let check = start_check(&cluster, 15, file);
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    let check = start_check(&cluster, file).await;
     cluster.kill_all();
     for folder in &folders {
         std::fs::remove_dir_all(folder).unwrap();
@@ -197,10 +198,9 @@ async fn planted_fault_strata_check_finds_lost_writes_of_a_cluster_that_is_gone_
     }
     cluster.start_all();
     cluster.wait_ready().await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    wait_for_writes(&cluster).await;
     cluster.kill_all();
-    let finished = tokio::time::timeout(DEADLINE, check);
-    let finished = finished.await.expect("the end is bounded").unwrap();
+    let finished = check.interrupt().await;
     let report = json(&finished.expect(1));
     assert_eq!(report["verdict"], "not linearizable", "{report}");
     strata(&["check", "--verify", file], b"").expect(1);

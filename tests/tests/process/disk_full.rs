@@ -167,10 +167,11 @@ async fn fill_the_only_node(raft_engine: &str) {
     let mut acknowledged = Acknowledged::default();
     for number in 0.. {
         let (key, value) = (Bytes::from(format!("only-{number}")), value(number));
-        if client.put(&key, value.clone()).await.is_err() {
+        if client.put(&key, value.clone()).await.is_ok() {
+            acknowledged.note(key, value);
+        } else if cluster.node(1).ended().is_some() {
             break;
         }
-        acknowledged.note(key, value);
     }
     assert!(acknowledged.len() > 10, "{} puts", acknowledged.len());
     let line = last_words(&mut cluster, 1).await;
@@ -178,6 +179,7 @@ async fn fill_the_only_node(raft_engine: &str) {
     disk.resize(ROOM);
     cluster.start_node(1);
     cluster.wait_ready().await;
+    let client = cluster.client().await;
     acknowledged.assert_present(&client).await;
     client.put(b"room", "again").await.unwrap();
 }
@@ -201,7 +203,7 @@ async fn bad_input_disk_full_kv_flush() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_disk_full_snapshot_receive() {
     const WRITTEN_MIB: u64 = 32;
-    let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE])).await;
+    let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;
@@ -243,7 +245,7 @@ async fn bad_input_disk_full_snapshot_receive() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_disk_full_snapshot_install() {
     const WRITTEN_MIB: u64 = 32;
-    let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE])).await;
+    let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;

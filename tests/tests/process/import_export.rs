@@ -31,7 +31,7 @@ async fn fill(client: &RawClient) -> Vec<(Bytes, Bytes)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_exported_is_imported_again() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
     let pairs = fill(&client).await;
@@ -82,7 +82,7 @@ async fn what_is_exported_is_imported_again() {
 /// A pipe that has a name, as a shell makes it of `<(zcat rows.gz)`, and a folder that takes no note.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_are_imported_where_nothing_can_be_noted() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Tests over real processes. Each starts a cluster of its own; one runs at a time.
+//! Tests over real processes. Each starts a cluster of its own.
 
 mod bad_input;
 mod bad_input_import;
@@ -13,15 +13,16 @@ mod disk_full;
 mod forget;
 mod import_export;
 mod manual;
+mod membership;
 mod open_files;
 mod operator;
 mod overload;
-mod overload_connections;
 mod overload_spike;
-mod page;
 mod planted;
 mod quorum;
 mod raft_engine;
+mod real_data;
+mod released_data;
 mod scheduler;
 mod slow_disk;
 mod small_disk;

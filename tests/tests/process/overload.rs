@@ -1,286 +1,110 @@
-//! Overload: excess writes are refused as busy, and accepted ones are answered in time.
-//!
-//! Closed-loop clients first measure how much the cluster can serve. Syncs of the logs are slowed by
-//! [`SLOW_SYNC`], and few writes share a round to the followers, so that the disk is the bottleneck and not
-//! the processor or the load generator. Where a machine is too slow for that, further attempts have disks that
-//! are twice as slow, and so half the load. Limits in seconds are raised on a machine that was slow in the
-//! first measurement, too.
+//! Overload, driven by events: what is refused, and what is not. `tests/latency` has the time limits.
 
-use crate::direct::place;
 use bytes::Bytes;
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_storage::bootstrap::SYSTEM_REGION_ID;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use strata_client::Scan;
+use strata_tests::overload::{
+    CONNECTION_MEMORY_MAX, MEMORY_MAX, assert_memory, clients_that_fit, direct_puts, terms,
+};
 use strata_tests::{
-    Cluster, ClusterOptions, DirectPuts, LoadAnswers, SyncShim, closed_loop, eventually, open_loop,
-    percentile,
+    CallAnswer, Cluster, ClusterOptions, DEADLINE, DirectPuts, SyncShim, eventually_sync,
 };
 use tokio::task::JoinSet;
 
-/// Delay of each sync of a raft engine's log in the first attempt.
-pub const SLOW_SYNC: Duration = Duration::from_millis(40);
-/// Deadline of a call.
-pub const DEADLINE: Duration = Duration::from_secs(2);
-/// Longest time of an accepted write on an otherwise idle machine. A write is refused if it would wait for
-/// more than half of its deadline.
-const ACCEPTED_MAX: Duration = Duration::from_millis(1500);
-/// Longest time of a write after the load, likewise.
-const AFTERWARDS_MAX: Duration = Duration::from_secs(1);
-/// Longest time until a refusal, likewise: far less than the deadline.
-const REFUSED_MAX: Duration = Duration::from_millis(400);
-/// Longest time without an answer to small writes during a write of the largest size, likewise.
-const STALL_MAX: Duration = Duration::from_millis(200);
-/// Attempts of a test. A shared machine pauses now and then, while a fault of a node shows each time.
-const ROUNDS: u32 = 3;
-/// Resident memory of a node with small values.
-pub const MEMORY_MAX: u64 = 150 << 20;
-/// Clients that keep the disk busy.
-const CLOSED_CLIENTS: usize = 64;
-/// Load in the test, in times of what the cluster can serve.
-const OFFERED_TIMES: f64 = 3.0;
-/// Duration of that load.
-const OFFERED_TIME: Duration = Duration::from_secs(6);
+/// Writes that a region accepts however slow it is.
+const ALWAYS_ACCEPTED: u64 = 512;
+/// Fewer than that, so none of them may be refused.
+const CLOSED_CLIENTS: usize = 255;
 
-/// Clients that connect at one time.
-const CONNECTING_MAX: usize = 64;
-
-/// Three nodes whose logs take `delay` longer to sync.
-pub fn slow_disks(delay: Duration) -> ClusterOptions {
-    let mut environment = SyncShim::build().slow_environment(delay);
-    for (key, value) in [
-        ("STRATA_RAFT_MAX_INFLIGHT_MESSAGES", "1"),
-        ("STRATA_RAFT_MAX_MESSAGE_SIZE", "4KiB"),
-        ("STRATA_RAFT_SHARED_ENTRY_COMMANDS", "32"),
-    ] {
-        environment.push((key.into(), value.into()));
+async fn assert_acknowledged(puts: &DirectPuts, numbers: Range<u64>) {
+    let mut calls = JoinSet::new();
+    for number in numbers {
+        if calls.len() == CLOSED_CLIENTS {
+            calls.join_next().await.unwrap().unwrap();
+        }
+        let put = puts.put(number);
+        calls.spawn(async move { assert_eq!(put.await, CallAnswer::Acknowledged) });
     }
-    ClusterOptions {
-        environment,
-        alone: true,
+    calls.join_all().await;
+}
+
+async fn assert_excess_is_refused(connections: usize) {
+    let directory = tempfile::tempdir().unwrap();
+    let stall = directory.path().join("stall");
+    let options = ClusterOptions {
+        environment: SyncShim::build().stalling_environment(&stall),
         ..ClusterOptions::default()
-    }
-}
-
-/// Puts of small values into the region of `prefix`, over so many connections to its leader.
-pub async fn direct_puts(
-    cluster: &Cluster,
-    prefix: &'static [u8],
-    connections: usize,
-) -> DirectPuts {
-    let client = cluster.client().await;
-    let place = place(cluster, &client, prefix).await;
-    let address = format!("http://{}", cluster.address(place.store_id));
-    let (mut tasks, mut stores) = (JoinSet::new(), Vec::new());
-    for _ in 0..connections {
-        if tasks.len() >= CONNECTING_MAX {
-            stores.extend(tasks.join_next().await.map(Result::unwrap));
-        }
-        let address = address.clone();
-        tasks.spawn(async move {
-            eventually("a connection", || TikvClient::connect(address.clone())).await
-        });
-    }
-    stores.extend(tasks.join_all().await);
-    DirectPuts {
-        connections: stores,
-        context: place.context,
-        prefix: Bytes::from_static(prefix),
-        value: Bytes::from(vec![b'v'; 100]),
-        deadline: DEADLINE,
-    }
-}
-
-/// Runs clients that wait for their answers.
-async fn closed(puts: &DirectPuts, clients: usize, seconds: u64) -> LoadAnswers {
-    let puts = puts.clone();
-    let time = Duration::from_secs(seconds);
-    closed_loop(clients, time, move |number| puts.put(number)).await
-}
-
-/// The term of every region on every node.
-pub async fn terms(cluster: &Cluster) -> BTreeMap<(u64, u64), u64> {
-    let client = cluster.client().await;
-    let regions = client.scheduler().all_regions().await.unwrap();
-    let region_ids: Vec<u64> = regions.iter().map(|info| info.region.id).collect();
-    let mut terms = BTreeMap::new();
-    for id in cluster.ids() {
-        for region_id in [SYSTEM_REGION_ID].iter().chain(&region_ids) {
-            let state = cluster.region_state(id, *region_id).unwrap();
-            terms.insert((id, *region_id), state["term"].as_u64().expect("a term"));
-        }
-    }
-    terms
-}
-
-/// Asserts a limit of the nodes' resident memory, and returns the largest in MiB.
-pub fn assert_memory(cluster: &mut Cluster, bytes_max: u64) -> u64 {
-    let ids = cluster.ids();
-    let peaks: Vec<u64> = ids
-        .iter()
-        .map(|id| cluster.node(*id).peak_memory())
-        .collect();
-    let most = peaks.iter().copied().max().expect("a node");
-    assert!(
-        most <= bytes_max,
-        "resident bytes {peaks:?}, at most {bytes_max}"
-    );
-    most >> 20
-}
-
-/// Sends three times as many puts as a cluster can serve, over so many connections, and checks the answers
-/// during and after that load. No node may have more than `memory_max` resident bytes.
-pub async fn assert_excess_is_refused(connections: usize, memory_max: u64) {
-    for round in 0..ROUNDS {
-        // Not slower: a node accepts some hundred writes at any speed, which must be done in time.
-        let delay = if round == 0 { SLOW_SYNC } else { SLOW_SYNC * 2 };
-        let mut cluster = Cluster::start_with(slow_disks(delay)).await;
-        let puts = direct_puts(&cluster, b"overload", connections).await;
-        let found = excess_is_refused(&cluster, &puts).await;
-        let memory = assert_memory(&mut cluster, memory_max);
-        println!("syncs take {delay:?}: {found:?}; at most {memory} MiB a node");
-        match found {
-            Ok(()) => {
-                cluster.assert_replicas_equal().await;
-                return;
-            }
-            Err(what) => assert!(round + 1 < ROUNDS, "{what}"),
-        }
-    }
-}
-
-/// One attempt; the error is the first check that failed.
-async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), String> {
-    let hold = |holds: bool, what: String| if holds { Ok(()) } else { Err(what) };
-    let idle = closed(puts, 1, 2).await;
-    let served = closed(puts, CLOSED_CLIENTS, 4).await;
-    println!("idle: {}", idle.summary());
-    println!("served: {}", served.summary());
-    hold(
-        served.other.is_empty() && served.busy.is_empty(),
-        format!("{:?}", served.other),
-    )?;
-
-    let before = terms(cluster).await;
-    let load = puts.clone();
-    let rate = OFFERED_TIMES * served.rate();
-    let offered = open_loop(rate, OFFERED_TIME, move |number| load.put(number)).await;
-    let after = closed(puts, 1, 2).await;
-    println!("offered {rate:.0} a second: {}", offered.summary());
-    println!("afterwards: {}", after.summary());
-
-    let elected = before != terms(cluster).await;
-    hold(!elected, "somebody was elected".to_owned())?;
-    hold(
-        offered.other.is_empty() && offered.unsent == 0,
-        format!("{:?}, {} unsent", offered.other, offered.unsent),
-    )?;
-    // A third is served and the rest refused. The bounds allow for a machine whose speed changes meanwhile.
-    let all = offered.acknowledged.len() + offered.busy.len();
-    hold(
-        offered.busy.len() * 4 >= all && offered.acknowledged.len() * 8 >= all,
-        "too few are refused, or too few acknowledged".to_owned(),
-    )?;
-    // On a quiet machine the fixed limit is the larger one, here and below.
-    let usual = percentile(&served.acknowledged, 0.99);
-    let accepted = percentile(&offered.acknowledged, 0.99);
-    hold(
-        accepted <= ACCEPTED_MAX.max(usual * 8),
-        format!("an accepted write takes {accepted:?}, usual is {usual:?}"),
-    )?;
-    let usual = percentile(&idle.acknowledged, 0.99);
-    let refused = percentile(&offered.busy, 0.99);
-    hold(
-        refused <= REFUSED_MAX.max(usual * 4),
-        format!("a refusal takes {refused:?}, a write on idle nodes {usual:?}"),
-    )?;
-    // All accepted writes are answered by now, so the region is idle.
-    hold(
-        after.other.is_empty() && after.busy.is_empty(),
-        format!("afterwards {:?}", after.other),
-    )?;
-    let (first, later) = (after.acknowledged[0], percentile(&after.acknowledged, 0.99));
-    hold(
-        first.max(later) <= AFTERWARDS_MAX.max(usual * 8),
-        format!("afterwards the first takes {first:?}, others {later:?}, usual is {usual:?}"),
-    )
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn overload_excess_is_refused_and_what_is_accepted_is_in_time() {
-    assert_excess_is_refused(8, MEMORY_MAX).await;
-}
-
-/// The longest time of small writes during writes of the largest size, and its limit: [`STALL_MAX`], or on a
-/// busy machine a fifth more than both kinds take alone.
-async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
-    const SMALL_CLIENTS: usize = 255;
-    const SECONDS: u64 = 3;
-    let puts = direct_puts(cluster, b"large", 8).await;
-    closed(&puts, SMALL_CLIENTS, 1).await;
-    let usual = closed(&puts, SMALL_CLIENTS, SECONDS).await;
-    println!("alone: {}", usual.summary());
-
-    let large = DirectPuts {
-        connections: direct_puts(cluster, b"large", 1).await.connections,
-        prefix: Bytes::from_static(b"large-one"),
-        // Room for the entry around it.
-        value: Bytes::from(vec![b'L'; (8 << 20) - 1024]),
-        ..puts.clone()
     };
-    let large_alone = closed(&large, 1, 1).await;
-    println!("large alone: {}", large_alone.summary());
-    let before = terms(cluster).await;
-    let large = tokio::spawn(async move {
-        let begun = Instant::now();
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        let mut answers = Vec::new();
-        while begun.elapsed() < Duration::from_secs(SECONDS - 1) {
-            let sent = Instant::now();
-            let answer = large.put(answers.len() as u64).await;
-            answers.push((answer, sent.elapsed()));
-            tokio::time::sleep(Duration::from_millis(300)).await;
-        }
-        answers
-    });
-    let beside = closed(&puts, SMALL_CLIENTS, SECONDS).await;
-    let large = large.await.unwrap();
-    let memory = assert_memory(cluster, 3 * MEMORY_MAX);
-    println!(
-        "beside: {}; large: {large:?}; at most {memory} MiB a node",
-        beside.summary()
-    );
+    let options = options
+        .stable()
+        .with("STRATA_STORE_MAX_WRITE_WAIT", "100ms")
+        // An accepted write must not expire in the queue.
+        .with("STRATA_SERVER_PARK_TIME", "10s");
+    let mut cluster = Cluster::start_with(options).await;
+    let puts = direct_puts(&cluster, b"overload", connections, DEADLINE).await;
+    let served = connections as u64;
+    assert_acknowledged(&puts, 0..served).await;
 
-    assert_eq!(before, terms(cluster).await, "somebody was elected");
-    assert!(!large.is_empty(), "no large value was sent");
-    for (answer, _) in &large {
-        assert_eq!(*answer, strata_tests::CallAnswer::Acknowledged);
+    std::fs::write(&stall, "").unwrap();
+    let put = |number| {
+        let put = puts.put(number);
+        async move { (number, put.await) }
+    };
+    let mut next = 2 * served + ALWAYS_ACCEPTED;
+    let mut calls: JoinSet<_> = (served..next).map(put).collect();
+    let first = eventually_sync("a response while the disks are stalled", || {
+        calls.spawn(put(next));
+        next += 1;
+        calls.try_join_next().ok_or("none")
+    });
+    assert_eq!(first.await.unwrap().1, CallAnswer::Busy);
+    std::fs::remove_file(&stall).unwrap();
+
+    let mut acknowledged: BTreeSet<u64> = (0..served).collect();
+    for (number, response) in calls.join_all().await {
+        if response != CallAnswer::Busy {
+            assert_eq!(response, CallAnswer::Acknowledged);
+            acknowledged.insert(number);
+        }
     }
-    assert!(
-        beside.other.is_empty() && beside.busy.is_empty(),
-        "{:?}",
-        beside.other
-    );
-    // The nodes share this machine's disk and processor, which write the value three times.
-    let alone = percentile(&usual.acknowledged, 1.0) + percentile(&large_alone.acknowledged, 1.0);
-    let bound = STALL_MAX.max(alone * 6 / 5);
-    (percentile(&beside.acknowledged, 1.0), bound)
+    assert!(acknowledged.len() as u64 >= served + ALWAYS_ACCEPTED);
+    // Every acknowledged write is stored, and no refused one.
+    let stored = cluster.client().await.scan(Scan::default()).await.unwrap();
+    let number = |key: &Bytes| u64::from_be_bytes(*key.last_chunk().unwrap());
+    assert!(stored.iter().map(|(key, _)| number(key)).eq(acknowledged));
+    assert_acknowledged(&puts, next..next + 1000).await;
+    assert_memory(&mut cluster, MEMORY_MAX + served * CONNECTION_MEMORY_MAX);
+    cluster.assert_replicas_equal().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_largest_value_beside_small_clients() {
-    let mut cluster = Cluster::start_with(ClusterOptions {
-        alone: true,
-        ..ClusterOptions::default()
-    })
-    .await;
-    let mut rounds = Vec::new();
-    for _ in 0..ROUNDS {
-        let (stall, bound) = stall_of_small_clients(&mut cluster).await;
-        rounds.push((stall, bound));
-        if stall <= bound {
-            return;
+async fn overload_excess_is_refused_without_waiting_for_the_disk() {
+    assert_excess_is_refused(8).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overload_five_thousand_connections_are_served_and_their_excess_is_refused() {
+    assert_excess_is_refused(clients_that_fit()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overload_largest_values_fail_no_small_write() {
+    let options = ClusterOptions::default().with("STRATA_STORE_MAX_WRITE_WAIT", "1m");
+    let mut cluster = Cluster::start_with(options.stable()).await;
+    let small = direct_puts(&cluster, b"large", 8, DEADLINE).await;
+    let mut large = direct_puts(&cluster, b"large-one", 1, DEADLINE).await;
+    // Leaves space for the entry around it.
+    large.value = vec![b'L'; (8 << 20) - 1024].into();
+    assert_acknowledged(&small, 0..1000).await;
+    let before = terms(&cluster).await;
+    for number in 0..4 {
+        let put = tokio::spawn(large.put(number));
+        while !put.is_finished() {
+            assert_acknowledged(&small, 0..1000).await;
         }
+        assert_eq!(put.await.unwrap(), CallAnswer::Acknowledged);
     }
-    panic!("small writes stood still, and might have for: {rounds:?}");
+    assert_eq!(before, terms(&cluster).await, "there was an election");
+    assert_memory(&mut cluster, 3 * MEMORY_MAX);
 }

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use strata_tests::{Cluster, ClusterOptions, SyncShim};
+use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually_sync};
 use tikv_client::{Config, RawClient};
 
 const CLIENTS: usize = 1500;
-/// How long the disks work and stall: less than a follower may be silent.
-const WORKS: Duration = Duration::from_millis(1200);
+/// Shortest duration of a stall.
 const STALLS: Duration = Duration::from_millis(800);
 const TURNS: usize = 4;
 /// Deadline of a write, long enough for a slow machine.
@@ -21,11 +20,13 @@ async fn overload_spike_is_worked_off_without_an_error() {
     let stall = folder.path().join("stall");
     let mut environment = SyncShim::build().stalling_environment(&stall);
     environment.push(("STRATA_STORE_MAX_WRITE_WAIT".into(), "1m".into()));
-    let cluster = Cluster::start_with(ClusterOptions {
-        environment,
-        alone: true,
-        ..ClusterOptions::default()
-    })
+    let cluster = Cluster::start_with(
+        ClusterOptions {
+            environment,
+            ..ClusterOptions::default()
+        }
+        .stable(),
+    )
     .await;
     let config = Config::default().with_timeout(PATIENCE);
     let client = RawClient::new_with_config(cluster.endpoints(), config);
@@ -51,7 +52,12 @@ async fn overload_spike_is_worked_off_without_an_error() {
         std::fs::write(&stall, "").unwrap();
         tokio::time::sleep(STALLS).await;
         std::fs::remove_file(&stall).unwrap();
-        tokio::time::sleep(WORKS).await;
+        let count = || done.load(Ordering::Relaxed);
+        let goal = count() + 2 * CLIENTS as u64;
+        eventually_sync("the backlog to clear", || {
+            (count() >= goal).then_some(()).ok_or(count())
+        })
+        .await;
     }
     stop.store(true, Ordering::Relaxed);
     let mut slowest = Duration::ZERO;

@@ -4,13 +4,15 @@ use nix::sys::signal::Signal;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::time::Duration;
+use strata_client::{Options, RawClient};
 use strata_proto::stratapb::RawSpace;
 use strata_sim::history::{Action, Outcome};
 use strata_storage::{
     Cf, DataFolder, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
 use strata_tests::{
-    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, strata,
+    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, eventually,
+    strata,
 };
 
 /// The violation in a run, if any. There must be none before a fault is planted, or the test proves nothing.
@@ -103,12 +105,18 @@ async fn planted_fault_process_harness_diverged_replica_is_found() {
     drop_key(&cluster.spec(follower).folder, &victim);
     cluster.start_all();
     cluster.wait_ready().await;
-    let verdict = cluster
-        .replicas_equal_within(&cluster.ids(), Duration::from_secs(2))
-        .await;
-    let difference = verdict.expect_err("the checks passed over a diverged replica");
     let place = format!("region {}: replicas differ", info.region.id);
-    assert!(difference.starts_with(&place), "{difference}");
+    eventually("the difference to be reported", async || {
+        let verdict = cluster
+            .replicas_equal_within(&cluster.ids(), Duration::from_secs(2))
+            .await;
+        let difference = verdict.expect_err("the checks missed a diverged replica");
+        difference
+            .starts_with(&place)
+            .then_some(())
+            .ok_or(difference)
+    })
+    .await;
     // `strata check` finds it too, although its own clients saw no fault.
     let endpoints = cluster.endpoints().join(",");
     let words = ["check", "--seconds", "2", "--endpoints", &endpoints];
@@ -153,14 +161,21 @@ async fn planted_fault_process_harness_lying_disk_is_found() {
         cut_to_synced(&cluster.spec(id).folder, &syncs).unwrap();
     }
     cluster.start_all();
-    let good = tokio::time::timeout(Duration::from_secs(20), async {
-        let client = cluster.client().await;
-        loop {
-            if let Ok(missing) = recorded.acknowledged.missing(&client).await {
-                return missing.is_empty();
-            }
+    let is_refused = |id| cluster.output(id).contains("\nerror: ");
+    let is_noticed = eventually("a refusal to start, or the data", async || {
+        if cluster.ids().into_iter().any(is_refused) {
+            return Ok(true);
         }
-    })
-    .await;
-    assert_ne!(good, Ok(true), "the checks passed over a disk that lied");
+        let options = Options {
+            operation_timeout: Duration::from_secs(2),
+            ..Options::default()
+        };
+        let client = RawClient::connect(&cluster.endpoints(), options).await?;
+        recorded
+            .acknowledged
+            .missing(&client)
+            .await
+            .map(|missing| !missing.is_empty())
+    });
+    assert!(is_noticed.await, "the checks missed a disk that lied");
 }

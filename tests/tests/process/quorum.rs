@@ -30,14 +30,19 @@ async fn five_nodes_two_down_writes_go_on_three_down_none_is_acknowledged() {
         "{error:?}"
     );
     let recorded = load.stop().await;
+    let mut puts = tokio::task::JoinSet::new();
     for region in regions() {
-        let key = [region.as_ref(), b"minority"].concat();
-        let answer = client.put(&key, "1").await;
-        assert!(
-            answer.is_err(),
-            "a minority acknowledged a put to {key:02x?}"
-        );
+        let client = client.clone();
+        puts.spawn(async move {
+            let key = [region.as_ref(), b"minority"].concat();
+            let answer = client.put(&key, "1").await;
+            assert!(
+                answer.is_err(),
+                "a minority acknowledged a put to {key:02x?}"
+            );
+        });
     }
+    puts.join_all().await;
     cluster.start_all();
     cluster.wait_ready().await;
     recorded.assert_all(&cluster).await;

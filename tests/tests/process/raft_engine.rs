@@ -2,11 +2,14 @@
 //! killed.
 
 use nix::sys::signal::Signal;
+use std::ops::ControlFlow;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use strata_storage::{Cf, Direction, EngineOptions, FolderReader, ReadView, keys};
 use strata_tests::{
-    Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, WHOLE_LOGS, strata, strata_binary,
+    Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, SyncShim, WHOLE_LOGS, strata,
+    strata_binary,
 };
 
 fn convert_words<'a>(folder: &'a Path, to: &'a str) -> [&'a str; 6] {
@@ -21,20 +24,27 @@ fn convert_words<'a>(folder: &'a Path, to: &'a str) -> [&'a str; 6] {
     ]
 }
 
-/// The output of `strata debug` for the raft engine of a stopped node: its kind and all records.
-fn seen(folder: &Path) -> (String, String) {
-    let folder = folder.to_str().expect("a folder in UTF-8");
-    let look = |words: &[&str]| {
-        let words = [&["debug", "--data-dir", folder, "--format", "json"], words].concat();
-        strata(&words, b"").expect(0).stdout
+/// The raft engine of a stopped node, as `strata debug` reads it: its kind and the records of all regions.
+fn seen(folder: &Path) -> (String, Vec<u8>) {
+    let reader = FolderReader::open(folder, &EngineOptions::default()).unwrap();
+    let ((start, end), mut held) = (keys::all_region_raft_range(), Vec::new());
+    let mut add = |key: &[u8], value: &[u8]| {
+        held.extend_from_slice(key);
+        held.extend_from_slice(value);
+        ControlFlow::Continue(())
     };
-    let store: serde_json::Value = serde_json::from_str(&look(&["store"])).unwrap();
-    let mut held = look(&["raft-state"]);
-    for region in 1..=7 {
-        let region = region.to_string();
-        held += &look(&["raft-log", "--hex", "--limit", "10000", "--region", &region]);
-    }
-    (store["raft_engine"].as_str().unwrap().to_owned(), held)
+    reader
+        .engines()
+        .raft
+        .scan(
+            Cf::RaftLog,
+            &start,
+            Some(&end),
+            Direction::Forward,
+            &mut add,
+        )
+        .unwrap();
+    (reader.raft_engine().to_string(), held)
 }
 
 /// `GET /status` and `strata debug store` name the same engine.
@@ -93,28 +103,29 @@ async fn raft_engine_change_that_is_killed_leaves_one_of_both_whole() {
     }
     cluster.stop(1, Signal::SIGTERM).await;
     let folder = cluster.spec(1).folder.clone();
-    let (mut engine, held) = seen(&folder);
-    assert_eq!(engine, "rocksdb");
-    let (mut changed, mut killed) = (0, 0);
-    for round in 0..40 {
-        let to = if engine == "log" { "rocksdb" } else { "log" };
-        let mut process = Command::new(strata_binary())
-            .args(convert_words(&folder, to))
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap();
-        // After varying times, so that each step is interrupted on any machine.
-        std::thread::sleep(Duration::from_millis(1 << (round % 10)));
-        killed += usize::from(process.try_wait().unwrap().is_none());
-        let _ = process.kill();
-        process.wait().unwrap();
-        let (found, holds) = seen(&folder);
-        assert!(holds == held, "round {round}: {engine} became {found}");
-        changed += usize::from(found != engine);
-        engine = found;
+    let (engine, held) = seen(&folder);
+    assert!(engine == "rocksdb" && held.len() > 200 * (50 << 10));
+    for (from, to) in [("rocksdb", "log"), ("log", "rocksdb")] {
+        // Killed before each of its syncs in turn, until it has none left.
+        for sync in 1.. {
+            assert!(sync < 200, "the change to {to} does not end");
+            let status = Command::new(strata_binary())
+                .args(convert_words(&folder, to))
+                .envs(SyncShim::build().with("STRATA_SYNC_KILL_AT", sync))
+                .stdout(Stdio::null())
+                .status()
+                .unwrap();
+            let (found, holds) = seen(&folder);
+            assert!(holds == held, "sync {sync}: {from} became {found}");
+            if status.success() {
+                assert!(found == to && sync > 3, "{found} after {sync} syncs");
+                break;
+            }
+            assert_eq!(status.signal(), Some(Signal::SIGKILL as i32));
+            // This also finishes the recovery, whose remains would add a sync to each later round.
+            strata(&convert_words(&folder, from), b"").expect(0);
+        }
     }
-    println!("{killed} of 40 were killed, {changed} had changed the engine");
-    assert!(killed > 0, "none was killed");
     cluster.start_node(1);
     cluster.wait_ready().await;
     let client = cluster.client().await;

@@ -117,7 +117,7 @@ async fn eventually_timestamp(timestamps: &mut Timestamps, count: u32) -> strata
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_move_and_heartbeats_and_pages_follow() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let region = cluster.region_of(&client, b"a-key").await.region;
     let mut heartbeats = client.admin().watch_regions().await.unwrap();

@@ -25,17 +25,7 @@ async fn cluster_on_slow_disks_gets_ready_and_names_them() {
         is_told.then_some(()).ok_or(said)
     })
     .await;
-    let page = cluster.page(leader, "/metrics").unwrap().body;
-    let line = page
-        .lines()
-        .find(|line| line.starts_with("strata_log_sync_seconds "));
-    let seconds: f64 = line
-        .unwrap()
-        .split(' ')
-        .next_back()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let seconds = cluster.metric(leader, "strata_log_sync_seconds");
     assert!(seconds > 0.1, "{seconds}");
     cluster.wait_finding(leader, "disk-slow").await;
 }
@@ -44,7 +34,7 @@ async fn cluster_on_slow_disks_gets_ready_and_names_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_leave_a_node_whose_disk_hangs() {
     let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::prepare(ClusterOptions::default());
+    let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     for id in cluster.ids() {
         let stall = folder.path().join(id.to_string());
         let environment = SyncShim::build().stalling_environment(&stall);

@@ -56,6 +56,22 @@ async fn room_of_deleted_values_comes_back_with_a_data_log() {
     fill_and_delete(&[DATA_LOG]).await;
 }
 
+/// Ascending keys, which RocksDB never compacts by itself. A fast machine may fill the disk for a moment.
+#[tokio::test(flavor = "multi_thread")]
+async fn disk_takes_twice_its_size_in_expiring_values() {
+    let (mut cluster, _disk) = on_small_disk(128 * MIB, &[]).await;
+    let client = cluster.client().await;
+    let value = random_bytes(0, VALUE);
+    for number in 0..256 * MIB / VALUE as u64 {
+        let key = format!("key-{number:06}");
+        eventually("a write", || {
+            client.put_with_ttl(key.as_bytes(), value.clone(), 1)
+        })
+        .await;
+    }
+    assert!(cluster.node(1).ended().is_none(), "the node ended");
+}
+
 async fn fill_and_delete(settings: &[(&str, &str)]) {
     let (mut cluster, _disk) = on_small_disk(256 * MIB, settings).await;
     let options = Options {
@@ -67,14 +83,15 @@ async fn fill_and_delete(settings: &[(&str, &str)]) {
     let refused = loop {
         match put(&client, count).await {
             Ok(()) => count += 1,
-            Err(error) => break error.to_string(),
+            Err(error) if error.to_string().contains("full") => break error.to_string(),
+            Err(error) => assert!(cluster.node(1).ended().is_none(), "{error}"),
         }
         assert!(count < 4_000, "the disk is not full");
     };
     for words in ["nearly full", "MiB are free", "store.reserve-space"] {
         assert!(refused.contains(words), "{refused}");
     }
-    client.delete_range(b"key-", b"key.").await.unwrap();
+    eventually("the deletion", || client.delete_range(b"key-", b"key.")).await;
     eventually("a write after the deletes", || put(&client, 0)).await;
     // There is room for all of it again.
     for number in 0..count / 2 {

@@ -5,8 +5,9 @@ use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use strata_client::RawClient;
-use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync, strata};
+use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually, eventually_sync, strata};
 
 /// A key of the region with the data.
 pub(super) const KEY: &[u8] = b"bulk";
@@ -47,11 +48,16 @@ pub(super) async fn patient_client(cluster: &Cluster) -> RawClient {
     cluster.client_with(options).await
 }
 
-/// Bytes that do not compress, another sequence for each number.
+/// Up to 1 MiB that do not compress, another sequence for each number.
 pub(super) fn random_bytes(number: u64, length: usize) -> Bytes {
-    let mut bytes = vec![0; length];
-    ChaCha8Rng::seed_from_u64(number).fill_bytes(&mut bytes);
-    bytes.into()
+    // Generating each value would take most of an unoptimized test's time.
+    static POOL: LazyLock<Bytes> = LazyLock::new(|| {
+        let mut bytes = vec![0; 2 * MIB as usize];
+        ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut bytes);
+        bytes.into()
+    });
+    let start = (number * 300_007 % MIB) as usize;
+    POOL.slice(start..start + length)
 }
 
 fn value(number: u64) -> Bytes {
@@ -140,6 +146,15 @@ pub(super) async fn compacted_past(cluster: &Cluster, region: u64, last: u64) {
     for id in cluster.running() {
         reached(cluster, id, region, "truncated_index", last + 1).await;
     }
+}
+
+/// Starts a node that receives no more than 32 MiB of a snapshot until the result is dropped.
+pub(super) fn start_stalled(cluster: &mut Cluster, id: u64) -> tempfile::NamedTempFile {
+    let stall = tempfile::NamedTempFile::new().unwrap();
+    let shim = SyncShim::build().with("STRATA_SYNC_SNAPSHOT_STALL", stall.path().display());
+    cluster.spec_mut(id).environment.extend(shim);
+    cluster.start_node(id);
+    stall
 }
 
 /// The snapshot that a node is receiving: received bytes, and bytes of all files.

@@ -2,10 +2,12 @@
 
 use crate::snapshot::{
     MIB, assert_written, compacted_past, held, last_index_of_the_dead, leader, number,
-    patient_client, reached, received_names, short_logs, under_way, write_mib,
+    patient_client, reached, received_names, short_logs, start_stalled, write_mib,
 };
+use nix::sys::signal::Signal;
 use strata_client::RawClient;
 use strata_tests::{Cluster, ClusterOptions, Proxy, eventually_sync};
+use tempfile::NamedTempFile;
 
 const WRITTEN_MIB: u64 = 48;
 /// MiB that the receiver has when the transfer is interrupted.
@@ -15,7 +17,7 @@ const CUT_AT_MIB: u64 = 24;
 const LOST_CHUNKS_MAX: u64 = 28;
 
 fn slow() -> ClusterOptions {
-    short_logs(&[("STRATA_SNAPSHOT_RATE_LIMIT", "8MiB")])
+    short_logs(&[("STRATA_SNAPSHOT_RATE_LIMIT", "8MiB")]).stable()
 }
 
 /// A follower that needs a snapshot and has begun to take it.
@@ -34,25 +36,26 @@ impl Begun {
     }
 }
 
-/// Brings a follower behind the log and lets the snapshot begin.
-async fn begin(cluster: &mut Cluster, receiver: u64) -> Begun {
+/// Brings a follower behind the log and lets the snapshot begin. It stalls until the file is dropped.
+async fn begin(cluster: &mut Cluster, receiver: u64) -> (Begun, NamedTempFile) {
     let client = patient_client(cluster).await;
     client.put(crate::snapshot::KEY, "0").await.unwrap();
     let (_, region) = leader(cluster, &client).await;
-    cluster.kill(receiver);
+    cluster.stop(receiver, Signal::SIGTERM).await;
     let last = last_index_of_the_dead(cluster, receiver, region);
     write_mib(&client, WRITTEN_MIB).await;
     compacted_past(cluster, region, last).await;
     let (sender, _) = leader(cluster, &client).await;
-    cluster.start_node(receiver);
+    let stall = start_stalled(cluster, receiver);
     let (_, total) = held(cluster, receiver, region, CUT_AT_MIB).await;
-    Begun {
+    let begun = Begun {
         client,
         region,
         sender,
         receiver,
         total,
-    }
+    };
+    (begun, stall)
 }
 
 /// Waits for the snapshot, and asserts that only chunks that were not synced were sent again.
@@ -74,7 +77,7 @@ async fn assert_resumed(cluster: &Cluster, begun: &Begun) {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_receiver_killed_resumes_at_what_was_synced() {
     let mut cluster = Cluster::start_with(slow()).await;
-    let begun = begin(&mut cluster, 3).await;
+    let (begun, stall) = begin(&mut cluster, 3).await;
     let names = received_names(&cluster, 3, begun.region);
     cluster.kill(3);
     begun.client.put(b"meanwhile", "1").await.unwrap();
@@ -84,6 +87,7 @@ async fn snapshot_receiver_killed_resumes_at_what_was_synced() {
     assert_eq!(total, begun.total, "another snapshot is under way");
     assert_eq!(received_names(&cluster, 3, begun.region), names);
     println!("it went on with {} MiB", first / MIB);
+    drop(stall);
     assert_resumed(&cluster, &begun).await;
 }
 
@@ -105,8 +109,9 @@ async fn snapshot_broken_connection_resumes_at_what_was_synced() {
     }
     cluster.start_all();
     cluster.wait_ready().await;
-    let begun = begin(&mut cluster, 3).await;
+    let (begun, stall) = begin(&mut cluster, 3).await;
     proxy.cut();
+    drop(stall);
     eventually_sync("the sender to see the end of its stream", || {
         let output = cluster.output(begun.sender);
         let line = "a snapshot's stream ended, another follows";
@@ -123,10 +128,11 @@ async fn snapshot_sender_killed_next_leaders_begins_anew() {
     client.put(crate::snapshot::KEY, "0").await.unwrap();
     let (first, _) = leader(&cluster, &client).await;
     let receiver = cluster.ids().into_iter().find(|id| *id != first).unwrap();
-    let begun = begin(&mut cluster, receiver).await;
+    let (begun, stall) = begin(&mut cluster, receiver).await;
     let old = received_names(&cluster, receiver, begun.region);
     assert_eq!(old.len(), 1, "{old:?}");
     cluster.kill(begun.sender);
+    drop(stall);
     let next = cluster.ids().into_iter();
     let next = next
         .filter(|id| ![receiver, begun.sender].contains(id))
@@ -135,11 +141,10 @@ async fn snapshot_sender_killed_next_leaders_begins_anew() {
     // The next leader sends another snapshot, which replaces the first.
     eventually_sync("the next leader's snapshot", || {
         let names = received_names(&cluster, receiver, begun.region);
-        let begins = under_way(&cluster, receiver, begun.region);
-        match begins {
-            Some(_) if names.len() == 1 && names.is_disjoint(&old) => Ok(()),
-            _ => Err((names, begins)),
-        }
+        let is_received = number(&cluster, receiver, begun.region, "snapshots_received") > 0;
+        (names.is_disjoint(&old) && (names.len() == 1 || is_received))
+            .then_some(())
+            .ok_or(names)
     })
     .await;
     reached(&cluster, receiver, begun.region, "snapshots_received", 1).await;

@@ -2,7 +2,7 @@
 
 use crate::snapshot::{
     MIB, assert_written, compacted_past, held, last_index_of_the_dead, leader, number,
-    patient_client, reached, received_names, short_logs, write_mib,
+    patient_client, reached, received_names, short_logs, start_stalled, write_mib,
 };
 use std::path::Path;
 use strata_tests::{Cluster, Load, LoadOptions, eventually_sync};
@@ -26,7 +26,7 @@ fn folder_size(folder: &Path) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
-    let mut cluster = Cluster::start_with(short_logs(&[])).await;
+    let mut cluster = Cluster::start_with(short_logs(&[]).stable()).await;
     let client = patient_client(&cluster).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     load.wait_for(100).await;
@@ -39,18 +39,18 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
     let (sender, _) = leader(&cluster, &client).await;
     assert_eq!(number(&cluster, sender, region, "snapshots_sent"), 0);
 
-    cluster.start_node(victim);
+    let stall = start_stalled(&mut cluster, victim);
     let (_, total) = held(&cluster, victim, region, 1).await;
     assert!(total >= 128 * MIB, "the snapshot has {total} bytes");
-    // The others serve while it travels and is taken in.
-    let before = load.acknowledgements();
+    // The others serve while it travels.
+    load.wait_for(20).await;
+    assert_eq!(number(&cluster, victim, region, "snapshots_received"), 0);
+    drop(stall);
     reached(&cluster, victim, region, "snapshots_received", 1).await;
-    let during = load.acknowledgements() - before;
-    assert!(during > 0, "nothing was acknowledged during the snapshot");
     load.wait_for(100).await;
     let recorded = load.stop().await;
 
-    assert!(number(&cluster, sender, region, "snapshots_sent") >= 1);
+    reached(&cluster, sender, region, "snapshots_sent", 1).await;
     let chunks = number(&cluster, sender, region, "snapshot_chunks_sent");
     assert!(chunks >= total / MIB, "{chunks} chunks for {total} bytes");
     assert_eq!(number(&cluster, victim, region, "snapshots_received"), 1);

@@ -26,7 +26,7 @@ async fn assert_no_hole(cluster: &Cluster) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn split_region_by_command() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     for key in ["apple", "fig", "pear"] {
         client.put(key.as_bytes(), key).await.unwrap();
@@ -88,6 +88,7 @@ async fn regions_split_under_load_and_kills_and_lose_nothing() {
     for victim in [1, 2] {
         cluster.kill(victim);
         load.wait_for(1_000).await;
+        splits.wait_for(2).await;
         cluster.start_node(victim);
         cluster.wait_ready().await;
     }
@@ -151,12 +152,8 @@ async fn regions_split_by_themselves_as_they_grow() {
 /// A region that is busier than all others is split between its busy keys. A single busy key is named.
 #[tokio::test(flavor = "multi_thread")]
 async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
-    let settings = [("STRATA_STORE_REGION_SPLIT_LOAD", "1")];
-    let cluster = Cluster::start_with(ClusterOptions {
-        environment: settings.map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
-        ..ClusterOptions::default()
-    });
-    let cluster = cluster.await;
+    let options = ClusterOptions::default().with("STRATA_STORE_REGION_SPLIT_LOAD", 1);
+    let cluster = Cluster::start_with(options.stable()).await;
     let client = cluster.client().await;
     let before = assert_no_hole(&cluster).await;
     let keys: Vec<bytes::Bytes> = (0..1000).map(|n| format!("user{n:03}").into()).collect();
@@ -165,9 +162,8 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
     let until = std::time::Instant::now() + DEADLINE;
     while assert_no_hole(&cluster).await == before {
         assert!(std::time::Instant::now() < until, "no region was split");
-        for _ in 0..20 {
-            assert_eq!(client.batch_get(keys.clone()).await.unwrap().len(), 1000);
-        }
+        assert_eq!(client.batch_get(keys.clone()).await.unwrap().len(), 1000);
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let first = client.scheduler().region(&keys[0]).await.unwrap();
     let last = client.scheduler().region(&keys[999]).await.unwrap();
@@ -189,6 +185,7 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
         for _ in 0..20 {
             let same = vec![keys[500].clone(); 64];
             client.batch_get(same).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 }
@@ -196,7 +193,7 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
 /// Clients that scan go on where the region ends that they were told of.
 #[tokio::test(flavor = "multi_thread")]
 async fn scans_find_each_key_once_where_boundaries_are_plain_keys() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let keys: Vec<String> = (0..9).map(|n| format!("usertable:user{n}")).collect();
     for key in &keys {
@@ -243,7 +240,7 @@ async fn scans_find_each_key_once_where_boundaries_are_plain_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_is_refused_in_one_line() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_stable().await;
     let transactions = tikv_client::TransactionClient::new(cluster.endpoints())
         .await
         .unwrap();

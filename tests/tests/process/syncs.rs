@@ -22,7 +22,6 @@ const RECORDED: ClusterOptions = ClusterOptions {
     environment: Vec::new(),
     hosts: None,
     tls: false,
-    alone: false,
 };
 
 /// Completed fdatasync calls on write-ahead logs of each node's raft engine.
@@ -62,36 +61,29 @@ fn is_used_again(cluster: &Cluster, id: u64) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn syncs_proven_by_counting_them() {
     const PUTS: usize = 200;
-    let cluster = Cluster::start_with(RECORDED).await;
+    let cluster = Cluster::start_with(RECORDED.stable()).await;
     let client = cluster.client().await;
-    loop {
-        client.put(b"a-key", "warm").await.unwrap();
-        let leader = cluster.region_of(&client, b"a-key").await.leader;
-        let before = raft_syncs(&cluster);
-        for number in 0..PUTS {
-            client.put(b"a-key", number.to_string()).await.unwrap();
-        }
-        let after = raft_syncs(&cluster);
-        if cluster.region_of(&client, b"a-key").await.leader != leader {
-            // Leadership moved, so the counts cannot be compared.
-            continue;
-        }
-        let leader = leader.expect("a leader was waited for").store_id;
-        let count = |id: &u64| after[id] - before[id];
-        let all: usize = after.keys().map(count).sum();
-        println!(
-            "{PUTS} puts: {} syncs by the leader, {all} by all",
-            count(&leader)
-        );
-        assert!(
-            count(&leader) >= PUTS,
-            "{} syncs for {PUTS} puts",
-            count(&leader)
-        );
-        assert!(all >= 2 * PUTS, "{all} syncs of all nodes for {PUTS} puts");
-        cluster.assert_replicas_equal().await;
-        return;
+    client.put(b"a-key", "warm").await.unwrap();
+    let leader = cluster.region_of(&client, b"a-key").await.leader;
+    let before = raft_syncs(&cluster);
+    for number in 0..PUTS {
+        client.put(b"a-key", number.to_string()).await.unwrap();
     }
+    let after = raft_syncs(&cluster);
+    let leader = leader.expect("a leader was waited for").store_id;
+    let count = |id: &u64| after[id] - before[id];
+    let all: usize = after.keys().map(count).sum();
+    println!(
+        "{PUTS} puts: {} syncs by the leader, {all} by all",
+        count(&leader)
+    );
+    assert!(
+        count(&leader) >= PUTS,
+        "{} syncs for {PUTS} puts",
+        count(&leader)
+    );
+    assert!(all >= 2 * PUTS, "{all} syncs of all nodes for {PUTS} puts");
+    cluster.assert_replicas_equal().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,11 +103,13 @@ async fn power_cut_played_with_a_data_log_loses_nothing_acknowledged() {
 }
 
 async fn power_cut(raft_engine: &str, data_log: &str) {
-    // The disk is slow, so that each node is killed while it syncs.
+    let directory = tempfile::tempdir().unwrap();
+    let stall = directory.path().join("stall");
     let settings = [
         (RAFT_ENGINE, raft_engine),
         ("STRATA_STORAGE_DATA_LOG", data_log),
         ("STRATA_SYNC_DELAY_MS", "20"),
+        ("STRATA_SYNC_STALL", stall.to_str().unwrap()),
     ];
     let settings = SHORT_LOGS.into_iter().chain(settings);
     let mut cluster = Cluster::start_with(ClusterOptions {
@@ -138,7 +132,19 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
             .ok_or("none yet")
     })
     .await;
+    std::fs::write(&stall, "").unwrap();
+    eventually_sync("a node to hang in a sync", || {
+        let hangs = |id| cluster.metric(id, "strata_log_sync_seconds") >= 1.0;
+        cluster
+            .ids()
+            .into_iter()
+            .any(hangs)
+            .then_some(())
+            .ok_or("none yet")
+    })
+    .await;
     cluster.kill_all();
+    std::fs::remove_file(&stall).unwrap();
     let recorded = load.stop().await;
     let mut lost = 0;
     for id in cluster.ids() {

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
-use strata_tests::{DEADLINE, reserve_consecutive, strata_binary};
+use strata_tests::{DEADLINE, STABLE_LEADERS, reserve_consecutive, strata_binary};
 use tikv_client::{Config, Key, KvPair, RawClient};
 
 /// A cluster by `strata up`, in the foreground of this process.
@@ -17,12 +17,18 @@ pub struct Up {
 impl Up {
     /// Starts a cluster in a folder, with further words, and waits until it is ready.
     pub fn start_in(folder: &std::path::Path, regions: u64, words: &[&str]) -> Self {
-        let ports = reserve_consecutive(3).expect("three free ports in a row");
+        Self::start_nodes(3, folder, regions, words)
+    }
+
+    /// The same for a cluster that has so many nodes.
+    pub fn start_nodes(count: u16, folder: &std::path::Path, regions: u64, words: &[&str]) -> Self {
+        let ports = reserve_consecutive(count).expect("free ports in a row");
         let mut process = Command::new(strata_binary())
             .args(["up", "--regions", &regions.to_string()])
             .args(["--port", &ports[0].number().to_string(), "--data-dir"])
             .arg(folder)
             .args(words)
+            .envs([STABLE_LEADERS])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
@@ -47,7 +53,11 @@ impl Up {
             printed.push(line);
         }
         let nodes = printed.iter().filter(|line| line.starts_with("node "));
-        assert_eq!(nodes.count(), 3, "a line for each node comes first");
+        assert_eq!(
+            nodes.count(),
+            ports.len(),
+            "a line for each node comes first"
+        );
         Self {
             process,
             endpoints: ports.iter().map(|port| port.address()).collect(),
@@ -95,7 +105,8 @@ async fn tikv_client_raw_calls_against_strata_up() {
     let up = Up::start_in(folder.path(), 8, &[]);
     // With API v1, and with API v2 in the keyspace DEFAULT: neither sees the other's keys.
     for config in [Config::default(), Config::default().with_default_keyspace()] {
-        let client = RawClient::new_with_config(up.endpoints.clone(), config).await;
+        let client =
+            RawClient::new_with_config(up.endpoints.clone(), config.with_timeout(DEADLINE)).await;
         every_call(client.unwrap()).await;
     }
     let value = example(up.endpoints.clone()).await.unwrap();

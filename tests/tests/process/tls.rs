@@ -1,5 +1,9 @@
 //! Clusters with TLS, and the transition of a cluster to it.
 
+mod certificates;
+mod recipe;
+mod slow_resolver;
+
 use nix::sys::signal::Signal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

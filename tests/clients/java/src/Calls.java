@@ -63,6 +63,8 @@ public class Calls {
       calls.manyKeysInManyRegions(Integer.parseInt(args[1]));
     }
     System.out.println("all calls are right");
+    // Under TLS, threads of the closed client would keep the JVM alive.
+    System.exit(0);
   }
 
   private void singleKeys() {

@@ -28,8 +28,8 @@ public class Load {
 
   public static void main(String[] args) throws Exception {
     TiConfiguration conf = TiConfiguration.createRawDefault(args[0]);
-    // The client's own settings for each attempt. What an operation may take in all is for the
-    // slowest machine: an election there is no error.
+    // A call may span an election, which is not an error. The timeout of each attempt is the
+    // client's default, unless the test sets it with a system property.
     conf.setRawKVReadTimeoutInMS(60_000);
     conf.setRawKVWriteTimeoutInMS(60_000);
     conf.setRawKVBatchReadTimeoutInMS(60_000);

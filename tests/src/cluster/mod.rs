@@ -1,11 +1,12 @@
 //! A cluster of node processes in a temporary folder.
 
-use crate::binary::target_folder;
+mod join;
+mod options;
+
+pub use options::{ClusterOptions, Host, STABLE_LEADERS};
+
 use crate::http_get::page;
 use crate::{HttpAnswer, Node, NodeSpec, ReservedPort, SyncRecord, SyncShim, eventually};
-use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,105 +14,15 @@ use strata_client::{CertificateFiles, Options, RawClient, RegionInfo, Security};
 use strata_socket::authority::Authority;
 use tempfile::TempDir;
 
-/// Which cluster to start.
-#[derive(Debug, Clone)]
-pub struct ClusterOptions {
-    /// Number of nodes.
-    pub nodes: u64,
-    /// `--replicas`.
-    pub replicas: Option<u64>,
-    /// `--regions`.
-    pub regions: Option<u64>,
-    /// Record the syncs of every node.
-    pub record_syncs: bool,
-    /// Variables of every node.
-    pub environment: Vec<(String, String)>,
-    /// Where each node runs; `None`: on ports of the loopback that the kernel gives.
-    pub hosts: Option<Vec<Host>>,
-    /// All connections are under TLS.
-    pub tls: bool,
-    /// No other cluster runs meanwhile: for tests that measure.
-    pub alone: bool,
-}
-
-/// Where one node runs.
-#[derive(Debug, Clone)]
-pub struct Host {
-    /// Where it listens.
-    pub address: String,
-    /// Words in front of its command.
-    pub enter: Vec<String>,
-    /// Variables of its own.
-    pub environment: Vec<(String, String)>,
-}
-
-impl Default for ClusterOptions {
-    fn default() -> Self {
-        Self {
-            nodes: 3,
-            replicas: None,
-            regions: None,
-            record_syncs: false,
-            environment: Vec::new(),
-            hosts: None,
-            tls: false,
-            alone: false,
-        }
-    }
-}
-
-impl Host {
-    /// A node like the test itself, at this address.
-    pub fn at(address: String) -> Self {
-        Self {
-            address,
-            enter: Vec::new(),
-            environment: Vec::new(),
-        }
-    }
-}
-
 /// A cluster. Dropping it kills its processes and removes its folder, which is kept if the test failed. If a
 /// node panicked, the test fails.
 pub struct Cluster {
     specs: Vec<NodeSpec>,
     nodes: Vec<Option<Node>>,
-    _ports: Vec<ReservedPort>,
+    ports: Vec<ReservedPort>,
     folder: Option<TempDir>,
     /// How the test connects to the nodes.
     pub security: Option<Arc<Security>>,
-    _places: Vec<Flock<File>>,
-}
-
-/// Clusters that run at a time on this machine. They mostly wait, for elections and time-outs.
-const PLACES: usize = 2;
-/// Pause between two looks for a free place.
-const PLACE_PAUSE: Duration = Duration::from_millis(50);
-
-/// Waits for a place, or for all of them. Each is a lock file, which all test processes share.
-fn take_places(alone: bool) -> Vec<Flock<File>> {
-    let folder = target_folder();
-    std::fs::create_dir_all(&folder).expect("the target folder exists");
-    let file = |place: usize| {
-        let path = folder.join(format!("process-tests-{place}.lock"));
-        File::create(path).expect("the lock file can be made")
-    };
-    if alone {
-        // In order: two that want all do not wait for each other.
-        let lock = |place| Flock::lock(file(place), FlockArg::LockExclusive);
-        let places = (0..PLACES).map(lock).collect::<Result<_, _>>();
-        return places.expect("the locks are waited for");
-    }
-    loop {
-        for place in 0..PLACES {
-            match Flock::lock(file(place), FlockArg::LockExclusiveNonblock) {
-                Ok(lock) => return vec![lock],
-                Err((_, Errno::EWOULDBLOCK)) => {}
-                Err((_, error)) => panic!("no lock on this file system: {error}"),
-            }
-        }
-        std::thread::sleep(PLACE_PAUSE);
-    }
 }
 
 /// The node with the raft engine `log`, unless a test chooses. The others use the default, so that tests
@@ -143,6 +54,11 @@ impl Cluster {
         Self::start_with(ClusterOptions::default()).await
     }
 
+    /// As [`Cluster::start`], with [`ClusterOptions::stable`].
+    pub async fn start_stable() -> Self {
+        Self::start_with(ClusterOptions::default().stable()).await
+    }
+
     /// Starts a cluster and waits until it serves.
     ///
     /// # Panics
@@ -159,7 +75,6 @@ impl Cluster {
     /// # Panics
     /// When the system has no port or folder.
     pub fn prepare(options: ClusterOptions) -> Self {
-        let places = take_places(options.alone);
         let folder = tempfile::Builder::new()
             .prefix("strata-test-")
             .tempdir()
@@ -214,10 +129,9 @@ impl Cluster {
         let mut cluster = Self {
             nodes: specs.iter().map(|_| None).collect(),
             specs,
-            _ports: ports,
+            ports,
             folder: Some(folder),
             security: None,
-            _places: places,
         };
         if options.tls {
             let files = cluster.certificates();
@@ -266,6 +180,16 @@ impl Cluster {
     /// As [`crate::http_get()`].
     pub fn page(&self, id: u64, path: &str) -> anyhow::Result<HttpAnswer> {
         page(&self.spec(id).address, path, self.security.as_deref())
+    }
+
+    /// The value of a node's metric.
+    ///
+    /// # Panics
+    /// If the node does not report it.
+    pub fn metric(&self, id: u64, name: &str) -> f64 {
+        let page = self.page(id, "/metrics").expect("metrics").body;
+        let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+        page.lines().find_map(value).expect(name)
     }
 
     /// The kinds of a node's findings about the cluster, the worst first.
@@ -468,13 +392,13 @@ impl Cluster {
         eventually("every region to serve", || serve(&client)).await;
     }
 
-    /// A client that gives up after some seconds, so that tests can ask again.
+    /// A client whose timeout only detects a hang, and leaves time to retry within [`crate::DEADLINE`].
     ///
     /// # Panics
     /// When no node answers in time.
     pub async fn client(&self) -> RawClient {
         let options = Options {
-            operation_timeout: Duration::from_secs(10),
+            operation_timeout: crate::DEADLINE / 4,
             ..Options::default()
         };
         self.client_with(options).await

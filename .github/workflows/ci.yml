@@ -1,0 +1,57 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      # The scripts install Debian packages. Instruction counts depend on the compiler, so this
+      # is the one in docs/benchmarks.json.
+      image: rust:1.95.0-bookworm
+      # Tests create namespaces and mounts as root, and killed nodes must be reaped.
+      options: --privileged --init --shm-size=2g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade test builds an earlier release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+
+      - name: Install tools
+        env:
+          DEBIAN_FRONTEND: noninteractive
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get install -y --no-install-recommends default-jdk-headless maven procps python3-venv zstd
+          rustup component add clippy rustfmt
+
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: tests/clients/*/go.sum
+
+      - uses: actions/cache@v5
+        with:
+          # RocksDB, earlier releases and test tools. Cargo's output would crowd out the quota.
+          path: |
+            ~/.cache/strata/*
+            !~/.cache/strata/ci
+            /usr/local/cargo/registry/cache
+          key: bookworm-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Makefile', 'scripts/*.sh') }}
+          restore-keys: bookworm-${{ runner.arch }}-
+
+      - run: .ci/run

@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Writes tests/fixtures/COMMIT.tar.gz: the data directory of a killed node of that release, with half of
+# its keys flushed and half in its logs. Run it once for each release.
+#
+#   scripts/make-fixture.sh COMMIT [PORT]
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+commit=${1:?usage: scripts/make-fixture.sh COMMIT [PORT]}
+export STRATA_ENDPOINTS=127.0.0.1:${2:-23790}
+strata=$(scripts/released.sh "$commit")
+archive=$PWD/tests/fixtures/$commit.tar.gz
+scratch=$(mktemp -d)
+trap 'jobs -p | xargs -r kill; rm -rf "$scratch"' EXIT
+cd "$scratch"
+
+# Writes keys with the prefix $1, then ends the node with the signal $2.
+write() {
+    # RocksDB records the host name in its tables.
+    unshare --map-root-user --uts sh -c 'hostname fixture && exec "$@"' sh \
+        "$strata" node --id 1 --addr "$STRATA_ENDPOINTS" --data-dir data --initial-cluster "1=$STRATA_ENDPOINTS" &
+    until "$strata" kv put expiring value --ttl $((100 * 365 * 86400)); do kill -0 $! && sleep 1 || exit; done
+    for n in {10..50}; do "$strata" kv put "$1/$n" "value $n"; done
+    "$strata" kv delete-range "$1/10" "$1/20"
+    "$strata" kv delete "$1/50"
+    kill "-$2" $!
+    wait $! || true
+}
+write flushed TERM
+write logged KILL
+tar --exclude 'LOG*' --owner 0 --group 0 --numeric-owner --sort name -czf "$archive" -C data .

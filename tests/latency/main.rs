@@ -1,0 +1,197 @@
+//! Overload: excess writes are refused as busy, and accepted ones are answered in time.
+//!
+//! Closed-loop clients first measure how much the cluster can serve. Syncs of the logs are slowed by
+//! [`SLOW_SYNC`], and few writes share a round to the followers, so that the disk is the bottleneck and not
+//! the processor or the load generator. The limits are wall-clock times, so only `make soak` runs these tests,
+//! one at a time. Limits are raised on a machine that was slow in the first measurement, too.
+
+mod connections;
+
+use bytes::Bytes;
+use std::time::{Duration, Instant};
+use strata_tests::overload::{MEMORY_MAX, assert_memory, direct_puts, terms};
+use strata_tests::{
+    Cluster, ClusterOptions, DirectPuts, LoadAnswers, SyncShim, closed_loop, open_loop, percentile,
+};
+
+/// Delay of each sync of a raft engine's log.
+const SLOW_SYNC: Duration = Duration::from_millis(40);
+/// Deadline of a call.
+const DEADLINE: Duration = Duration::from_secs(2);
+/// Longest time of an accepted write on an otherwise idle machine. A write is refused if it would wait for
+/// more than half of its deadline.
+const ACCEPTED_MAX: Duration = Duration::from_millis(1500);
+/// Longest time of a write after the load, likewise.
+const AFTERWARDS_MAX: Duration = Duration::from_secs(1);
+/// Longest time until a refusal, likewise: far less than the deadline.
+const REFUSED_MAX: Duration = Duration::from_millis(400);
+/// Longest time without an answer to small writes during a write of the largest size, likewise.
+const STALL_MAX: Duration = Duration::from_millis(200);
+/// Clients that keep the disk busy.
+const CLOSED_CLIENTS: usize = 64;
+/// Load in the test, in times of what the cluster can serve.
+const OFFERED_TIMES: f64 = 3.0;
+/// Duration of that load.
+const OFFERED_TIME: Duration = Duration::from_secs(6);
+
+/// Three nodes whose logs take `delay` longer to sync.
+fn slow_disks(delay: Duration) -> ClusterOptions {
+    let mut environment = SyncShim::build().slow_environment(delay);
+    for (key, value) in [
+        ("STRATA_RAFT_MAX_INFLIGHT_MESSAGES", "1"),
+        ("STRATA_RAFT_MAX_MESSAGE_SIZE", "4KiB"),
+        ("STRATA_RAFT_SHARED_ENTRY_COMMANDS", "32"),
+    ] {
+        environment.push((key.into(), value.into()));
+    }
+    ClusterOptions {
+        environment,
+        ..ClusterOptions::default()
+    }
+}
+
+/// Runs clients that wait for their answers.
+async fn closed(puts: &DirectPuts, clients: usize, seconds: u64) -> LoadAnswers {
+    let puts = puts.clone();
+    let time = Duration::from_secs(seconds);
+    closed_loop(clients, time, move |number| puts.put(number)).await
+}
+
+/// Sends three times as many puts as a cluster can serve, over so many connections, and checks the answers
+/// during and after that load. No node may have more than `memory_max` resident bytes.
+async fn assert_excess_is_refused(connections: usize, memory_max: u64) {
+    let mut cluster = Cluster::start_with(slow_disks(SLOW_SYNC)).await;
+    let puts = direct_puts(&cluster, b"overload", connections, DEADLINE).await;
+    excess_is_refused(&cluster, &puts).await.unwrap();
+    assert_memory(&mut cluster, memory_max);
+    cluster.assert_replicas_equal().await;
+}
+
+/// The error is the first check that failed.
+async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), String> {
+    let hold = |holds: bool, what: String| if holds { Ok(()) } else { Err(what) };
+    let idle = closed(puts, 1, 2).await;
+    let served = closed(puts, CLOSED_CLIENTS, 4).await;
+    println!("idle: {}", idle.summary());
+    println!("served: {}", served.summary());
+    hold(
+        served.other.is_empty() && served.busy.is_empty(),
+        format!("{:?}", served.other),
+    )?;
+
+    let before = terms(cluster).await;
+    let load = puts.clone();
+    let rate = OFFERED_TIMES * served.rate();
+    let offered = open_loop(rate, OFFERED_TIME, move |number| load.put(number)).await;
+    let after = closed(puts, 1, 2).await;
+    println!("offered {rate:.0} a second: {}", offered.summary());
+    println!("afterwards: {}", after.summary());
+
+    let elected = before != terms(cluster).await;
+    hold(!elected, "somebody was elected".to_owned())?;
+    hold(
+        offered.other.is_empty() && offered.unsent == 0,
+        format!("{:?}, {} unsent", offered.other, offered.unsent),
+    )?;
+    // A third is served and the rest refused. The bounds allow for a machine whose speed changes meanwhile.
+    let all = offered.acknowledged.len() + offered.busy.len();
+    hold(
+        offered.busy.len() * 4 >= all && offered.acknowledged.len() * 8 >= all,
+        "too few are refused, or too few acknowledged".to_owned(),
+    )?;
+    // On a quiet machine the fixed limit is the larger one, here and below.
+    let usual = percentile(&served.acknowledged, 0.99);
+    let accepted = percentile(&offered.acknowledged, 0.99);
+    hold(
+        accepted <= ACCEPTED_MAX.max(usual * 8),
+        format!("an accepted write takes {accepted:?}, usual is {usual:?}"),
+    )?;
+    let usual = percentile(&idle.acknowledged, 0.99);
+    let refused = percentile(&offered.busy, 0.99);
+    hold(
+        refused <= REFUSED_MAX.max(usual * 4),
+        format!("a refusal takes {refused:?}, a write on idle nodes {usual:?}"),
+    )?;
+    // All accepted writes are answered by now, so the region is idle.
+    hold(
+        after.other.is_empty() && after.busy.is_empty(),
+        format!("afterwards {:?}", after.other),
+    )?;
+    let (first, later) = (after.acknowledged[0], percentile(&after.acknowledged, 0.99));
+    hold(
+        first.max(later) <= AFTERWARDS_MAX.max(usual * 8),
+        format!("afterwards the first takes {first:?}, others {later:?}, usual is {usual:?}"),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overload_excess_is_refused_and_what_is_accepted_is_in_time() {
+    assert_excess_is_refused(8, MEMORY_MAX).await;
+}
+
+/// The longest time of small writes during writes of the largest size, and its limit: [`STALL_MAX`], or on a
+/// busy machine a fifth more than both kinds take alone.
+async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
+    const SMALL_CLIENTS: usize = 255;
+    const SECONDS: u64 = 3;
+    let puts = direct_puts(cluster, b"large", 8, DEADLINE).await;
+    closed(&puts, SMALL_CLIENTS, 1).await;
+    let usual = closed(&puts, SMALL_CLIENTS, SECONDS).await;
+    println!("alone: {}", usual.summary());
+
+    let large = DirectPuts {
+        connections: direct_puts(cluster, b"large", 1, DEADLINE)
+            .await
+            .connections,
+        prefix: Bytes::from_static(b"large-one"),
+        // Room for the entry around it.
+        value: Bytes::from(vec![b'L'; (8 << 20) - 1024]),
+        ..puts.clone()
+    };
+    let large_alone = closed(&large, 1, 1).await;
+    println!("large alone: {}", large_alone.summary());
+    let before = terms(cluster).await;
+    let large = tokio::spawn(async move {
+        let begun = Instant::now();
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let mut answers = Vec::new();
+        while begun.elapsed() < Duration::from_secs(SECONDS - 1) {
+            let sent = Instant::now();
+            let answer = large.put(answers.len() as u64).await;
+            answers.push((answer, sent.elapsed()));
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+        answers
+    });
+    let beside = closed(&puts, SMALL_CLIENTS, SECONDS).await;
+    let large = large.await.unwrap();
+    let memory = assert_memory(cluster, 3 * MEMORY_MAX);
+    println!(
+        "beside: {}; large: {large:?}; at most {memory} MiB a node",
+        beside.summary()
+    );
+
+    assert_eq!(before, terms(cluster).await, "somebody was elected");
+    assert!(!large.is_empty(), "no large value was sent");
+    for (answer, _) in &large {
+        assert_eq!(*answer, strata_tests::CallAnswer::Acknowledged);
+    }
+    assert!(
+        beside.other.is_empty() && beside.busy.is_empty(),
+        "{:?}",
+        beside.other
+    );
+    // The nodes share this machine's disk and processor, which write the value three times.
+    let alone = percentile(&usual.acknowledged, 1.0) + percentile(&large_alone.acknowledged, 1.0);
+    let bound = STALL_MAX.max(alone * 6 / 5);
+    (percentile(&beside.acknowledged, 1.0), bound)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overload_largest_value_beside_small_clients() {
+    let (stall, bound) = stall_of_small_clients(&mut Cluster::start().await).await;
+    assert!(
+        stall <= bound,
+        "small writes stalled for {stall:?}, at most {bound:?}"
+    );
+}

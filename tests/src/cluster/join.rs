@@ -1,0 +1,81 @@
+//! Nodes that join a running cluster. The methods panic if a node does not respond in time.
+
+use super::Cluster;
+use crate::{NodeSpec, ReservedPort, eventually_sync, is_soak, strata};
+use std::time::Duration;
+
+impl Cluster {
+    /// Adds a node with the settings of the first one, without starting it. Returns the id that the cluster
+    /// assigns if the nodes join in this order.
+    pub fn prepare_join(&mut self) -> u64 {
+        let (id, port) = (
+            self.specs.len() as u64 + 1,
+            ReservedPort::any().expect("a free port"),
+        );
+        let first = self.spec(1).clone();
+        self.specs.push(NodeSpec {
+            id,
+            program: None,
+            address: port.address(),
+            folder: first.folder.with_file_name(format!("node-{id}")),
+            log: first.log.with_file_name(format!("node-{id}.out")),
+            words: vec!["--join".into(), self.endpoints_flag()],
+            ..first
+        });
+        self.nodes.push(None);
+        self.ports.push(port);
+        id
+    }
+
+    /// Joins a new node, and waits until it is ready.
+    pub async fn join(&mut self) -> u64 {
+        let id = self.prepare_join();
+        self.start_node(id);
+        self.wait_caught_up(id).await;
+        id
+    }
+
+    /// Grows a cluster of one node to three replicas and six nodes, and drains the first three.
+    pub async fn grow_and_drain(&mut self) {
+        let run = |cluster: &Cluster, words: &[&str]| {
+            strata(
+                &[
+                    &["--endpoints", &cluster.endpoints_flag(), "--timeout", "60"],
+                    words,
+                ]
+                .concat(),
+                b"",
+            )
+            .expect(0)
+        };
+        for _ in 2..=6 {
+            if self.join().await == 3 {
+                run(self, &["cluster", "set", "replicas", "3"]);
+            }
+        }
+        for id in ["1", "2", "3"] {
+            let drained = run(self, &["store", "drain", id]);
+            assert!(drained.stdout.contains("is removed"), "{drained:?}");
+        }
+    }
+
+    /// Under `make soak`, stops those three when the manual allows it, and then makes clients look up new
+    /// leaders. Published clients learn of new nodes by their own timers.
+    pub async fn retire_drained(&mut self) {
+        if is_soak() {
+            tokio::time::sleep(Duration::from_secs(120)).await;
+            (1..=4).for_each(|id| self.kill(id));
+        }
+    }
+
+    /// Waits until a node passes `/readyz`.
+    pub async fn wait_caught_up(&mut self, id: u64) {
+        eventually_sync("/readyz", || {
+            assert_eq!(self.node(id).ended(), None, "node {id}");
+            let response = self.page(id, "/readyz")?;
+            anyhow::ensure!(response.status == 200, "{response:?}");
+            Ok(())
+        })
+        .await;
+    }
+}

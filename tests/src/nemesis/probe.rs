@@ -1,0 +1,125 @@
+//! Single operations for directed scenarios, which cannot rely on the load to hit the right key at the right
+//! moment. They are recorded in the same history as the load.
+
+use super::clients::{OPERATION_TIME, get_request, read_replica};
+use super::{Nemesis, POLL};
+use crate::load::{connect, prefix};
+use crate::{DEADLINE, eventually};
+use bytes::Bytes;
+use std::time::Instant;
+use strata_client::RegionInfo;
+use strata_sim::history::{Action, Outcome};
+use tonic::transport::Endpoint;
+
+/// Client number of these operations in the history.
+const PROBE_CLIENT: u64 = 998;
+/// The rate of a clock that stands still, in parts per million.
+const FROZEN: i64 = -1_000_000;
+
+/// A key that is initially absent and that the load does not use.
+#[derive(Debug)]
+pub struct Probe {
+    key: Bytes,
+    info: RegionInfo,
+}
+
+impl Nemesis {
+    /// A new probe in the region that [`Nemesis::leader`] drew last.
+    ///
+    /// # Panics
+    /// When the cluster hangs.
+    pub async fn probe(&self) -> Probe {
+        let client = self.cluster.client().await;
+        let info = eventually("a region", || client.scheduler().region_by_id(self.region)).await;
+        let number = eventually("a number", || client.scheduler().alloc_ids(1)).await;
+        let name = format!("probe-{number}");
+        let key = [&prefix(&info)[..], name.as_bytes()].concat().into();
+        Probe { key, info }
+    }
+
+    /// Writes the probe's key and waits for the acknowledgement.
+    ///
+    /// # Panics
+    /// When the cluster hangs, or the probe was written before.
+    pub async fn write_probe(&self, probe: &Probe) {
+        let mut running = self.cluster.running();
+        running.retain(|id| !self.stopped.contains(id));
+        let endpoints: Vec<_> = running.iter().map(|id| self.cluster.address(*id)).collect();
+        let value = Bytes::from_static(b"written");
+        // The key never gets another value, so retries are indistinguishable from a single put.
+        let action = Action::Put(value.clone());
+        let id = self.recorder.invoke(PROBE_CLIENT, &probe.key, action);
+        eventually("the probe to be written", || async {
+            // A new client has no cached route to a stopped node.
+            let client = connect(&endpoints, OPERATION_TIME, self.seed).await;
+            client.put(&probe.key, value.clone()).await
+        })
+        .await;
+        self.recorder.complete(id, Outcome::Done);
+        self.recorder.acknowledge(probe.key.clone(), value);
+    }
+
+    /// Sends one leader read of the probe's key to a store.
+    ///
+    /// # Errors
+    /// When the store refuses it or does not answer.
+    ///
+    /// # Panics
+    /// When the store has no replica of the region.
+    pub async fn read_probe(&self, probe: &Probe, store: u64) -> Result<Option<Bytes>, String> {
+        let address = format!("http://{}", self.cluster.address(store));
+        let endpoint = Endpoint::from_shared(address).expect("an address");
+        let request = get_request(&probe.info, store, probe.key.clone(), false).expect("a replica");
+        let channel = endpoint.connect_lazy();
+        read_replica(
+            channel,
+            &self.recorder,
+            PROBE_CLIENT,
+            request,
+            OPERATION_TIME,
+        )
+        .await
+    }
+
+    /// Freezes `CLOCK_BOOTTIME` on all nodes at a moment when a random region has an undisputed leader that
+    /// serves reads. Returns that leader and a probe in the region. This clock drives Raft's ticks, so no
+    /// election starts and no lease expires until [`Nemesis::set_rate`] restarts it.
+    ///
+    /// # Panics
+    /// When the cluster hangs.
+    pub async fn freeze_with_leader(&mut self) -> (u64, Probe) {
+        self.leader().await;
+        let probe = self.probe().await;
+        let until = Instant::now() + DEADLINE;
+        loop {
+            if let Some(leader) = self.undisputed_leader() {
+                self.set_all_rates(FROZEN);
+                // The read also renews a lease that expired just before the freeze.
+                let serves = self.read_probe(&probe, leader).await.is_ok();
+                if serves && self.undisputed_leader() == Some(leader) {
+                    return (leader, probe);
+                }
+                // An election had already begun, and may need ticks to finish.
+                self.set_all_rates(0);
+            }
+            assert!(Instant::now() < until, "no undisputed leader serves reads");
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    fn set_all_rates(&mut self, rate: i64) {
+        for id in self.ids() {
+            self.set_rate(id, rate);
+        }
+    }
+
+    /// The leader of the region that was drawn last, if all nodes name the same one.
+    fn undisputed_leader(&self) -> Option<u64> {
+        let mut leaders = self.ids().into_iter().map(|id| {
+            let state = self.cluster.region_state(id, self.region).ok()?;
+            state["leader"]["store_id"].as_u64()
+        });
+        let first = leaders.next()??;
+        leaders.all(|leader| leader == Some(first)).then_some(first)
+    }
+}

@@ -1,0 +1,59 @@
+//! Stalls a node's reads of large data tables, and tells which threads make them.
+
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+
+/// Controls the preloaded library `read_shim.c`. All methods panic if its files cannot be accessed.
+#[derive(Debug)]
+pub struct ReadShim {
+    library: PathBuf,
+    log: PathBuf,
+    stall: PathBuf,
+    _directory: TempDir,
+}
+
+impl ReadShim {
+    /// Compiles the library if necessary.
+    pub fn build() -> Self {
+        let directory = tempfile::tempdir().expect("a directory for the shim");
+        Self {
+            library: crate::shim::compile("read-shim", include_str!("read_shim.c")),
+            log: directory.path().join("log"),
+            stall: directory.path().join("stall"),
+            _directory: directory,
+        }
+    }
+
+    /// The variables that load it into a node.
+    pub fn environment(&self) -> [(String, String); 3] {
+        [
+            ("LD_PRELOAD", &self.library),
+            ("STRATA_READ_LOG", &self.log),
+            ("STRATA_READ_STALL", &self.stall),
+        ]
+        .map(|(name, path)| (name.to_owned(), path.display().to_string()))
+    }
+
+    /// Blocks reads from now on, and forgets the earlier ones.
+    pub fn stall(&self) {
+        for file in [&self.log, &self.stall] {
+            std::fs::write(file, "").expect("the shim's file is written");
+        }
+    }
+
+    /// Lets reads continue.
+    pub fn release(&self) {
+        std::fs::remove_file(&self.stall).expect("reads are stalled");
+    }
+
+    /// Waits until threads whose names begin with `prefix` have begun `count` reads since the stall.
+    pub async fn wait_for_reads(&self, prefix: &str, count: usize) {
+        crate::eventually_sync(&format!("{count} reads by {prefix}"), || {
+            let log = std::fs::read_to_string(&self.log).expect("the shim's log is read");
+            let reads = log.lines().filter(|name| name.starts_with(prefix)).count();
+            (reads >= count).then_some(()).ok_or(log)
+        })
+        .await;
+    }
+}

@@ -1,0 +1,21 @@
+//! What differs between the test tiers.
+
+use std::io::Write;
+
+/// True under `make soak`, the only tier that may depend on the machine's speed or on fresh seeds.
+pub fn is_soak() -> bool {
+    std::env::var_os("STRATA_SOAK").is_some()
+}
+
+/// Reports that a check cannot run on this machine.
+///
+/// # Panics
+/// If `CI` is set: there, every check must run.
+pub fn skip(reason: &str) {
+    assert!(
+        std::env::var_os("CI").is_none(),
+        "CI must not skip: {reason}"
+    );
+    // Unlike `eprintln!`, this bypasses the output capture of `cargo test`.
+    let _ = writeln!(std::io::stderr(), "SKIPPED: {reason}");
+}

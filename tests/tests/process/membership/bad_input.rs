@@ -1,0 +1,117 @@
+//! Joins and drains that must be refused, and change nothing.
+
+use strata_tests::{Cluster, ReservedPort};
+
+use super::{one_node, run, wait_for, wait_repaired};
+
+async fn assert_refused(cluster: &mut Cluster, id: u64, code: i32, reason: &str) {
+    cluster.start_node(id);
+    let status = cluster.ended(id).await;
+    let output = cluster.output(id);
+    let error = output.lines().rfind(|line| line.starts_with("error: "));
+    assert!(
+        status.code() == Some(code) && error.is_some_and(|line| line.contains(reason)),
+        "{status}: {output}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_join_and_drain() {
+    let mut cluster = Cluster::start_with(one_node()).await;
+    wait_repaired(&cluster).await;
+    let id = cluster.prepare_join();
+    let (usual, closed) = (cluster.spec(id).clone(), ReservedPort::any().unwrap());
+    for (flag, value, code, reason) in [
+        ("--id", "1", 3, "never reused"),
+        ("--cluster-token", "other", 3, "wrong cluster token"),
+        (
+            "--advertise-addr",
+            &closed.address(),
+            3,
+            "cannot reach the new node",
+        ),
+        ("--labels", "zone", 2, "zone=NAME"),
+        ("--labels", "rack=1", 2, "unknown label"),
+        ("--labels", "zone=a,zone=b", 2, "twice"),
+    ] {
+        cluster
+            .spec_mut(id)
+            .words
+            .extend([flag.into(), value.into()]);
+        assert_refused(&mut cluster, id, code, reason).await;
+        *cluster.spec_mut(id) = usual.clone();
+    }
+    cluster
+        .spec_mut(id)
+        .environment
+        .push(("STRATA_RAFT_ELECTION_TICKS".into(), "9".into()));
+    assert_refused(&mut cluster, id, 3, "election").await;
+    assert!(
+        run(&cluster, "store drain 1")
+            .expect(3)
+            .stderr
+            .contains("nowhere to go")
+    );
+    assert!(
+        run(&cluster, "cluster set replicas 3")
+            .expect(3)
+            .stderr
+            .contains("--join")
+    );
+    run(&cluster, "store drain 2").expect(1);
+
+    // The refused attempts have used up neither the directory nor an id.
+    *cluster.spec_mut(id) = usual;
+    cluster
+        .spec_mut(id)
+        .words
+        .extend(["--labels".into(), "zone=b".into()]);
+    cluster.start_node(id);
+    wait_for(&cluster, "store show 2", |store| {
+        store["labels"]["zone"] == "b" && store["health"] == "up"
+    })
+    .await;
+    let third = cluster.prepare_join();
+    let taken = ["--advertise-addr".into(), cluster.address(2)];
+    cluster.spec_mut(third).words.extend(taken);
+    assert_refused(&mut cluster, third, 3, "the address of store 2").await;
+}
+
+/// Clusters that were bootstrapped with the same flags have the same id.
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_join_with_the_directory_of_another_cluster() {
+    let (mut cluster, other) = (
+        Cluster::start_with(one_node()).await,
+        Cluster::start_with(one_node()).await,
+    );
+    wait_repaired(&other).await;
+    cluster.kill(1);
+    cluster.spec_mut(1).words = vec!["--join".into(), other.address(1)];
+    cluster
+        .spec_mut(1)
+        .environment
+        .push(("STRATA_TRANSPORT_HANDSHAKE_TIME".into(), "30s".into()));
+    assert_refused(&mut cluster, 1, 3, "another cluster").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_wiped_sole_bootstrap_node_stops_and_stays_down() {
+    let mut cluster = Cluster::start_with(one_node()).await;
+    let client = cluster.client().await;
+    client.put(b"key", "value").await.unwrap();
+    cluster.join().await;
+    cluster.kill_all();
+    let original = cluster.spec(1).folder.clone();
+    cluster.spec_mut(1).folder.set_extension("unmounted");
+    // After a power cut it comes up first, and the other node is told to join it.
+    cluster.start_node(1);
+    wait_repaired(&cluster).await;
+    cluster.start_node(2);
+    assert_eq!(cluster.ended(1).await.code(), Some(3));
+    cluster.kill(2);
+    assert_refused(&mut cluster, 1, 3, "another data directory").await;
+    cluster.spec_mut(1).folder = original;
+    cluster.start_all();
+    cluster.wait_ready().await;
+    assert_eq!(client.get(b"key").await.unwrap().unwrap(), "value");
+}

@@ -1,0 +1,161 @@
+//! Workloads beyond a small, cached data set: reads from disk, queues, expiring values.
+
+use std::ops::Range;
+use std::path::Path;
+
+use nix::sys::signal::Signal;
+use strata_client::{Options, RawClient, Scan};
+use strata_tests::{Cluster, ClusterOptions, DEADLINE, ReadShim, eventually, eventually_sync};
+use tokio::task::JoinSet;
+
+use crate::snapshot::{MIB, random_bytes};
+
+const VALUE_BYTES: usize = 32 << 10;
+
+fn key(number: u64) -> Vec<u8> {
+    format!("job/{number:08}").into_bytes()
+}
+
+async fn start(options: ClusterOptions, settings: &[(&str, &str)]) -> Cluster {
+    let owned = |(name, value): &(&str, &str)| (format!("STRATA_{name}"), value.to_string());
+    let environment = settings.iter().map(owned).collect();
+    Cluster::start_with(ClusterOptions {
+        environment,
+        ..options
+    })
+    .await
+}
+
+async fn patient_client(cluster: &Cluster) -> RawClient {
+    let options = Options {
+        operation_timeout: DEADLINE,
+        ..Options::default()
+    };
+    cluster.client_with(options).await
+}
+
+async fn load(client: &RawClient, keys: Range<u64>, ttl: u64) {
+    for n in keys {
+        let put = async || {
+            client
+                .put_with_ttl(&key(n), random_bytes(n, VALUE_BYTES), ttl)
+                .await
+        };
+        eventually("a put", put).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_disk_reads_block_neither_writes_nor_other_reads() {
+    let one_node = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let settings = [
+        ("SERVER_THREADS", "1"),
+        ("STORE_EXPIRY_INTERVAL", "24h"),
+        ("STORAGE_FLUSH_INTERVAL", "1h"),
+    ];
+    let mut cluster = start(one_node, &settings).await;
+    load(&cluster.client().await, 0..100, 0).await;
+    // The restart leaves the values in a table, and none in the cache.
+    cluster.stop(1, Signal::SIGTERM).await;
+    let shim = ReadShim::build();
+    cluster.spec_mut(1).environment.extend(shim.environment());
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    let client = patient_client(&cluster).await;
+    shim.stall();
+
+    let mut calls = JoinSet::new();
+    for (n, client) in (0..8).map(|n| (n, client.clone())) {
+        let scan = Scan {
+            start: key(n).into(),
+            limit: Some(2),
+            ..Scan::default()
+        };
+        calls.spawn(async move { client.scan(scan).await.unwrap().len() == 2 });
+    }
+    shim.wait_for_reads("read", 1).await;
+    for (n, client) in (20..28).map(|n| (n, client.clone())) {
+        calls.spawn(async move {
+            client.get(&key(n)).await.unwrap().unwrap() == random_bytes(n, VALUE_BYTES)
+        });
+    }
+    shim.wait_for_reads("read-point", 8).await;
+    client.put(&key(30), "new").await.unwrap();
+    assert_eq!(client.get(&key(30)).await.unwrap().unwrap(), "new");
+
+    // Compare-and-swaps that gather behind the disk have their keys read in parallel.
+    let swaps = (40..100).map(|n| (n, client.clone()));
+    let proposed = || cluster.metric(1, "strata_store_proposed_commands");
+    let before = proposed();
+    for (n, client) in swaps {
+        // Its outcome may be unknown after the stall; the disk read is what counts.
+        tokio::spawn(async move { client.compare_and_swap(&key(n), None, "new").await });
+    }
+    eventually_sync("the swaps to be proposed", || {
+        (proposed() >= before + 60.0).then_some(()).ok_or(())
+    })
+    .await;
+    shim.release();
+    shim.wait_for_reads("read-apply", 2).await;
+    assert_eq!(calls.join_all().await, [true; 16]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trimming_a_queue_takes_little_memory_and_keeps_replicas_equal() {
+    let cluster = Cluster::start().await;
+    let client = patient_client(&cluster).await;
+    for first in (0..8000).step_by(100) {
+        let jobs = (first + 1..=first + 100).map(|n| (key(n).into(), "job".into()));
+        eventually("a batch", || client.batch_put(jobs.clone().collect(), 0)).await;
+        let mut trims = JoinSet::new();
+        for (end, client) in (first + 1..=first + 100).map(|n| (key(n), client.clone())) {
+            trims.spawn(async move {
+                eventually("a trim", || client.delete_range(b"job/", &end)).await
+            });
+        }
+        trims.join_all().await;
+    }
+    assert_eq!(client.checksum(b"job/", b"job0").await.unwrap().pairs, 1);
+    cluster.assert_replicas_equal().await;
+    for id in cluster.ids() {
+        let bytes = cluster.metric(id, "process_resident_memory_bytes") as u64;
+        assert!(bytes < 200 * MIB, "node {id} takes {} MiB", bytes / MIB);
+    }
+}
+
+pub(super) fn table_bytes(data_directory: &Path) -> u64 {
+    let files = std::fs::read_dir(data_directory.join("kv"))
+        .unwrap()
+        .flatten();
+    let tables = files.filter(|file| file.path().extension().is_some_and(|e| e == "sst"));
+    tables
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum()
+}
+
+/// No call follows the writes, so the region's leader must advance its clock by itself.
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_values_of_an_idle_region_free_their_space_on_every_replica() {
+    let settings = [
+        ("STORAGE_WRITE_BUFFER_SIZE", "1MiB"),
+        ("STORE_EXPIRY_INTERVAL", "1s"),
+    ];
+    let cluster = start(ClusterOptions::default(), &settings).await;
+    let client = cluster.client().await;
+    load(&client, 0..10, 0).await;
+    load(&client, 10..400, 3).await;
+    for id in cluster.ids() {
+        eventually_sync("12 MiB of expired values to leave the disk", || {
+            let bytes = table_bytes(&cluster.spec(id).folder);
+            let is_reclaimed =
+                bytes < MIB && cluster.metric(id, "strata_store_reclaim_compactions_total") > 0.0;
+            is_reclaimed.then_some(()).ok_or(bytes)
+        })
+        .await;
+    }
+    assert_eq!(client.checksum(&key(0), &key(10)).await.unwrap().pairs, 10);
+    cluster.assert_replicas_equal().await;
+}

@@ -1,0 +1,178 @@
+//! What operators see with good, unusable and expiring certificates made by OpenSSL.
+
+use std::time::UNIX_EPOCH;
+
+use strata_client::Security;
+use strata_tests::{Cluster, eventually_sync, strata};
+
+use super::recipe::{Edits, Recipe};
+
+const WRONG_HOST: Edits = &[(",IP:127.0.0.1", "")];
+
+async fn wait_for_text(parts: &[&str], read: impl Fn() -> String) {
+    eventually_sync(&format!("{parts:?}"), || {
+        let text = read();
+        parts
+            .iter()
+            .all(|part| text.contains(part))
+            .then_some(())
+            .ok_or(text)
+    })
+    .await;
+}
+
+/// The output of `strata why` for node 1.
+fn why(recipe: &Recipe, cluster: &Cluster) -> String {
+    let (flags, address) = (super::flags(&recipe.files("client")), cluster.address(1));
+    let mut words = vec!["why", "--endpoints", &address];
+    words.extend(flags.iter().map(String::as_str));
+    let finished = strata(&words, b"");
+    finished.stdout + &finished.stderr
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_forms_once_a_missing_usage_is_fixed() {
+    let recipe = Recipe::new(&[]);
+    recipe.issue(&[("serverAuth,clientAuth", "serverAuth")]);
+    let mut cluster = recipe.start(3);
+    wait_for_text(
+        &["node1.pem", "add clientAuth", "TLS handshake failed"],
+        || cluster.output(1),
+    )
+    .await;
+    let advice = [
+        "node1.pem",
+        "add clientAuth",
+        "fix the certificate of node 1",
+    ];
+    wait_for_text(&advice, || why(&recipe, &cluster)).await;
+
+    recipe.issue(&[]);
+    cluster.wait_ready().await;
+    cluster.wait_no_finding(1, "certificate-unusable").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_host_is_explained_at_startup_and_rejected_in_a_renewal() {
+    const CAUSE: &str = "not valid for name 127.0.0.1";
+    let recipe = Recipe::new(&[]);
+    recipe.issue(WRONG_HOST);
+    let mut cluster = recipe.start(1);
+    wait_for_text(&["node1.pem", CAUSE], || cluster.output(1)).await;
+    wait_for_text(&[CAUSE, "check the certificates"], || {
+        why(&recipe, &cluster)
+    })
+    .await;
+    recipe.issue(&[]);
+    cluster.wait_ready().await;
+
+    recipe.issue(WRONG_HOST);
+    let finding = ["keeps its previous certificate", "node1.pem", CAUSE];
+    wait_for_text(&finding, || why(&recipe, &cluster)).await;
+    wait_for_text(&["keeping the previous TLS certificates"], || {
+        cluster.output(1)
+    })
+    .await;
+    cluster.wait_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn monitoring_needs_only_the_ca_and_shows_expiry() {
+    let recipe = Recipe::new(&[]);
+    recipe.issue(&[]);
+    let mut cluster = recipe.start(1);
+    cluster.wait_ready().await;
+    let address = cluster.address(1);
+    let get = |path: &str| {
+        recipe.shell(&format!(
+            "curl -sS -m 60 -w 'status %{{http_code}}' --cacert ca.pem https://{address}{path}"
+        ))
+    };
+    for path in ["/healthz", "/readyz", "/metrics"] {
+        wait_for_text(&["status 200"], || get(path)).await;
+    }
+    assert!(get("/why").ends_with("status 403"));
+    let expiry =
+        recipe.shell("date +%s -d \"$(openssl x509 -in node1.pem -noout -enddate | cut -d= -f2)\"");
+    let gauge = format!("strata_certificate_expiry_timestamp_seconds {expiry}");
+    let finding = |value: u8| format!("strata_finding{{kind=\"certificate-expiring\"}} {value}");
+    wait_for_text(&[&gauge, &finding(0)], || get("/metrics")).await;
+
+    // A CA without a lifetime is due immediately. Unlike curl, the harness ignores a CA's dates.
+    recipe.shell("openssl x509 -in ca.pem -signkey ca.key -days 0 -out new.pem; mv new.pem ca.pem");
+    let metrics = || {
+        cluster
+            .page(1, "/metrics")
+            .map(|page| page.body)
+            .unwrap_or_default()
+    };
+    wait_for_text(&[&finding(1)], metrics).await;
+    wait_for_text(&["ca.pem expire", "renew"], || why(&recipe, &cluster)).await;
+    wait_for_text(&["due for renewal"], || cluster.output(1)).await;
+}
+
+/// The error or defect that a node reports for these files.
+fn problem(recipe: &Recipe, name: &str) -> String {
+    match Security::read(recipe.files(name)) {
+        Ok(security) => {
+            let node = security.credentials.serving_at("127.0.0.1:2379");
+            node.check(UNIX_EPOCH.elapsed().unwrap())
+                .defect
+                .unwrap_or_default()
+        }
+        Err(error) => error.to_string(),
+    }
+}
+
+#[test]
+fn common_openssl_mistakes_are_explained() {
+    const P521: Edits = &[("P-256", "P-521")];
+    let cases: [(Edits, Edits, &str, &str); 4] = [
+        (&[], P521, "node1", "node1.key cannot be used: the key"),
+        (P521, &[], "node1", "P-256 or P-384 CA key"),
+        (
+            &[],
+            &[("-sha256", "-sha512")],
+            "node1",
+            "sign it with SHA-256",
+        ),
+        (&[], &[], "ca", "it is a CA certificate"),
+    ];
+    for (ca, leaf, name, expected) in cases {
+        let recipe = Recipe::new(ca);
+        recipe.issue(leaf);
+        let problem = problem(&recipe, name);
+        assert!(problem.contains(expected), "{expected}: {problem}");
+    }
+}
+
+#[test]
+fn version_1_is_explained() {
+    let recipe = Recipe::new(&[]);
+    recipe.issue(&[]);
+    // A stored certificate, because the version that OpenSSL creates depends on its release.
+    std::fs::write(
+        recipe.files("node1").certificate,
+        include_str!("version_1.pem"),
+    )
+    .unwrap();
+    let problem = problem(&recipe, "node1");
+    assert!(
+        problem.contains("node1.pem cannot be used: it is not X.509 version 3"),
+        "{problem}"
+    );
+}
+
+#[test]
+fn documented_key_types_are_accepted() {
+    const DEFAULT: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+    for edit in [
+        ("P-256", "P-384"),
+        (DEFAULT, "rsa:2048"),
+        (DEFAULT, "ed25519"),
+    ] {
+        let recipe = Recipe::new(&[]);
+        recipe.issue(&[edit, ("node1 node2 node3", "node1")]);
+        assert_eq!(problem(&recipe, "node1"), "");
+    }
+}

@@ -1,0 +1,95 @@
+//! Host names that take longer to resolve than a connection attempt may take.
+
+use std::path::Path;
+use std::process::Command;
+
+use strata_tests::{Cluster, ClusterOptions, eventually_sync, strata_binary};
+
+/// Compiles the resolver in `folder`, and returns the variables that preload it.
+fn slow_resolver(folder: &Path, seconds: u32) -> Vec<(String, String)> {
+    std::fs::write(folder.join("resolver.c"), include_str!("slow_resolver.c")).unwrap();
+    let arguments = [
+        "-shared",
+        "-fPIC",
+        "-o",
+        "resolver.so",
+        "resolver.c",
+        "-ldl",
+    ];
+    let compiled = Command::new("cc")
+        .args(arguments)
+        .current_dir(folder)
+        .status();
+    assert!(compiled.unwrap().success());
+    vec![
+        (
+            "LD_PRELOAD".into(),
+            folder.join("resolver.so").display().to_string(),
+        ),
+        ("RESOLVER_SECONDS".into(), seconds.to_string()),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_forms_and_serves_the_command_line() {
+    let folder = tempfile::tempdir().unwrap();
+    let environment = slow_resolver(folder.path(), 5);
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        tls: true,
+        environment: environment.clone(),
+        ..ClusterOptions::default()
+    });
+    let by_name = |text: &String| text.replace("127.0.0.1", "localhost");
+    for id in cluster.ids() {
+        let spec = cluster.spec_mut(id);
+        spec.words
+            .extend(["--advertise-addr".into(), spec.address.clone()]);
+        spec.words = spec.words.iter().map(by_name).collect();
+    }
+    cluster.start_all();
+    cluster.wait_ready().await;
+    for words in [&["kv", "put", "k", "v"][..], &["status"], &["why"]] {
+        let mut command = Command::new(strata_binary());
+        command
+            .envs(environment.clone())
+            .args(super::flags(&cluster.certificates()))
+            .args([
+                "--timeout",
+                "60",
+                "--endpoints",
+                &by_name(&cluster.address(1)),
+            ])
+            .args(words);
+        // A busy machine can miss the CLI's own deadlines. Each run has to resolve the names again.
+        eventually_sync("the command to succeed", || {
+            let output = command.output().unwrap();
+            output.status.success().then_some(()).ok_or(output)
+        })
+        .await;
+    }
+}
+
+#[test]
+fn command_line_names_a_resolver_that_exceeds_the_timeout() {
+    let folder = tempfile::tempdir().unwrap();
+    let port = strata_tests::ReservedPort::any().unwrap();
+    let endpoint = port.address().replace("127.0.0.1", "localhost");
+    let output = Command::new(strata_binary())
+        .envs(slow_resolver(folder.path(), 60))
+        .args([
+            "--timeout",
+            "0.1",
+            "--endpoints",
+            &endpoint,
+            "kv",
+            "get",
+            "k",
+        ])
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(3));
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("cannot resolve localhost"),
+        "{output:?}"
+    );
+}
