@@ -11,7 +11,7 @@ groups:
           severity: warning
         annotations:
           summary: "node {{ $labels.instance }} does not answer Prometheus"
-          description: "start the node, or look into its log; `strata why` says what it means for users"
+          description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`; `strata why` says what it means for users"
       - alert: StrataNoMajority
         expr: avg by (job, kind) (strata_finding{kind="no-majority"}) > 0.5
         for: 0s
@@ -48,6 +48,15 @@ groups:
         annotations:
           summary: "writes are refused"
           description: "make room on the disk or delete keys; store.reserve-space sets the reserve"
+      - alert: StrataCertificateUnusable
+        expr: max by (job, kind) (strata_finding{kind="certificate-unusable"}) > 0
+        for: 1m
+        labels:
+          kind: certificate-unusable
+          severity: warning
+        annotations:
+          summary: "new TLS connections may fail, now or after the node restarts"
+          description: "replace the certificate files; the node logs the cause and reloads them without a restart"
       - alert: StrataNodeSilent
         expr: max by (job, kind) (strata_finding{kind="node-silent"}) > 0
         for: 1m
@@ -56,7 +65,7 @@ groups:
           severity: warning
         annotations:
           summary: "nothing yet, but one failure less can be borne"
-          description: "start the node, or look into its log"
+          description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`"
       - alert: StrataNodeUnready
         expr: max by (job, kind) (strata_finding{kind="node-unready"}) > 0
         for: 1m
@@ -111,6 +120,15 @@ groups:
         annotations:
           summary: "connections may be refused"
           description: "raise the limit (ulimit -Hn, or LimitNOFILE of the service) and start the node again"
+      - alert: StrataCertificateExpiring
+        expr: max by (job, kind) (strata_finding{kind="certificate-expiring"}) > 0
+        for: 1m
+        labels:
+          kind: certificate-expiring
+          severity: warning
+        annotations:
+          summary: "new TLS connections fail once the certificate has expired"
+          description: "renew the certificate; the node reloads the files without a restart"
       - alert: StrataClockOff
         expr: max by (job, kind) (strata_finding{kind="clock-off"}) > 0
         for: 1m

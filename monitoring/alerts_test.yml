@@ -1,4 +1,4 @@
-# What the alerts say of a healthy day, a full disk and a dead node; `promtool test rules` plays it.
+# Scenarios for the alerts. Run them with `promtool test rules`.
 rule_files:
   - alerts.yml
 evaluation_interval: 1m
@@ -58,7 +58,7 @@ tests:
               severity: warning
             exp_annotations:
               summary: "node a:2379 does not answer Prometheus"
-              description: "start the node, or look into its log; `strata why` says what it means for users"
+              description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`; `strata why` says what it means for users"
       - eval_time: 8m
         alertname: StrataNodeSilent
         exp_alerts:
@@ -68,4 +68,44 @@ tests:
               severity: warning
             exp_annotations:
               summary: "nothing yet, but one failure less can be borne"
-              description: "start the node, or look into its log"
+              description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`"
+  - name: an unusable certificate, until it is replaced
+    interval: 1m
+    input_series:
+      - series: strata_finding{job="strata", instance="a:2379", kind="certificate-unusable"}
+        values: 0x4 1x10 0x10
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: StrataCertificateUnusable
+      - eval_time: 8m
+        alertname: StrataCertificateUnusable
+        exp_alerts:
+          - exp_labels:
+              job: strata
+              kind: certificate-unusable
+              severity: warning
+            exp_annotations:
+              summary: "new TLS connections may fail, now or after the node restarts"
+              description: "replace the certificate files; the node logs the cause and reloads them without a restart"
+      - eval_time: 20m
+        alertname: StrataCertificateUnusable
+  - name: an expiring certificate, until it is replaced
+    interval: 1m
+    input_series:
+      - series: strata_finding{job="strata", instance="a:2379", kind="certificate-expiring"}
+        values: 0x4 1x10 0x10
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: StrataCertificateExpiring
+      - eval_time: 8m
+        alertname: StrataCertificateExpiring
+        exp_alerts:
+          - exp_labels:
+              job: strata
+              kind: certificate-expiring
+              severity: warning
+            exp_annotations:
+              summary: "new TLS connections fail once the certificate has expired"
+              description: "renew the certificate; the node reloads the files without a restart"
+      - eval_time: 20m
+        alertname: StrataCertificateExpiring

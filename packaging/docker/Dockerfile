@@ -1,0 +1,41 @@
+# Build from the repository root, with BuildKit:
+#
+#   docker build -f packaging/docker/Dockerfile -t stratakv .
+
+FROM rust:1.95-bookworm AS build
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends libclang-dev \
+    && rm -rf /var/lib/apt/lists/*
+WORKDIR /src
+COPY . .
+ENV STRATA_CACHE=/var/cache/strata ROCKSDB_LIB_DIR=/var/cache/strata/rocksdb ROCKSDB_STATIC=1
+# setup.sh compiles RocksDB unless the cache has it. Symbols are kept for backtraces.
+RUN --mount=type=cache,target=/var/cache/strata,sharing=locked \
+    --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
+    scripts/setup.sh \
+    && cargo build --profile dist --locked --workspace --bin strata \
+    && strip --strip-debug -o /strata target/dist/strata \
+    && rm -rf target
+
+FROM debian:bookworm-slim
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends curl libstdc++6 \
+    && rm -rf /var/lib/apt/lists/*
+# A new volume inherits the owner and mode of this directory.
+RUN groupadd --gid 10001 strata \
+    && useradd --uid 10001 --gid strata --no-log-init --home-dir /var/lib/strata \
+        --shell /usr/sbin/nologin strata \
+    && install -d -o strata -g strata -m 700 /var/lib/strata
+COPY --from=build /strata /usr/local/bin/strata
+COPY LICENSE /usr/share/doc/strata/copyright
+USER 10001:10001
+VOLUME /var/lib/strata
+EXPOSE 2379
+ENV HEALTHCHECK_URL=http://127.0.0.1:2379/healthz
+HEALTHCHECK --interval=5s --timeout=5s --start-period=60s \
+    CMD curl --fail --silent --show-error --noproxy '*' "$HEALTHCHECK_URL" || exit 1
+STOPSIGNAL SIGTERM
+ENTRYPOINT ["strata"]
+# A single node, for clients on the host: publish it with -p 127.0.0.1:2379:2379.
+CMD ["node", "--id=1", "--addr=0.0.0.0:2379", "--advertise-addr=127.0.0.1:2379", \
+     "--data-dir=/var/lib/strata", "--initial-cluster=1=127.0.0.1:2379"]
