@@ -10,6 +10,8 @@
 //!        calls. In the second, streams end, calls under way complete, the store stops and makes its
 //!        engines durable.
 
+mod services;
+
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,15 +20,9 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
 use slog::{Logger, info, warn};
-use strata_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use strata_proto::metapb;
-use strata_proto::pdpb::pd_server::PdServer;
 use strata_proto::stratapb::StoreIdent;
-use strata_proto::stratapb::clerk_server::ClerkServer;
-use strata_proto::stratapb::store_transport_server::StoreTransportServer;
-use strata_proto::stratapb::strata_server::StrataServer;
-use strata_proto::tikvpb::tikv_server::TikvServer;
-use strata_raftstore::{Dependencies, Store, StoreHandle, StoreOptions};
+use strata_raftstore::{Dependencies, Store, StoreOptions};
 use strata_scheduler::SchedulerMachine;
 use strata_socket::Security;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
@@ -36,21 +32,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout_at;
-use tonic::codec::CompressionEncoding::Gzip;
-use tonic::service::Routes;
-use tonic_health::pb::health_server::HealthServer;
 
-use crate::answer_room::AnswerRoom;
-use crate::clerk_service::ClerkService;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::decisions::Decisions;
 use crate::disk::{DiskSpace, Reserve, watch_space};
 use crate::file_limit;
-use crate::forwarded_host::ForwardedHosts;
-use crate::health::{Health, HealthService};
-use crate::http::{self, HttpState};
-use crate::listener::{self, PortServer, PortServices};
+use crate::health::Health;
+use crate::http;
+use crate::listener::{self, PortServer};
 use crate::load::Load;
 use crate::log_disk::watch_log_disk;
 use crate::logging;
@@ -59,16 +49,14 @@ use crate::metrics::ServerMetrics;
 use crate::open::{self, Opened};
 use crate::options::{NodeError, NodeOptions};
 use crate::overview::{Overview, Sources};
-use crate::pd::{KeyspaceService, Locator, PdService, ReportQueue, Reporter};
-use crate::raw::{BATCH_BYTES_MAX, RawService};
-use crate::security::{self, Access, CertificateMonitor};
+use crate::pd::{Locator, ReportQueue, Reporter};
+use crate::security::{self, CertificateMonitor};
 use crate::settings::store_options;
 use crate::split::Splitter;
-use crate::strata_service::{ToolService, TransportService};
 use crate::transfer_leaders::transfer_leaders;
 use crate::transport::{
-    Admission, Attached, AttachedStore, ExchangeServer, Greeter, Incarnations, Liveness,
-    NodeTransport, RaftTransport, SnapshotLink, SnapshotServer, SnapshotStreams,
+    Admission, Attached, AttachedStore, Incarnations, Liveness, NodeTransport, RaftTransport,
+    SnapshotLink, SnapshotStreams,
 };
 use crate::volume;
 use crate::wall_clocks::{WallClocks, wall_clock_ms};
@@ -448,121 +436,6 @@ impl Node {
             .map_err(|error| NodeError::Refused(format!("stopping the store failed: {error}")))?;
         info!(self.logger, "stopped");
         outcome
-    }
-
-    /// All services and routes of the port.
-    fn services(&self) -> PortServices<RawService> {
-        let store: StoreHandle = self.store.handle();
-        let limit = self.config.server.max_message_size.bytes();
-        let splitter = self.splitter.clone();
-        let raw = RawService {
-            store: store.clone(),
-            store_id: self.cluster.store_id,
-            cluster_id: self.cluster.cluster_id,
-            config: self.config.server.clone(),
-            max_key_bytes: self.config.store.max_key_size.bytes(),
-            metrics: self.metrics.clone(),
-            splitter: splitter.clone(),
-            room: AnswerRoom::new(self.config.store.max_answer_size.bytes()),
-            stopping: self.stop.subscribe(),
-        };
-        let clerk = ClerkService {
-            store: store.clone(),
-            store_id: self.cluster.store_id,
-            config: self.config.server.clone(),
-            metrics: self.metrics.clone(),
-        };
-        let pd = PdService::new(self.locator.clone(), self.logger.clone());
-        let keyspaces = KeyspaceService {
-            cluster: self.cluster.clone(),
-        };
-        let tools = ToolService {
-            reports: self.reports.clone(),
-            locator: self.locator.clone(),
-            config: self.config.server.clone(),
-            splitter,
-        };
-        let greeter = Greeter {
-            cluster: self.cluster.clone(),
-            incarnations: self.incarnations.clone(),
-            transport: self.transport.clone(),
-            logger: self.logger.clone(),
-            refusals: Arc::default(),
-        };
-        let handshake_time = self.config.transport.handshake_time;
-        let exchange = ExchangeServer {
-            greeter: greeter.clone(),
-            store: store.clone(),
-            wall_clocks: self.wall_clocks.clone(),
-            metrics: self.metrics.clone(),
-            logger: self.logger.clone(),
-            handshake_time,
-            frame_bytes_max: limit,
-            stopping: self.stop.subscribe(),
-        };
-        let transport = TransportService {
-            ident: self.ident.clone(),
-            snapshots: SnapshotServer {
-                greeter,
-                snapshots: self.snapshots.clone(),
-                handshake_time,
-            },
-            locator: self.locator.clone(),
-            overview: self.overview.clone(),
-        };
-        let plain = HttpState {
-            overview: self.overview.clone(),
-            cluster_id: self.cluster.cluster_id,
-            store_id: self.cluster.store_id,
-            address: self
-                .cluster
-                .address(self.cluster.store_id)
-                .unwrap_or_default(),
-            cluster: self.cluster.clone(),
-            store,
-            snapshots: self.snapshots.clone(),
-            admission: self.admission.clone(),
-            health: self.health.clone(),
-            metrics: self.metrics.clone(),
-            disk: self.disk.clone(),
-            wall_clocks: self.wall_clocks.clone(),
-            raft_engine: self.raft_engine,
-            started: self.started,
-            pd: pd.clone(),
-            tools: tools.clone(),
-            config: self.config.clone(),
-        };
-        let health = HealthService {
-            health: self.health.clone(),
-            stopping: self.stop.subscribe(),
-        };
-        /// The limits and the compression that all services have.
-        macro_rules! service {
-            ($service:expr) => {
-                $service
-                    .max_decoding_message_size(limit)
-                    .accept_compressed(Gzip)
-                    .send_compressed(Gzip)
-            };
-        }
-        let router = Routes::new(service!(PdServer::new(pd)))
-            .add_service(service!(KeyspaceServer::new(keyspaces)))
-            .add_service(service!(HealthServer::new(health)))
-            .add_service(service!(StoreTransportServer::new(transport)))
-            .add_service(service!(StrataServer::new(tools)))
-            .add_service(service!(ClerkServer::new(clerk)))
-            .into_axum_router()
-            .fallback(http::unknown)
-            .merge(http::routes(plain));
-        PortServices {
-            batch: service!(TikvServer::new(raw.clone()))
-                .max_decoding_message_size(BATCH_BYTES_MAX.max(limit)),
-            tikv: service!(TikvServer::new(raw)),
-            router,
-            forwarded_hosts: Some(ForwardedHosts::new(self.cluster.clone())),
-            exchange: Some(exchange),
-            access: Access::All,
-        }
     }
 }
 

@@ -18,6 +18,7 @@ use strata_proto::stratapb::{
 };
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_raftstore::KNOWN_LEVEL;
+use strata_raftstore::StoreHandle;
 use strata_storage::bootstrap::ClusterSpec;
 use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{MemEngine, RaftEngineKind};

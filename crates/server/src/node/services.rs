@@ -1,0 +1,144 @@
+//! Assembles the gRPC services and HTTP routes of a node's port.
+
+use std::sync::Arc;
+
+use strata_proto::keyspacepb::keyspace_server::KeyspaceServer;
+use strata_proto::pdpb::pd_server::PdServer;
+use strata_proto::stratapb::clerk_server::ClerkServer;
+use strata_proto::stratapb::store_transport_server::StoreTransportServer;
+use strata_proto::stratapb::strata_server::StrataServer;
+use strata_proto::tikvpb::tikv_server::TikvServer;
+use strata_raftstore::StoreHandle;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::service::Routes;
+use tonic_health::pb::health_server::HealthServer;
+
+use super::Node;
+use crate::answer_room::AnswerRoom;
+use crate::clerk_service::ClerkService;
+use crate::forwarded_host::ForwardedHosts;
+use crate::health::HealthService;
+use crate::http::{self, HttpState};
+use crate::listener::PortServices;
+use crate::pd::{KeyspaceService, PdService};
+use crate::raw::{BATCH_BYTES_MAX, RawService};
+use crate::security::Access;
+use crate::strata_service::{ToolService, TransportService};
+use crate::transport::{ExchangeServer, Greeter, SnapshotServer};
+
+impl Node {
+    /// All services and routes of the port.
+    pub(super) fn services(&self) -> PortServices<RawService> {
+        let store: StoreHandle = self.store.handle();
+        let limit = self.config.server.max_message_size.bytes();
+        let splitter = self.splitter.clone();
+        let raw = RawService {
+            store: store.clone(),
+            store_id: self.cluster.store_id,
+            cluster_id: self.cluster.cluster_id,
+            config: self.config.server.clone(),
+            max_key_bytes: self.config.store.max_key_size.bytes(),
+            metrics: self.metrics.clone(),
+            splitter: splitter.clone(),
+            room: AnswerRoom::new(self.config.store.max_answer_size.bytes()),
+            stopping: self.stop.subscribe(),
+        };
+        let clerk = ClerkService {
+            store: store.clone(),
+            store_id: self.cluster.store_id,
+            config: self.config.server.clone(),
+            metrics: self.metrics.clone(),
+        };
+        let pd = PdService::new(self.locator.clone(), self.logger.clone());
+        let keyspaces = KeyspaceService {
+            cluster: self.cluster.clone(),
+        };
+        let tools = ToolService {
+            reports: self.reports.clone(),
+            locator: self.locator.clone(),
+            config: self.config.server.clone(),
+            splitter,
+        };
+        let greeter = Greeter {
+            cluster: self.cluster.clone(),
+            incarnations: self.incarnations.clone(),
+            transport: self.transport.clone(),
+            logger: self.logger.clone(),
+            refusals: Arc::default(),
+        };
+        let handshake_time = self.config.transport.handshake_time;
+        let exchange = ExchangeServer {
+            greeter: greeter.clone(),
+            store: store.clone(),
+            wall_clocks: self.wall_clocks.clone(),
+            metrics: self.metrics.clone(),
+            logger: self.logger.clone(),
+            handshake_time,
+            frame_bytes_max: limit,
+            stopping: self.stop.subscribe(),
+        };
+        let transport = TransportService {
+            ident: self.ident.clone(),
+            snapshots: SnapshotServer {
+                greeter,
+                snapshots: self.snapshots.clone(),
+                handshake_time,
+            },
+            locator: self.locator.clone(),
+            overview: self.overview.clone(),
+        };
+        let plain = HttpState {
+            overview: self.overview.clone(),
+            cluster_id: self.cluster.cluster_id,
+            store_id: self.cluster.store_id,
+            address: self
+                .cluster
+                .address(self.cluster.store_id)
+                .unwrap_or_default(),
+            cluster: self.cluster.clone(),
+            store,
+            snapshots: self.snapshots.clone(),
+            admission: self.admission.clone(),
+            health: self.health.clone(),
+            metrics: self.metrics.clone(),
+            disk: self.disk.clone(),
+            wall_clocks: self.wall_clocks.clone(),
+            raft_engine: self.raft_engine,
+            started: self.started,
+            pd: pd.clone(),
+            tools: tools.clone(),
+            config: self.config.clone(),
+        };
+        let health = HealthService {
+            health: self.health.clone(),
+            stopping: self.stop.subscribe(),
+        };
+        /// The limits and the compression that all services have.
+        macro_rules! service {
+            ($service:expr) => {
+                $service
+                    .max_decoding_message_size(limit)
+                    .accept_compressed(Gzip)
+                    .send_compressed(Gzip)
+            };
+        }
+        let router = Routes::new(service!(PdServer::new(pd)))
+            .add_service(service!(KeyspaceServer::new(keyspaces)))
+            .add_service(service!(HealthServer::new(health)))
+            .add_service(service!(StoreTransportServer::new(transport)))
+            .add_service(service!(StrataServer::new(tools)))
+            .add_service(service!(ClerkServer::new(clerk)))
+            .into_axum_router()
+            .fallback(http::unknown)
+            .merge(http::routes(plain));
+        PortServices {
+            batch: service!(TikvServer::new(raw.clone()))
+                .max_decoding_message_size(BATCH_BYTES_MAX.max(limit)),
+            tikv: service!(TikvServer::new(raw)),
+            router,
+            forwarded_hosts: Some(ForwardedHosts::new(self.cluster.clone())),
+            exchange: Some(exchange),
+            access: Access::All,
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Arguments of `strata region`.
+
+use clap::{Args, Subcommand};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  strata region list
+  strata region show 2
+  strata region split 2 --key m
+  strata region transfer-leader 2 --to 3")]
+pub struct RegionArgs {
+    #[command(subcommand)]
+    pub command: RegionCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum RegionCommand {
+    /// List all regions in key order.
+    #[command(after_help = "Examples:
+  strata region list
+  strata region list --format json")]
+    List,
+    /// Show a region and the state of each replica.
+    #[command(after_help = "Examples:
+  strata region show 2
+  strata region show 2 --format json")]
+    Show {
+        /// Region ID.
+        id: u64,
+    },
+    /// Find the region that contains a key.
+    #[command(after_help = "Examples:
+  strata region find greeting
+  strata region find --hex 00ff")]
+    Find {
+        /// Key, as text (or hexadecimal with --hex).
+        key: String,
+        /// Interpret the key as hexadecimal.
+        #[arg(long)]
+        hex: bool,
+    },
+    /// Split a region at one or more keys.
+    ///
+    /// The last resulting region keeps the original ID. Clients continue to work and discover the new
+    /// regions automatically.
+    #[command(after_help = "Examples:
+  strata region split 2 --key m
+  strata region split 2 --key user3 --key user6
+  strata region split 2 --hex --key 6d00")]
+    Split {
+        /// Region ID.
+        id: u64,
+        /// Start key of a resulting region, as text (or hexadecimal with --hex); repeat for up to 16
+        /// keys.
+        #[arg(
+            long = "key",
+            value_name = "K",
+            required = true,
+            allow_hyphen_values = true
+        )]
+        keys: Vec<String>,
+        /// Interpret the keys as hexadecimal.
+        #[arg(long)]
+        hex: bool,
+    },
+    /// Transfer a region's leadership to another replica.
+    #[command(after_help = "Examples:
+  strata region transfer-leader 2 --to 3")]
+    TransferLeader {
+        /// Region ID.
+        id: u64,
+        /// Store ID of the new leader.
+        #[arg(long, value_name = "STORE")]
+        to: u64,
+    },
+}
