@@ -22,6 +22,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 
 from bench_clusters import TARGET, TOP, first_line
 
@@ -33,8 +34,13 @@ MEASURED = "strata_hot_path_measured"
 GROWTH_MAX = 1.10
 # Two counts of one build must not differ by so large a share.
 SPREAD_MAX = 0.01
-# Longest that one path may take, in seconds; the slowest takes about 10.
-RUN_SECONDS_MAX = 300
+# Longest that one path may take, in seconds. It only detects a hang.
+RUN_SECONDS_MAX = 900
+# A path that takes longer prints the times of its phases.
+SLOW_SECONDS = 20
+MEMORY_DISK = "/dev/shm"
+# On a smaller disk a node changes its settings (crates/server/src/volume.rs).
+DISK_BYTES_MIN = 4 << 30
 
 
 class Failure(Exception):
@@ -96,14 +102,23 @@ def listed():
     return {line.split("\t")[0]: int(line.split("\t")[1]) for line in out.splitlines()}
 
 
+def data_parent(name):
+    """Where a path keeps its data; None for the default. A node's timers are counted too, so slow
+    syncs would raise its count."""
+    in_memory = (name.startswith("server-") and os.access(MEMORY_DISK, os.W_OK)
+                 and shutil.disk_usage(MEMORY_DISK).free >= DISK_BYTES_MIN)
+    return MEMORY_DISK if in_memory else None
+
+
 def count(name, operations):
     """Instructions of one operation of a path."""
-    with tempfile.TemporaryDirectory(prefix="hot-path-") as folder:
+    with tempfile.TemporaryDirectory(prefix="hot-path-", dir=data_parent(name)) as folder:
         out = pathlib.Path(folder) / "callgrind.out"
         data = pathlib.Path(folder) / "data"
         data.mkdir()
         words = ["valgrind", "--quiet", "--tool=callgrind", f"--toggle-collect={MEASURED}",
                  f"--callgrind-out-file={out}", PROGRAM, "run", name, "--folder", str(data)]
+        started = time.monotonic()
         try:
             done = subprocess.run(words, check=False, stdin=subprocess.DEVNULL,
                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
@@ -112,6 +127,10 @@ def count(name, operations):
             raise Failure(f"{name} took more than {RUN_SECONDS_MAX} s") from None
         if done.returncode != 0:
             raise Failure(f"{name} ended with {done.returncode}:\n{done.stdout[-2000:]}")
+        seconds = time.monotonic() - started
+        if seconds > SLOW_SECONDS:
+            phases = [line for line in done.stdout.splitlines() if " ended at " in line]
+            print(f"{name} took {seconds:.0f} s: {', '.join(phases)}", flush=True)
         found = totals(out.read_text(encoding="utf-8", errors="replace"))
     if found == 0:
         raise Failure(f"{name}: nothing was counted; is there a function {MEASURED}?")

@@ -14,7 +14,8 @@
 //! Alternative: the difference of two runs of different length. It takes twice as long, and includes the
 //! work of RocksDB's threads, which differs between runs.
 //!
-//! Invariant: equal builds do equal work. No path uses a clock or random numbers.
+//! Invariant: equal builds do equal work. No path uses a clock or random numbers, except those that run a
+//! whole node ([`server`]).
 
 mod cluster;
 mod directory;
@@ -30,6 +31,7 @@ mod server;
 mod store;
 
 use std::path::PathBuf;
+use std::time::Instant;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
@@ -74,10 +76,17 @@ fn main() -> anyhow::Result<()> {
         Command::Run { name, folder } => {
             let path = paths::find(&name)
                 .with_context(|| format!("there is no path {name}; see `hot-paths list`"))?;
+            let started = Instant::now();
+            let report = |phase: &str| println!("{phase} ended at {:.1?}", started.elapsed());
             let mut work = (path.prepare)(&folder).context("set-up")?;
+            report("set-up");
             work.run(path.operations).context("warm-up")?;
+            report("warm-up");
             strata_hot_path_measured(work.as_mut(), path.operations)?;
+            report("measurement");
             work.check(2 * path.operations).context("check")?;
+            drop(work);
+            report("clean-up");
         }
         Command::Check { folder } => paths::check_all(&folder)?,
     }

@@ -1,15 +1,15 @@
 //! Calls to a whole node over a socket.
 //!
-//! The client and the node's network run in the thread whose instructions are counted. The node's store
-//! has threads of its own, which are not counted (see `store`). So the count covers messages, HTTP/2 and
-//! metrics.
+//! The client and the node's network run in the thread whose instructions are counted. So do its Raft
+//! shards and its timers, which add a little for every second that a run takes. The store's own threads are
+//! not counted.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::ensure;
 use bytes::Bytes;
 use strata_client::{Options, Scheduler};
 use strata_proto::kvrpcpb::{self, RawGetRequest, RawPutRequest};
@@ -18,6 +18,7 @@ use strata_server::NodeOptions;
 use strata_server::config::Config;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
 use crate::paths::{HotPath, check_count};
@@ -26,7 +27,9 @@ use crate::paths::{HotPath, check_count};
 const KEYS: u64 = 512;
 const VALUE_BYTES: usize = 256;
 /// Highest time for the node's start, which is slow under callgrind.
-const START_MAX: Duration = Duration::from_secs(120);
+const START_MAX: Duration = Duration::from_secs(600);
+/// Pause between two lookups of the leader.
+const POLL: Duration = Duration::from_millis(50);
 
 /// The measured call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +48,8 @@ pub struct ServerCall {
     call: Call,
     good: u64,
     /// Stops the node when it is dropped.
-    _running: oneshot::Sender<()>,
+    running: Option<oneshot::Sender<()>>,
+    node: JoinHandle<()>,
 }
 
 impl ServerCall {
@@ -67,12 +71,12 @@ impl ServerCall {
             cluster_token: None,
             regions: None,
             replicas: Some(1),
-            config: Config::default(),
+            config: config(),
             config_warnings: Vec::new(),
             program: String::new(),
         };
         let (running, stopped) = oneshot::channel::<()>();
-        runtime.spawn(async move {
+        let node = runtime.spawn(async move {
             let stopped = async move { drop(stopped.await) };
             if let Err(error) = strata_server::node::run(options, stopped).await {
                 eprintln!("the node has ended: {error}");
@@ -85,12 +89,33 @@ impl ServerCall {
             context,
             call: Call::Put,
             good: 0,
-            _running: running,
+            running: Some(running),
+            node,
         };
         served.run(KEYS)?;
         (served.call, served.good) = (call, 0);
         Ok(served)
     }
+}
+
+impl Drop for ServerCall {
+    /// Waits for the node: its threads must not use RocksDB while the process runs static destructors.
+    fn drop(&mut self) {
+        self.running = None;
+        let _ = self.runtime.block_on(&mut self.node);
+    }
+}
+
+/// Settings with which a slow machine adds few ticks to the count and fails no call.
+fn config() -> Config {
+    let mut config = Config::default();
+    config.raft.tick_interval = Duration::from_millis(250);
+    // The start may take an election timeout.
+    config.raft.election_ticks = 3;
+    config.raft.heartbeat_ticks = 1;
+    config.server.park_time = Duration::from_secs(10);
+    config.transport.keepalive = Duration::from_secs(600);
+    config
 }
 
 /// An address with a free port.
@@ -106,11 +131,20 @@ async fn connect(address: &str) -> anyhow::Result<(TikvClient<Channel>, kvrpcpb:
         ..Options::default()
     };
     let scheduler = Scheduler::connect(&[address], options).await?;
-    let found = scheduler.region(&key(0)).await?;
+    let until = Instant::now() + START_MAX;
+    // A lookup waits only briefly for the first election.
+    let found = loop {
+        let found = scheduler.region(&key(0)).await?;
+        if found.leader.is_some() {
+            break found;
+        }
+        ensure!(Instant::now() < until, "the region has no leader");
+        tokio::time::sleep(POLL).await;
+    };
     let context = kvrpcpb::Context {
         region_id: found.region.id,
         region_epoch: found.region.region_epoch,
-        peer: Some(found.leader.context("the region has no leader")?),
+        peer: found.leader,
         ..kvrpcpb::Context::default()
     };
     let client = TikvClient::connect(format!("http://{address}")).await?;
