@@ -30,7 +30,8 @@ if command -v systemd-analyze >/dev/null; then
     # The program is not installed here.
     sed "s|/usr/lib/strata|$unit/usr/lib/strata|; /^Documentation/d" "$unit/lib/systemd/system/strata.service" \
         > "$unit/strata.service"
-    systemd-analyze verify "$unit/strata.service" 2>&1 | grep "strata.service" && exit 1
+    # With pipefail, a failed verification would hide the match.
+    { systemd-analyze verify "$unit/strata.service" 2>&1 || true; } | grep "strata.service" && exit 1
     rm -rf "$unit"
 else
     echo "package: the unit is not verified: that needs systemd-analyze" >&2
@@ -85,8 +86,19 @@ stop() {
     kill -TERM "$node"
     wait "$node"
 }
+hang_seconds=120
+kv() {
+    local deadline=$((SECONDS + hang_seconds))
+    until inside strata --timeout "$hang_seconds" kv "$@" 2>"$top/kv.log"; do
+        # Connecting is limited to two seconds regardless of --timeout, and writes nothing.
+        if ! grep -q 'no node answers at' "$top/kv.log" || [ "$SECONDS" -ge "$deadline" ]; then
+            cat "$top/kv.log" >&2
+            return 1
+        fi
+    done
+}
 start
-inside strata kv put greeting hello
+kv put greeting hello
 stop
 inside dpkg --remove strata
 gone /usr/bin/strata
@@ -95,12 +107,16 @@ owner=$(inside stat -c '%U %a' /var/lib/strata)
 inside test -e /var/lib/strata/FORMAT
 inside dpkg --install /strata.deb
 start
-[ "$(inside strata kv get greeting)" = hello ]
+[ "$(kv get greeting)" = hello ]
 chroot "$top/root" setpriv --reuid=strata --regid=strata --clear-groups /bin/sh -c "set -a; . /etc/default/strata
     JOIN=127.0.0.1:2379 NODE_ADDRESS=127.0.0.1:2380 DATA_DIR=/tmp/joined; exec $line" > "$top/joined.log" 2>&1 &
 joined=$!
+deadline=$((SECONDS + hang_seconds))
 until inside strata --endpoints 127.0.0.1:2380 store show 2 2>/dev/null; do
-    kill -0 "$joined" || { cat "$top/joined.log"; exit 1; }
+    if ! kill -0 "$joined" || [ "$SECONDS" -ge "$deadline" ]; then
+        cat "$top/joined.log"
+        exit 1
+    fi
     sleep 0.1
 done
 kill -TERM "$joined"

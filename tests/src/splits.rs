@@ -28,11 +28,8 @@ impl Splits {
     /// Begins, with this pause between two splits. Waits for the first split: a new cluster cannot split
     /// regions until all nodes have reported that they support it.
     pub async fn start(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
-        let options = Options {
-            operation_timeout: Duration::from_secs(2),
-            ..Options::default()
-        };
-        let connect = || RawClient::connect(&endpoints, options.clone());
+        // The timeout spans several attempts: a split that outlasts it is not counted, and no pause follows.
+        let connect = || RawClient::connect(&endpoints, Options::default());
         let client = eventually("a client that splits", connect).await;
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let until = Instant::now() + DEADLINE;

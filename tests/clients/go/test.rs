@@ -220,6 +220,13 @@ async fn go_example_runs() {
     example.succeeded().await;
 }
 
+/// True for a line with failed operations, such as `READ_ERROR`, or a logged error. On a busy machine the
+/// client may also log the timeout of an attempt that it repeats.
+fn is_ycsb_error(line: &str) -> bool {
+    let is_logged_timeout = line.contains("[ERROR]") && line.contains("deadline exceeded");
+    line.contains("ERROR") && (is_soak() || !is_logged_timeout)
+}
+
 /// All workloads with the settings that go-ycsb has by itself.
 #[tokio::test]
 async fn go_ycsb_runs_every_workload_without_an_error() {
@@ -250,7 +257,7 @@ async fn go_ycsb_runs_every_workload_without_an_error() {
         program.succeeded().await;
         let output = client_folder("go").with_file_name(format!("{name}.out"));
         let output = std::fs::read_to_string(output).unwrap();
-        assert!(!output.contains("ERROR"), "{name}:\n{output}");
+        assert!(!output.lines().any(is_ycsb_error), "{name}:\n{output}");
     };
     run("load", 'a').await;
     let client = cluster.client().await;

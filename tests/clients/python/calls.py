@@ -2,16 +2,21 @@
 
     calls.py tikv-python|tikv-client PD...
 
-A line is printed for each step.
+A line is printed for each step. After "written", tikv-client waits for a line or the end of its input.
 """
 
 import os
+import re
 import sys
 import time
 
 KEY_BYTES_MAX = 8 << 10  # store.max-key-size
 ENTRY_BYTES_MAX = 8 << 20  # raft.max-entry-size, with some bytes around a value
 MANY = 10_000
+HANG_SECONDS = 120
+# What tikv-client reports if the cluster is slow. Its timeout and its retries cannot be configured.
+SLOW = re.compile(r"Timeout expired|DeadlineExceeded|ServerIsBusy|UndeterminedResult"
+                  r"|LeaderNotFound|Leader of region")
 
 
 def expect(holds, words):
@@ -27,6 +32,19 @@ def refused(call):
     except Exception:  # Each client has errors of its own.
         return True
     return False
+
+
+def patiently(call, *arguments, **options):
+    """Repeats an idempotent call while the cluster is too slow for it, except under `make soak`."""
+    until = time.monotonic() + (0 if "STRATA_SOAK" in os.environ else HANG_SECONDS)
+    while True:
+        try:
+            return call(*arguments, **options)
+        except Exception as error:  # The client has no exception classes.
+            if not SLOW.search(str(error)) or time.monotonic() >= until:
+                raise
+            print(f"repeating after: {error}", flush=True)
+            time.sleep(0.1)
 
 
 def many_pairs():
@@ -98,23 +116,28 @@ def tikv_python(nodes):
 def tikv_client(nodes):
     from tikv_client import RawClient
 
-    client = RawClient.connect(nodes)
-    client.put(b"single", b"one")
-    expect(client.get(b"single") == b"one", "the value does not come back")
-    client.delete(b"single")
-    expect(client.get(b"single") is None, "a deleted key is there")
+    client = patiently(RawClient.connect, nodes)
+    patiently(client.put, b"single", b"one")
+    expect(patiently(client.get, b"single") == b"one", "the value does not come back")
+    patiently(client.delete, b"single")
+    expect(patiently(client.get, b"single") is None, "a deleted key is there")
     print("single keys", flush=True)
 
     pairs = many_pairs()
-    client.batch_put(pairs)
-    found = dict(client.batch_get(list(pairs)))
+    patiently(client.batch_put, pairs)
+    # Its scan does not retry in a region that was split. The test stops splitting here, and the
+    # batch get refreshes the client's regions.
+    print("written", flush=True)
+    sys.stdin.readline()
+    found = dict(patiently(client.batch_get, list(pairs)))
     expect(found == pairs, "other pairs come back")
     first, last = list(pairs)[0], list(pairs)[999]
-    expect(len(client.scan(first, last, 2_000, include_end=True)) == 1_000, "a scan finds others")
-    expect(len(client.scan_keys(first, last, 10)) == 10, "a scan passes its limit")
-    client.batch_delete(list(pairs)[:10])
-    client.delete_range(b"\x00", b"\xff\xff\xff")
-    expect(client.get(last) is None, "a key of a deleted range is there")
+    scanned = patiently(client.scan, first, last, 2_000, include_end=True)
+    expect(len(scanned) == 1_000, "a scan finds others")
+    expect(len(patiently(client.scan_keys, first, last, 10)) == 10, "a scan passes its limit")
+    patiently(client.batch_delete, list(pairs)[:10])
+    patiently(client.delete_range, b"\x00", b"\xff\xff\xff")
+    expect(patiently(client.get, last) is None, "a key of a deleted range is there")
     print("many keys", flush=True)
 
 

@@ -47,6 +47,8 @@ async fn python_every_raw_call_and_the_example() {
         regions: Some(REGIONS),
         ..ClusterOptions::default().stable()
     };
+    // `tikv-client` would use up its retries while a new region elects its leader.
+    let options = options.with("STRATA_SERVER_PARK_TIME", "10s");
     let cluster = Cluster::start_with(options).await;
     let splits = Splits::start(cluster.endpoints(), Duration::from_secs(1), 1).await;
     let start = |name: &str, program: &str, words: &[&str]| {
@@ -60,14 +62,17 @@ async fn python_every_raw_call_and_the_example() {
     let mut example = start("python-example", "example.py", &[]);
     example.wait_for_line("hello").await;
     example.succeeded().await;
-    for client in ["tikv-python", "tikv-client"] {
-        let mut calls = start(client, "calls.py", &[client]);
-        calls.wait_for_line("all calls are right").await;
-        calls.succeeded().await;
-    }
+    let mut calls = start("tikv-python", "calls.py", &["tikv-python"]);
+    calls.wait_for_line("all calls are right").await;
+    calls.succeeded().await;
+    let mut calls = start("tikv-client", "calls.py", &["tikv-client"]);
+    calls.wait_for_line("written").await;
     // Whether a split completes before the calls do depends on timing.
     if !is_soak() {
         splits.wait_for(1).await;
     }
     splits.happened().await;
+    calls.write_line("read");
+    calls.wait_for_line("all calls are right").await;
+    calls.succeeded().await;
 }

@@ -6,14 +6,15 @@ use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
-/// Space that must stay free. With less, leaders refuse writes.
-const RESERVE: u64 = 16 * MIB;
+/// Space that must stay free. With less, leaders refuse writes. The node's followers still write, and half of
+/// this must last until the test frees the disk, even if the test stalls.
+const RESERVE: u64 = 128 * MIB;
 /// Responses after which a node must have used up the space that its files had preallocated.
 const ANSWERS_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
     let environment = [
-        ("STRATA_STORE_RESERVE_SPACE", "16MiB"),
+        ("STRATA_STORE_RESERVE_SPACE", "128MiB"),
         ("STRATA_STORE_SPACE_CHECK_INTERVAL", "50ms"),
         // Log files are deleted early.
         ("STRATA_STORAGE_LOG_FILE_SIZE", "4MiB"),

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicIsize, Ordering};
 use strata_tests::eventually;
 use strata_tests::nemesis::{Nemesis, NemesisOptions, Probe, run_nemesis};
 use strata_tests::network::between;
@@ -36,8 +36,9 @@ fn alter_value(bytes: &mut [u8]) -> bool {
 /// Answers that a proxy alters on their way to clients.
 #[test]
 fn planted_fault_nemesis_altered_answer_is_found() {
-    const ALTERED: usize = 10;
-    let armed = Arc::new(AtomicUsize::new(0));
+    const ALTERED: isize = 10;
+    // Signed: two proxies may both take the last turn.
+    let armed = Arc::new(AtomicIsize::new(0));
     let altered = armed.clone();
     let options = NemesisOptions {
         alter_answers: Some(Arc::new(move |bytes| {
@@ -52,7 +53,7 @@ fn planted_fault_nemesis_altered_answer_is_found() {
         armed.store(ALTERED, Ordering::Relaxed);
         strata_tests::eventually_sync("answers to be altered", || {
             let left = armed.load(Ordering::Relaxed);
-            (left == 0).then_some(()).ok_or(left)
+            (left <= 0).then_some(()).ok_or(left)
         })
         .await;
         nemesis.progress(100).await;
@@ -122,7 +123,12 @@ pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
 /// allows. When the old leader goes on, cut off, its lease seems valid and its answers are stale.
 #[test]
 fn planted_fault_nemesis_clock_that_sleeps_is_found() {
-    run_nemesis(NemesisOptions::default(), async |nemesis| {
+    let options = NemesisOptions {
+        // A leader transfer needs no clock, and would end the lease.
+        environment: vec![("STRATA_SCHEDULER_BALANCE_DELAY".into(), "24h".into())],
+        ..NemesisOptions::default()
+    };
+    run_nemesis(options, async |nemesis| {
         let (leader, probe) = pause_machine_of_leader(nemesis).await;
         let seen = eventually("a stale read", || nemesis.read_probe(&probe, leader)).await;
         assert_eq!(seen, None, "the old leader cannot know of the write");
