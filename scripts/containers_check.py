@@ -164,16 +164,7 @@ class Container:
         return flag.split("=")[1]
 
     def kv(self, *arguments: str) -> str:
-        command = self.command("strata", f"--timeout={HANG_SECONDS}", "kv", *arguments)
-        deadline = time.monotonic() + HANG_SECONDS
-        while True:
-            done = subprocess.run(command, capture_output=True, text=True, check=False,
-                                  timeout=2 * HANG_SECONDS)
-            if done.returncode == 0:
-                return done.stdout.strip()
-            # Connecting is limited to two seconds regardless of --timeout, and writes nothing.
-            unconnected = "no node answers at" in done.stderr
-            assert unconnected and time.monotonic() < deadline, f"kv {arguments}: {done.stderr}"
+        return run(*self.command("strata", f"--timeout={HANG_SECONDS}", "kv", *arguments))
 
 
 def wait_until_healthy(*nodes: Container) -> None:

@@ -87,16 +87,7 @@ stop() {
     wait "$node"
 }
 hang_seconds=120
-kv() {
-    local deadline=$((SECONDS + hang_seconds))
-    until inside strata --timeout "$hang_seconds" kv "$@" 2>"$top/kv.log"; do
-        # Connecting is limited to two seconds regardless of --timeout, and writes nothing.
-        if ! grep -q 'no node answers at' "$top/kv.log" || [ "$SECONDS" -ge "$deadline" ]; then
-            cat "$top/kv.log" >&2
-            return 1
-        fi
-    done
-}
+kv() { inside strata --timeout "$hang_seconds" kv "$@"; }
 start
 kv put greeting hello
 stop

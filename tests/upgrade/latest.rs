@@ -12,8 +12,7 @@ fn key(job: u64) -> Vec<u8> {
     format!("job/{job:08}").into_bytes()
 }
 
-/// Runs `strata store drain` until it reaches a scheduler that has heard from all stores. Connecting is
-/// limited to two seconds regardless of `--timeout`.
+/// Runs `strata store drain` until it reaches a scheduler that has heard from all stores.
 async fn drain(cluster: &Cluster, id: &str) -> Finished {
     let endpoints = cluster.endpoints_flag();
     let words = [
@@ -27,8 +26,7 @@ async fn drain(cluster: &Cluster, id: &str) -> Finished {
     ];
     eventually_sync("a decision on the drain", || {
         let done = strata(&words, b"");
-        let is_early = done.stderr.contains("no node answers at")
-            || done.stderr.contains("which waits for store");
+        let is_early = done.stderr.contains("which waits for store");
         if is_early { Err(done) } else { Ok(done) }
     })
     .await

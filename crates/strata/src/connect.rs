@@ -7,8 +7,16 @@ use std::time::Duration;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security};
 use tokio::task::JoinSet;
 
-/// Longest wait for the first answer, shorter than an operation's: a wrong endpoint should be noticed soon.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A wrong endpoint should be noticed soon, so the first response gets `--timeout` divided by this.
+const CONNECT_SHARE: u32 = 5;
+/// The least that it gets, unless `--timeout` is shorter.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+fn connect_timeout(timeout: Duration) -> Duration {
+    (timeout / CONNECT_SHARE)
+        .max(CONNECT_TIMEOUT_MIN)
+        .min(timeout)
+}
 
 /// Client settings from the flags.
 pub fn options(global: &Global) -> Options {
@@ -68,7 +76,7 @@ pub async fn connect(global: &Global) -> Result<RawClient, Failure> {
 /// As [`connect`].
 pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient, Failure> {
     let first_call = Options {
-        operation_timeout: options.operation_timeout.min(CONNECT_TIMEOUT),
+        operation_timeout: connect_timeout(options.operation_timeout),
         ..options.clone()
     };
     let security = security(global)?;
@@ -116,4 +124,16 @@ pub async fn wait_for_resolver(global: &Global, addresses: &[String]) -> Result<
             addresses.join(",")
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_longer_timeout_also_allows_a_slower_connection() {
+        let allowed =
+            [1, 5, 10, 60].map(|seconds| connect_timeout(Duration::from_secs(seconds)).as_secs());
+        assert_eq!(allowed, [1, 2, 2, 12]);
+    }
 }
