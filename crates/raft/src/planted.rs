@@ -63,9 +63,9 @@ faults! {
     /// A leader lets the log be deleted up to its end, applied or not.
     CompactAboveApplied = "compact above applied",
     /// A leader counts its own entries towards a commit before they are synced.
-    OwnLogCountedBeforeSync = "count the own log before its sync",
+    OwnLogCountedBeforeSync = "count the local log before its sync",
     /// Committed entries are applied before they are synced here.
-    AppliedBeforeOwnSync = "apply before the own sync",
+    AppliedBeforeOwnSync = "apply before the local sync",
     /// A replica votes at once after its start, whatever lease it supports.
     LeaseForgottenAfterRestart = "forget the lease after a restart",
     /// The lease runs from the answers of a quorum, not from the sending of the round.
@@ -99,7 +99,7 @@ faults! {
     /// The worker reports a clear before it runs it.
     LateClear = "late clear over a new peer",
     /// A leader gives out read indices before it has committed an entry of its term.
-    ReadIndexBeforeOwnTerm = "ReadIndex before the own term's entry",
+    ReadIndexBeforeOwnTerm = "ReadIndex before the current term's entry",
     /// A store with a new folder takes part before it is admitted.
     WipedStoreVotes = "a wiped store votes",
     /// Entries that were truncated stay in the entry cache.
@@ -114,6 +114,8 @@ faults! {
     PromotedBeforeCatchUp = "promotion before catch-up",
     /// A move gives up the old voter before it adds the new one.
     RemovedBeforeAdded = "removal before addition",
+    /// A leader changes its peers although the request was planned for another epoch.
+    StepWithoutEpochCheck = "step without its epoch check",
 }
 
 thread_local! {

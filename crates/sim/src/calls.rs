@@ -43,6 +43,8 @@ pub(crate) struct Call {
     region_id: u64,
     /// For a read: highest index that any replica had applied when the request arrived.
     required: Option<u64>,
+    /// For a change of peers that names an epoch: the one that its success must lead to.
+    next_epoch: Option<RegionEpoch>,
     /// True if the sender does not want the result.
     result_ignored: bool,
     /// True if its client stopped waiting before the request arrived.
@@ -185,12 +187,20 @@ impl Cluster {
             Some(_) => self.draw_hold(timeout),
             None => (Duration::ZERO, timeout),
         };
+        let next_epoch = match (&request.body, request.header.epoch) {
+            (RequestBody::ChangePeers { changes }, Some(epoch)) => Some(RegionEpoch {
+                conf_ver: epoch.conf_ver + changes.len() as u64,
+                ..epoch
+            }),
+            _ => None,
+        };
         let call = Call {
             client,
             store,
             timeout,
             region_id: request.header.region_id,
             required: None,
+            next_epoch,
             request: Some(request),
             record,
             token: None,
@@ -329,6 +339,12 @@ impl Cluster {
             };
             assert!(!call.answered, "call {id} was answered twice");
             call.answered = true;
+            if let (Some(epoch), Ok(Answer::Region(region))) = (call.next_epoch, &result)
+                && region.region_epoch != Some(epoch)
+            {
+                let detail = format!("a step that should lead to {epoch:?} has led to {region:?}");
+                self.checker.report(Violation::Scheduling(detail));
+            }
             if let Some(required) = call.required.filter(|_| result.is_ok()) {
                 let (region_id, store_id) = (call.region_id, call.store);
                 let applied = self.freshness.applied(store_id, region_id);

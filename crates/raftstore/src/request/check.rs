@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{DataCommand, RawSpace, SessionOperation, data_command::Body};
+use strata_raft::planted;
 use strata_storage::{keys, memcomparable, raw_value};
 
 use crate::directory::SYSTEM_REGION_ID;
@@ -337,6 +338,9 @@ pub(crate) fn check_epoch(
         RequestBody::ChangePeers { .. } | RequestBody::Split { .. }
     );
     match &header.epoch {
+        _ if planted!(StepWithoutEpochCheck) && matches!(body, RequestBody::ChangePeers { .. }) => {
+            Ok(())
+        }
         Some(epoch)
             if epoch.version != known.version || (of_peers && epoch.conf_ver != known.conf_ver) =>
         {

@@ -60,6 +60,7 @@ planted_faults! {
     planted_fault_directory_drops_what_a_report_does_not_cover UncoveredRangeDropped 13,
     planted_fault_promotion_before_catch_up PromotedBeforeCatchUp 1,
     planted_fault_removal_before_addition RemovedBeforeAdded 1,
+    planted_fault_step_without_its_epoch_check StepWithoutEpochCheck 1,
 }
 
 #[test]
