@@ -207,12 +207,12 @@ fuzz_messages! {
             GetRegionByIdRequest, GetRegionResponse, GetStoreRequest, GetStoreResponse,
             GetAllStoresRequest, GetAllStoresResponse, ScanRegionsRequest, ScanRegionsResponse,
             GetClusterInfoRequest, GetClusterInfoResponse, AllocIdRequest, AllocIdResponse,
-            RegionHeartbeatRequest,
+            RegionHeartbeatRequest, ScatterRegionRequest, SplitAndScatterRegionsRequest,
         };
     fuzz_own_service_messages:
         stratapb::{
             OpenSessionRequest, OpenSessionResponse, ExecuteRequest, ExecuteResponse,
             RegionReports, WatchRegionsRequest, WatchRegionsResponse, TransferLeaderRequest,
-            TransferLeaderResponse, StatusRequest, StatusResponse,
+            TransferLeaderResponse, StatusRequest, StatusResponse, MovePeerRequest,
         };
 }

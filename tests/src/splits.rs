@@ -142,3 +142,26 @@ async fn choose(client: &RawClient, random: &mut ChaCha8Rng) -> Option<(u64, Byt
     }
     None
 }
+
+impl crate::Cluster {
+    /// Runs `split` once the cluster can split regions.
+    ///
+    /// # Panics
+    /// If that does not add exactly `count` regions.
+    pub async fn assert_adds_regions(&self, count: usize, split: impl Future) {
+        let client = self.client().await;
+        eventually("the cluster's level", || async {
+            let stores = client.admin().scheduling().await?.stores;
+            stores.ok_or_else(|| anyhow::anyhow!("there is no store list"))
+        })
+        .await;
+        let regions = || eventually("regions", || client.scheduler().all_regions());
+        let expected = regions().await.len() + count;
+        split.await;
+        eventually("the new regions", || async {
+            let found = regions().await.len();
+            (found == expected).then_some(()).ok_or((found, expected))
+        })
+        .await;
+    }
+}

@@ -241,6 +241,28 @@ impl Admin {
         .await
     }
 
+    /// Starts to move a region's replica between two stores. Without a source it adds a replica, and without
+    /// a target it removes one. Returns what the move waits for; repeat the call until that is `None`.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] for an unknown store, [`Error::Refused`] if the move is impossible,
+    /// [`Error::Exhausted`] when no node responds in time.
+    pub async fn move_peer(
+        &self,
+        region_id: u64,
+        from_store_id: Option<u64>,
+        to_store_id: Option<u64>,
+    ) -> Result<Option<String>> {
+        let request = stratapb::MovePeerRequest {
+            region_id,
+            from_store_id,
+            to_store_id,
+        };
+        let call =
+            |mut client: Client, time| async move { client.move_peer(timed(request, time)).await };
+        Ok(Some(self.ask_any(call).await?.waits_for).filter(|text| !text.is_empty()))
+    }
+
     /// Makes a call that can be repeated, on one node after the other.
     async fn ask_any<T, F>(&self, call: impl Fn(Client, Duration) -> F) -> Result<T>
     where

@@ -17,6 +17,8 @@ use strata_proto::stratapb::{
 };
 use strata_raftstore::{KNOWN_LEVEL, PeerChange, PeerChangeKind, RequestBody};
 
+use crate::loads::LoadMeter;
+
 /// How long a manual leader transfer stands.
 pub(crate) const PIN_TIME: Duration = Duration::from_secs(600);
 /// Pause between messages while steps or decisions are expected. It doubles while nothing changes.
@@ -57,6 +59,7 @@ pub struct Agent {
     /// Regions whose leader a user has moved from here, with the end of [`PIN_TIME`].
     pins: BTreeMap<u64, Duration>,
     has_sent_pins: bool,
+    loads: LoadMeter,
     /// As in the responses, until it is 0 once.
     lagging_region: Option<u64>,
 }
@@ -88,6 +91,11 @@ impl Agent {
     pub fn pin(&mut self, now: Duration, region_id: u64) {
         self.pins.insert(region_id, now + PIN_TIME);
         (self.next_at, self.has_sent_pins) = (now, false);
+    }
+
+    /// Counts keys that clients have read or written since the last call, by region.
+    pub fn on_load(&mut self, now: Duration, keys: impl Iterator<Item = (u64, u64)>) {
+        self.loads.count(now, keys);
     }
 
     /// Why the store has not caught up since it started; `None` once it has.
@@ -136,6 +144,7 @@ impl Agent {
             });
         Some(RegionReports {
             pinned: pinned.collect(),
+            region_loads: self.loads.take(),
             regions: std::mem::take(&mut self.waiting).into_values().collect(),
             condition: Some(condition),
             ..RegionReports::default()

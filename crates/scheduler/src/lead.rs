@@ -33,6 +33,7 @@ use crate::command::{
 };
 use crate::directory::{Directory, ReportRefused, ReportVerdict};
 use crate::level::{decisions, is_left_out, record_of};
+use crate::loads::Loads;
 use crate::lookup::choose_leader;
 use crate::records::{SYSTEM_REGION_ID, SystemState};
 use crate::reports::Reports;
@@ -120,6 +121,7 @@ pub struct Lead {
     pub(crate) system: Option<Region>,
     pub(crate) stores: Stores,
     pub(crate) reports: Reports,
+    pub(crate) loads: Loads,
     pub(crate) schedule: Schedule,
     /// The level that each store reports to follow.
     followed: BTreeMap<u64, u64>,
@@ -145,6 +147,7 @@ impl Lead {
             directory: system.directory,
             system: None,
             stores: Stores::new(system.stores, system.list),
+            loads: Loads::default(),
             schedule: Schedule::default(),
             reports: Reports::new(now, down_time),
             followed: BTreeMap::new(),
@@ -200,6 +203,12 @@ impl Lead {
             .reports
             .on_report(now, store_id, store, stats, told.regions);
         self.reports.on_condition(store_id, told.condition);
+        for (region_id, load) in told.region_loads {
+            let leader = self.reports.leader(region_id).map(|peer| peer.store_id);
+            if leader == Some(store_id) && self.directory.by_id(region_id).is_some() {
+                self.loads.on_report(now, region_id, store_id, load);
+            }
+        }
         for pin in told.pinned {
             if self.directory.by_id(pin.region_id).is_some() {
                 self.schedule.pin(now, pin);

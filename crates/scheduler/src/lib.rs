@@ -23,6 +23,7 @@ mod command;
 mod directory;
 mod lead;
 mod level;
+mod loads;
 mod lookup;
 mod machine;
 mod oracle;
@@ -44,7 +45,7 @@ pub use machine::SchedulerMachine;
 pub use oracle::{Grant, OracleError, TimestampOracle};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState};
 pub use reports::{Reports, StoreReport};
-pub use schedule::{Settings, spread_leaders};
+pub use schedule::{MoveProgress, Settings, spread_leaders};
 pub use stores::{
     ChangeRefused, LEFT_OUT_MAX, LeaveOutRefused, PLACEMENT_LABELS, check_labels, find_record,
 };

@@ -292,6 +292,7 @@ impl Node {
             metrics: node.metrics.clone(),
             disk: node.disk.clone(),
             load,
+            locator: node.locator.clone(),
             wall_clocks: node.wall_clocks.clone(),
             reserve_bytes: node.config.store.reserve_space.0,
             program: options.program.clone(),

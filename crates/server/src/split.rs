@@ -16,8 +16,8 @@ use slog::{Logger, debug, info};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{
-    Answer, Error, InvalidRequest, Request, RequestBody, RequestHeader, SplitCause, SplitFault,
-    split_ids,
+    Answer, Error, InvalidRequest, MAX_SPLIT_KEYS, Request, RequestBody, RequestHeader, SplitCause,
+    SplitFault, split_ids,
 };
 use strata_storage::memcomparable::is_encoding;
 use tokio::sync::watch;
@@ -26,14 +26,16 @@ use tokio::time::{Instant, timeout_at};
 use crate::pd::{Locator, ReportQueue};
 use crate::store_call::{call, unexpected};
 
+/// Most split keys in one call of a TiKV client.
+pub(crate) const KEYS_MAX: usize = 10_000;
 /// Ids that are taken from region 1 at a time.
 const ID_RUN: u32 = 4096;
 /// Deadline of a split that the store itself requests.
 const OWN_TIME: Duration = Duration::from_secs(8);
 /// Pause between two checks whether region 1 has decided.
 const DECISION_POLL: Duration = Duration::from_millis(50);
-/// Attempts of a split: the first without ids, a further one if the region's members change meanwhile.
-const ATTEMPTS: usize = 4;
+/// Attempts of a split. It needs more ids if the region gains a member meanwhile.
+const ATTEMPTS: usize = 3;
 
 /// Splits regions.
 pub(crate) struct Splitter {
@@ -52,47 +54,71 @@ impl Splitter {
     /// Splits a region in front of `keys`, which are in the form of boundaries and in any order. Returns all
     /// parts in the order of their keys; the last keeps the region's id.
     ///
+    /// A split at up to [`MAX_SPLIT_KEYS`] keys is atomic. With a higher `limit`, it may fail after some keys.
+    ///
     /// # Errors
     /// Those of the store; `ServerIsBusy` where region 1 gives out no ids.
     pub(crate) async fn split(
         &self,
-        header: RequestHeader,
+        mut header: RequestHeader,
         mut keys: Vec<Bytes>,
+        limit: usize,
     ) -> Result<Vec<Region>, Error> {
-        keys.sort();
+        let region_id = header.region_id;
+        sort_keys(&mut keys, limit).map_err(|fault| InvalidRequest::Split { region_id, fault })?;
+        // A request without ids is only checked: a bad key splits nothing, uses up no ids, and has region 1
+        // decide nothing.
+        for group in keys.chunks(MAX_SPLIT_KEYS) {
+            match self.request(&header, group, 0..0).await {
+                Err(error) if !lacks_ids(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        if keys.iter().any(|key| !is_encoding(key)) {
+            self.await_raw_keys(&header).await?;
+        }
+        let mut parts = Vec::new();
+        for group in keys.chunks(MAX_SPLIT_KEYS) {
+            // The last part so far is the region that is split again.
+            parts.pop();
+            parts.extend(self.split_once(&header, group).await?);
+            header.epoch = None;
+        }
+        Ok(parts)
+    }
+
+    async fn split_once(
+        &self,
+        header: &RequestHeader,
+        keys: &[Bytes],
+    ) -> Result<Vec<Region>, Error> {
         let store = &self.locator.store;
-        // The first attempt has no ids and only checks the request: a refused one uses up no ids, and has
-        // region 1 decide nothing.
-        let (mut attempt, mut ids) = (0, 0..0);
+        let mut attempt = 1;
         loop {
-            if attempt > 0 {
-                if keys.iter().any(|key| !is_encoding(key)) {
-                    self.await_raw_keys(&header).await?;
-                }
-                let region = store
-                    .region_state(header.region_id)
-                    .map(|state| state.region);
-                let count = split_ids(&region.unwrap_or_default(), keys.len());
-                let time = header.deadline.saturating_sub(store.now());
-                ids = self.take_ids(count, time).await?;
+            let region = store
+                .region_state(header.region_id)
+                .map(|state| state.region);
+            let count = split_ids(&region.unwrap_or_default(), keys.len());
+            let time = header.deadline.saturating_sub(store.now());
+            let ids = self.take_ids(count, time).await?;
+            match self.request(header, keys, ids).await {
+                Err(error) if lacks_ids(&error) && attempt < ATTEMPTS => attempt += 1,
+                result => return result,
             }
-            attempt += 1;
-            let request = Request {
-                header: header.clone(),
-                body: RequestBody::Split {
-                    keys: keys.clone(),
-                    ids: ids.clone(),
-                },
-            };
-            match call(store, request).await {
-                Ok(Answer::Regions(regions)) => return Ok(regions),
-                Ok(other) => return Err(unexpected(&other)),
-                Err(Error::Invalid(InvalidRequest::Split {
-                    fault: SplitFault::Ids,
-                    ..
-                })) if attempt < ATTEMPTS => {}
-                Err(error) => return Err(error),
-            }
+        }
+    }
+
+    async fn request(
+        &self,
+        header: &RequestHeader,
+        keys: &[Bytes],
+        ids: Range<u64>,
+    ) -> Result<Vec<Region>, Error> {
+        let (header, keys) = (header.clone(), keys.to_vec());
+        let body = RequestBody::Split { keys, ids };
+        match call(&self.locator.store, Request { header, body }).await? {
+            Answer::Regions(regions) => Ok(regions),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -137,7 +163,7 @@ impl Splitter {
                 deadline: self.locator.store.now() + OWN_TIME,
                 ..RequestHeader::default()
             };
-            match self.split(header, asked.keys).await {
+            match self.split(header, asked.keys, MAX_SPLIT_KEYS).await {
                 Ok(parts) => {
                     info!(logger, "a region was split";
                         "region" => asked.region_id, "parts" => parts.len(), "cause" => %asked.cause);
@@ -175,4 +201,29 @@ impl Splitter {
         ids.start = taken.end;
         Ok(taken)
     }
+}
+
+/// Sorts the keys, and checks what the store cannot see in a single group of them.
+fn sort_keys(keys: &mut [Bytes], limit: usize) -> Result<(), SplitFault> {
+    match keys.len() {
+        0 => return Err(SplitFault::NoKey),
+        keys if keys > limit => return Err(SplitFault::TooMany { keys, limit }),
+        _ => keys.sort(),
+    }
+    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(pair) => Err(SplitFault::NotAscending {
+            key: pair[0].clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn lacks_ids(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Invalid(InvalidRequest::Split {
+            fault: SplitFault::Ids,
+            ..
+        })
+    )
 }

@@ -10,7 +10,7 @@ use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::strata_server::Strata;
 use strata_proto::stratapb::*;
 use strata_raftstore::{
-    Error, MEMBERSHIP_LEVEL, Request as StoreRequest, RequestBody, RequestHeader,
+    Error, MAX_SPLIT_KEYS, MEMBERSHIP_LEVEL, Request as StoreRequest, RequestBody, RequestHeader,
 };
 use strata_scheduler::{SYSTEM_REGION_ID, level_of};
 use tokio::sync::{broadcast, mpsc};
@@ -146,6 +146,38 @@ impl ToolService {
                 },
             )
             .await
+    }
+
+    /// Runs a call that older versions do not know at the leader of region 1: `local` here, `remote` there.
+    async fn at_scheduler<Q, A, LF, RF>(
+        &self,
+        request: Request<Q>,
+        deadline: Instant,
+        local: impl Fn(Arc<Leadership>) -> LF + Send,
+        remote: impl Fn(StrataClient<Channel>, Request<Q>) -> RF + Send + Sync,
+    ) -> Result<Response<A>, Status>
+    where
+        Q: Copy + Sync,
+        LF: Future<Output = Result<A, Status>> + Send,
+        RF: Future<Output = Result<Response<A>, Status>> + Send,
+    {
+        let forward = |leader, channel, time| {
+            let response = remote(
+                StrataClient::new(channel),
+                forwarding(*request.get_ref(), time),
+            );
+            async move {
+                response
+                    .await
+                    .map(Response::into_inner)
+                    .map_err(|status| name_old_store(leader, status))
+            }
+        };
+        let forwarded = is_forwarded(request.metadata());
+        self.locator
+            .with_leader(deadline, forwarded, local, forward)
+            .await
+            .map(Response::new)
     }
 
     /// The store that leads a region.
@@ -307,7 +339,10 @@ impl Strata for ToolService {
                 deadline: self.locator.store.now() + time,
                 ..RequestHeader::default()
             };
-            let regions = self.splitter.split(header, message.split_keys).await;
+            let regions = self
+                .splitter
+                .split(header, message.split_keys, MAX_SPLIT_KEYS)
+                .await;
             let regions = regions.map_err(refuse)?;
             return Ok(Response::new(SplitRegionResponse { regions }));
         }
@@ -346,50 +381,49 @@ impl Strata for ToolService {
         request: Request<ChangeClusterRequest>,
     ) -> Result<Response<ChangeClusterResponse>, Status> {
         let deadline = self.locator.members_deadline(request.metadata());
-        let forwarded = is_forwarded(request.metadata());
-        let message = request.into_inner();
-        let change = message
+        let change = request
+            .get_ref()
             .change
             .ok_or_else(|| Status::invalid_argument("this version does not know the change"))?;
-        self.locator
-            .with_leader(
-                deadline,
-                forwarded,
-                |leadership| async move {
-                    leadership.change_cluster(change, deadline).await?;
-                    Ok(Response::new(ChangeClusterResponse {}))
-                },
-                |leader, channel, time| async move {
-                    let response = StrataClient::new(channel)
-                        .change_cluster(forwarding(message, time))
-                        .await;
-                    response.map_err(|status| name_old_store(leader, status))
-                },
-            )
-            .await
+        self.at_scheduler(
+            request,
+            deadline,
+            |leadership| async move {
+                leadership.change_cluster(change, deadline).await?;
+                Ok(ChangeClusterResponse {})
+            },
+            |mut client, request| async move { client.change_cluster(request).await },
+        )
+        .await
     }
 
     async fn scheduling(
         &self,
         request: Request<SchedulingRequest>,
     ) -> Result<Response<SchedulingResponse>, Status> {
-        self.locator
-            .with_leader(
-                self.locator.deadline(request.metadata()),
-                is_forwarded(request.metadata()),
-                |leadership| async move {
-                    leadership
-                        .scheduling(&self.locator.settings())
-                        .map(Response::new)
-                },
-                |leader, channel, time| async move {
-                    let response = StrataClient::new(channel)
-                        .scheduling(forwarding(SchedulingRequest {}, time))
-                        .await;
-                    response.map_err(|status| name_old_store(leader, status))
-                },
-            )
-            .await
+        let deadline = self.locator.deadline(request.metadata());
+        self.at_scheduler(
+            request,
+            deadline,
+            |leadership| async move { leadership.scheduling(&self.locator.settings()) },
+            |mut client, request| async move { client.scheduling(request).await },
+        )
+        .await
+    }
+
+    async fn move_peer(
+        &self,
+        request: Request<MovePeerRequest>,
+    ) -> Result<Response<MovePeerResponse>, Status> {
+        let deadline = self.locator.members_deadline(request.metadata());
+        let (message, settings) = (*request.get_ref(), self.locator.settings());
+        self.at_scheduler(
+            request,
+            deadline,
+            |leadership| async move { leadership.move_peer(message, &settings, deadline).await },
+            |mut client, request| async move { client.move_peer(request).await },
+        )
+        .await
     }
 
     async fn status(

@@ -116,7 +116,7 @@ impl Cluster {
                 .iter()
                 .filter(|operator| operator.step == "done")
                 .count() as u64;
-            self.submit_store_changes(id);
+            self.submit_store_changes(id, &settings);
         }
     }
 

@@ -9,9 +9,10 @@ use std::time::Duration;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use strata_proto::metapb::{NodeState, PeerRole, Region, RegionEpoch};
+use strata_proto::stratapb::MovePeerRequest;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_raftstore::{PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
-use strata_scheduler::ChangeRefused;
+use strata_scheduler::{ChangeRefused, Settings};
 use strata_storage::bootstrap::system_replicas;
 use strata_storage::read_raft_state;
 
@@ -32,6 +33,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub(crate) enum StoreChange {
     Join(u64),
     Cluster(Change),
+    Peer(MovePeerRequest),
 }
 
 impl Cluster {
@@ -47,6 +49,16 @@ impl Cluster {
     /// Repeats a request, after all earlier ones, until the scheduler has taken or refused it.
     pub fn change_cluster(&mut self, change: Change) {
         self.scheduler.changes.push(StoreChange::Cluster(change));
+    }
+
+    /// Repeats `strata region move-peer`, after all earlier requests, until it is done or refused.
+    pub fn move_peer(&mut self, region_id: u64, from: u64, to: u64) {
+        let request = MovePeerRequest {
+            region_id,
+            from_store_id: Some(from),
+            to_store_id: Some(to),
+        };
+        self.scheduler.changes.push(StoreChange::Peer(request));
     }
 
     /// The state of a store, if the scheduler has a leader that knows it.
@@ -70,7 +82,7 @@ impl Cluster {
         });
     }
 
-    pub(crate) fn submit_store_changes(&mut self, leader: u64) {
+    pub(crate) fn submit_store_changes(&mut self, leader: u64, settings: &Settings) {
         let Some(&change) = self.scheduler.changes.first() else {
             return;
         };
@@ -78,6 +90,15 @@ impl Cluster {
             let decided = match change {
                 StoreChange::Join(id) => lead.join(now, &record(id), id),
                 StoreChange::Cluster(change) => lead.change_cluster(now, change),
+                StoreChange::Peer(request) => match lead.move_peer(now, settings, request) {
+                    Ok(progress) => {
+                        return (
+                            progress.waits_for.is_empty(),
+                            Vec::from_iter(progress.update),
+                        );
+                    }
+                    Err(refused) => Err(refused),
+                },
             };
             match decided {
                 Ok(update) => (update.is_none(), Vec::from_iter(update)),

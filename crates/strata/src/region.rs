@@ -1,5 +1,6 @@
 //! `strata region`: look at regions and operate them.
 
+mod move_peer;
 mod replica;
 
 use crate::args::{Global, RegionCommand};
@@ -51,6 +52,15 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
             let parts: Vec<RegionInfo> = parts.collect();
             let json = json!(parts.iter().map(to_json).collect::<Vec<_>>());
             output::print(global.format, &json, || table(&parts))
+        }
+        RegionCommand::AddPeer { id, to } => {
+            move_peer::run(global, client.admin(), id, None, Some(to)).await
+        }
+        RegionCommand::RemovePeer { id, from } => {
+            move_peer::run(global, client.admin(), id, Some(from), None).await
+        }
+        RegionCommand::MovePeer { id, from, to } => {
+            move_peer::run(global, client.admin(), id, Some(from), Some(to)).await
         }
         RegionCommand::TransferLeader { id, to } => {
             match client.admin().transfer_leader(id, to).await {

@@ -280,3 +280,17 @@ async fn go_ycsb_runs_every_workload_without_an_error() {
     .await;
     splits.stop().await;
 }
+
+#[tokio::test]
+async fn go_splits_and_scatters_regions() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let mut command = Command::new(build("go", "split", &[], "./split").await);
+    let cluster = Cluster::start_stable().await;
+    command.args(cluster.endpoints());
+    cluster
+        .assert_adds_regions(40, ClientProgram::run("go-split", command))
+        .await;
+}

@@ -241,3 +241,14 @@ async fn kill_under_load(cluster: &mut Cluster, load: &mut ClientProgram, id: u6
     load.write_line("progress");
     load.wait_for_line("progress ").await;
 }
+
+#[tokio::test]
+async fn regions_are_split_and_scattered() {
+    let _lock = ClientProgram::lock("java");
+    let Some(folder) = build().await else {
+        return;
+    };
+    let cluster = Cluster::start_stable().await;
+    let split = async { start("Split", &folder, &cluster, &[]).succeeded().await };
+    cluster.assert_adds_regions(40, split).await;
+}

@@ -1,14 +1,16 @@
 //! Scheduling rounds.
 //!
 //! Advance  Running operators follow the reports; finished and impossible ones end.
-//! Plan     Repair, drain and cleanup, with region 1 first; then balancing. Each new operator counts as done
-//!          for the plans after it.
+//! Plan     Repair, drain and cleanup, with region 1 first; then scattering and balancing. Each new operator
+//!          counts as done for the plans after it.
 //! Send     A store gets the steps for the regions that it leads in the response to its next report.
 //!
 //! Operators exist only in the memory of one term. Invariant: a region has at most one.
 
+mod manual;
 mod operator;
 mod policy;
+mod scatter;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -26,8 +28,10 @@ use crate::level::is_left_out;
 use crate::stores::find_record;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
+use scatter::Scatter;
 use view::{RegionView, View};
 
+pub use manual::MoveProgress;
 pub use policy::leaders::spread_leaders;
 
 /// Snapshots that a store sends at a time, and as many that it receives. Balancing may use half of them.
@@ -66,6 +70,10 @@ pub struct Settings {
 struct Rest {
     replicas: Duration,
     leader: Duration,
+    /// Applies only to transfers by load.
+    load: Duration,
+    /// A voter that a user has added does not count as surplus before this.
+    surplus: Duration,
     /// Targets of a move that timed out.
     failed: Vec<u64>,
 }
@@ -75,6 +83,7 @@ pub(crate) struct Schedule {
     operators: BTreeMap<u64, Operator>,
     started: u64,
     resting: BTreeMap<u64, Rest>,
+    scatter: Scatter,
     next_round: Duration,
     /// Where the next round's searches begin.
     cursor: usize,
@@ -95,6 +104,18 @@ impl Schedule {
                 .values()
                 .any(|operator| operator.leader == store_id),
         )
+    }
+
+    /// The request for the peer ids of the operators that were started after the one with this number.
+    fn ids_since(&self, number: u64) -> Option<Update> {
+        let new = self
+            .operators
+            .iter()
+            .filter(|(_, operator)| operator.number > number);
+        let ids: Vec<_> = new
+            .flat_map(|(id, operator)| vec![(*id, operator.number); operator.new_peers()])
+            .collect();
+        (!ids.is_empty()).then_some(Update::PeerIds(ids))
     }
 
     pub(crate) fn on_ids(&mut self, operators: &[(u64, u64)], first_id: Option<u64>) {
@@ -137,7 +158,7 @@ impl Schedule {
 
     fn advance(&mut self, now: Duration, view: &mut View, regions: &[RegionView]) {
         self.resting
-            .retain(|_, rest| now < rest.replicas.max(rest.leader));
+            .retain(|_, rest| now < rest.replicas.max(rest.leader).max(rest.load));
         for (id, mut operator) in std::mem::take(&mut self.operators) {
             let Ok(index) = regions.binary_search_by_key(&id, |region| region.region.id) else {
                 continue;
@@ -153,7 +174,16 @@ impl Schedule {
                     self.operators.insert(id, operator);
                     continue;
                 }
+                Progress::Done if operator.plan.reason == Reason::BalanceLoad => {
+                    self.resting.entry(id).or_default().load = now + MOVE_REST;
+                }
                 Progress::Done if operator.plan.moves_leader() => continue,
+                Progress::Done if operator.plan.reason == Reason::Manual => {
+                    self.rest(id, now + MOVE_REST, now);
+                    let is_added = operator.plan.from.is_none();
+                    self.resting.entry(id).or_default().surplus =
+                        now + MOVE_REST * u32::from(is_added);
+                }
                 Progress::Done if operator.plan.to.is_empty() || operator.plan.from.is_none() => {}
                 Progress::Done => self.rest(id, now + MOVE_REST, now),
                 Progress::TimedOut if !operator.plan.moves_leader() => {
@@ -195,10 +225,11 @@ impl Schedule {
             )
         });
         for (reason, region) in needs.into_iter().take(SEARCHES_MAX) {
-            let failed = self
-                .resting
-                .get(&region.region.id)
-                .map_or(&[][..], |rest| &rest.failed);
+            let rest = self.resting.get(&region.region.id);
+            if reason == Reason::Surplus && rest.is_some_and(|rest| now < rest.surplus) {
+                continue;
+            }
+            let failed = rest.map_or(&[][..], |rest| &rest.failed);
             let plan = match region.leader {
                 0 => Err("has no leader: start a majority of its stores"),
                 _ if self.is_free(view, region) => repair::plan(view, region, reason, failed),
@@ -229,14 +260,14 @@ impl Schedule {
         let targets = view.stores.iter().filter(|store| store.takes_replicas);
         let smallest = targets.map(|store| store.bytes).min().unwrap_or(u64::MAX);
         for region in regions.take(SEARCHES_MAX) {
-            if !self.is_free(view, region) {
+            if !self.is_free(view, region) || self.scatter.is_waiting(region.region.id) {
                 continue;
             }
             let rest = self
                 .resting
                 .get(&region.region.id)
-                .map(|rest| (rest.replicas, rest.leader));
-            let (replicas_at, leader_at) = rest.unwrap_or_default();
+                .map(|rest| (rest.replicas, rest.leader, rest.load));
+            let (replicas_at, leader_at, load_at) = rest.unwrap_or_default();
             let may_move =
                 !is_repairing && now >= replicas_at && repair::need(view, region).is_none();
             if may_move
@@ -245,7 +276,9 @@ impl Schedule {
             {
                 continue;
             }
-            if let Some(plan) = leaders::plan(view, region).filter(|_| now >= leader_at) {
+            let by_load = leaders::by_load(view, region).filter(|_| now >= load_at);
+            let plan = by_load.or_else(|| leaders::by_number(view, region));
+            if let Some(plan) = plan.filter(|_| now >= leader_at) {
                 self.start(now, view, region, plan);
             }
         }
@@ -288,6 +321,7 @@ impl Lead {
         if now < self.schedule.next_round {
             return None;
         }
+        self.loads.expire(now);
         let mut schedule = std::mem::take(&mut self.schedule);
         let mut view = View::new(self, now, settings);
         let regions: Vec<_> = self.region_views(now).collect();
@@ -295,24 +329,18 @@ impl Lead {
         schedule.advance(now, &mut view, &regions);
         let earlier = schedule.started;
         schedule.stuck = None;
+        schedule.scatter.expire(now);
         if !self.is_paused() && self.is_informed(now) {
             schedule.cursor = (schedule.cursor + SEARCHES_MAX) % regions.len();
             let (before, after) = regions.split_at(schedule.cursor);
             schedule.plan_repairs(now, &mut view, after.iter().chain(before));
+            schedule.plan_scatter(now, &mut view, &regions);
             schedule.plan_balance(now, &mut view, after.iter().chain(before));
         }
         let idle = IDLE_PAUSE * u32::from(schedule.operators.is_empty());
         schedule.next_round = now + idle + PAUSE_PER_REGION * regions.len() as u32;
         self.schedule = schedule;
-        let new = self
-            .schedule
-            .operators
-            .iter()
-            .filter(|(_, operator)| operator.number > earlier);
-        let ids: Vec<_> = new
-            .flat_map(|(id, operator)| vec![(*id, operator.number); operator.new_peers()])
-            .collect();
-        (!ids.is_empty()).then_some(Update::PeerIds(ids))
+        self.schedule.ids_since(earlier)
     }
 
     /// By ascending id, region 1 included.
@@ -342,7 +370,7 @@ impl Lead {
             && self.unreported_region(now).is_none()
     }
 
-    /// The operators that have ended since the last call, except successful leader transfers.
+    /// The operators that have ended since the last call, except successful routine leader transfers.
     pub fn take_ended(&mut self) -> Vec<OperatorStatus> {
         std::mem::take(&mut self.schedule.ended)
     }

@@ -33,10 +33,30 @@ const MOVE_BYTES_PER_SECOND: u64 = 256 << 10;
 pub(super) enum Reason {
     Repair,
     Drain,
+    Manual,
     Surplus,
+    Scatter,
     Placement,
     BalanceReplicas,
+    BalanceLoad,
     BalanceLeaders,
+}
+
+impl Reason {
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::Repair => "repair",
+            Reason::Drain => "drain",
+            Reason::Manual => "manual",
+            Reason::Surplus => "surplus",
+            // TiKV's clients match on this name.
+            Reason::Scatter => "scatter-region",
+            Reason::Placement => "placement",
+            Reason::BalanceReplicas => "balance-replicas",
+            Reason::BalanceLoad => "balance-load",
+            Reason::BalanceLeaders => "balance-leaders",
+        }
+    }
 }
 
 /// What a policy decides: replicas to add and one to remove, or the old and new leader.
@@ -48,8 +68,19 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    pub fn transfer(reason: Reason, region: &RegionView, to: u64) -> Self {
+        Plan {
+            reason,
+            from: Some(region.leader),
+            to: vec![to],
+        }
+    }
+
     pub fn moves_leader(&self) -> bool {
-        self.reason == Reason::BalanceLeaders
+        matches!(
+            self.reason,
+            Reason::Scatter | Reason::BalanceLoad | Reason::BalanceLeaders
+        )
     }
 }
 
@@ -272,14 +303,6 @@ impl Operator {
     }
 
     pub fn status(&self, now: Duration, region_id: u64) -> OperatorStatus {
-        let reason = match self.plan.reason {
-            Reason::Repair => "repair",
-            Reason::Drain => "drain",
-            Reason::Surplus => "surplus",
-            Reason::Placement => "placement",
-            Reason::BalanceReplicas => "balance-replicas",
-            Reason::BalanceLeaders => "balance-leaders",
-        };
         let step = match self.steps.front() {
             Some(Step::TransferLeader(_)) => "transfer-leader",
             Some(Step::AddLearner(_)) => "add-learner",
@@ -290,7 +313,7 @@ impl Operator {
         };
         OperatorStatus {
             region_id,
-            reason: reason.into(),
+            reason: self.plan.reason.name().into(),
             from_stores: self.plan.from.into_iter().collect(),
             to_stores: self.plan.to.clone(),
             step: step.into(),

@@ -38,9 +38,20 @@ pub(super) struct StoreView {
     pub spare_bytes: u64,
     pub bytes: u64,
     pub leaders: u64,
+    /// Of the regions that it leads.
+    pub load: u64,
     pub snapshots_in: usize,
     pub snapshots_out: usize,
     pub transfers_in: usize,
+}
+
+impl StoreView {
+    /// Whether it can get a voter of the region.
+    pub fn has_room_for(&self, region: &RegionView) -> bool {
+        // A snapshot's files and the installed data may exist side by side.
+        self.takes_replicas
+            && (self.spare_bytes >= 2 * region.bytes || region.peer_on(self.id).is_some())
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +63,8 @@ pub(super) struct RegionView<'a> {
     pub is_current: bool,
     pub pending: &'a [Peer],
     pub bytes: u64,
+    /// Keys per second if it is a hot region, else 0.
+    pub load: u64,
 }
 
 impl<'a> RegionView<'a> {
@@ -71,6 +84,7 @@ impl<'a> RegionView<'a> {
             bytes: report
                 .map_or(0, |report| report.approximate_size)
                 .clamp(REGION_BYTES_MIN, REGION_BYTES_MAX),
+            load: lead.loads.of(region.id),
         }
     }
 
@@ -197,6 +211,12 @@ impl View {
         self.store(store_id).is_live && region.pending.iter().all(|peer| peer.store_id != store_id)
     }
 
+    /// The stores of a region's voters that can take its leadership.
+    pub fn leader_candidates(&self, region: &RegionView) -> impl Iterator<Item = &StoreView> {
+        let stores = region.voters().map(|id| self.store(id));
+        stores.filter(|store| store.takes_leaders && self.is_healthy(region, store.id))
+    }
+
     /// How many of `others` share a store's zone, and its host.
     pub fn neighbours(
         &self,
@@ -215,7 +235,10 @@ impl View {
     /// Adds a region to the figures of its stores. Region 1 is not balanced, so it has no weight.
     pub fn count_region(&mut self, region: &RegionView) {
         if !region.is_system() {
-            self.change(region.leader, |store| store.leaders += 1);
+            self.change(region.leader, |store| {
+                store.leaders += 1;
+                store.load += region.load;
+            });
             for peer in &region.region.peers {
                 self.change(peer.store_id, |store| store.bytes += region.bytes);
             }
@@ -227,9 +250,13 @@ impl View {
         let weight = if region.is_system() { 0 } else { region.bytes };
         for &to in &plan.to {
             if plan.moves_leader() {
-                self.change(region.leader, |store| store.leaders -= 1);
+                self.change(region.leader, |store| {
+                    store.leaders -= 1;
+                    store.load -= region.load;
+                });
                 self.change(to, |store| {
                     store.leaders += 1;
+                    store.load += region.load;
                     store.transfers_in += 1;
                 });
             } else if region.voters().all(|voter| voter != to) {

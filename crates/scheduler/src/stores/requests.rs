@@ -182,7 +182,7 @@ impl Lead {
         Ok(())
     }
 
-    fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
+    pub(crate) fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
         let stores = self
             .stores()
             .values()

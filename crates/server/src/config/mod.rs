@@ -268,7 +268,7 @@ impl Config {
         let longest_election = self.raft.election_timeout() * 2;
         if self.raft.peer_stale_time < longest_election {
             return refuse(format!(
-                "raft.peer-stale-time ({}) must be at least the longest election time-out ({}), \
+                "raft.peer-stale-time ({}) must be at least the longest election timeout ({}), \
                  twice raft.election-ticks ticks",
                 self.raft.peer_stale_time.render(),
                 longest_election.render()

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 use strata_proto::metapb::{Peer, Region, StoreState};
-use strata_proto::pdpb::{GetMembersResponse, Member, ScanRegionsResponse};
+use strata_proto::pdpb::{GetMembersResponse, Member, PeerStats, ScanRegionsResponse};
 use strata_proto::stratapb::StatusResponse;
 use strata_raftstore::{HeldFor, RegionState, WriteSample};
 
@@ -90,6 +90,10 @@ fn pd_peer(peer: &Peer) -> Value {
     json!({ "id": peer.id, "store_id": peer.store_id, "role": peer.role })
 }
 
+fn down_peer(down: &PeerStats) -> Value {
+    json!({ "peer": down.peer.as_ref().map(pd_peer), "down_seconds": down.down_seconds })
+}
+
 /// The answer of `/pd/api/v1/regions`.
 pub(super) fn regions(found: &ScanRegionsResponse) -> Value {
     let regions: Vec<_> = found
@@ -104,6 +108,10 @@ pub(super) fn regions(found: &ScanRegionsResponse) -> Value {
                 "epoch": epoch(region),
                 "peers": region.peers.iter().map(pd_peer).collect::<Vec<_>>(),
                 "leader": found.leader.as_ref().map(pd_peer),
+                "down_peers": found.down_peers.iter().map(down_peer).collect::<Vec<_>>(),
+                "pending_peers": found.pending_peers.iter().map(pd_peer).collect::<Vec<_>>(),
+                // In MiB, as in PD.
+                "approximate_size": found.approximate_bytes.div_ceil(1 << 20),
             }))
         })
         .collect();

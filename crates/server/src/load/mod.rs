@@ -1,4 +1,4 @@
-//! The load of this node by keys: turns key samples of the store into splits and statistics.
+//! The load of this node by keys: turns key samples of the store into splits, reports and statistics.
 //!
 //! The samples are processed once a second. A region that is busier than all others together is split if a
 //! split can spread its load; if not, the summary of the node names it. The summary also has the reads and
@@ -35,7 +35,7 @@ const RANGES_KEPT_MAX: usize = 4096;
 pub(crate) struct Load {
     store: StoreHandle,
     store_id: u64,
-    splits: Arc<ReportQueue>,
+    reports: Arc<ReportQueue>,
     /// Keys a second from which on a region is too busy; 0: no limit.
     keys_max: u64,
     known: Mutex<Known>,
@@ -54,13 +54,13 @@ impl Load {
     pub(crate) fn new(
         store: StoreHandle,
         store_id: u64,
-        splits: Arc<ReportQueue>,
+        reports: Arc<ReportQueue>,
         keys_max: u64,
     ) -> Self {
         Load {
             store,
             store_id,
-            splits,
+            reports,
             keys_max,
             known: Mutex::default(),
         }
@@ -76,11 +76,15 @@ impl Load {
     /// Processes the samples since the last call. Called once a second.
     pub(crate) fn look(&self) {
         let samples = self.store.metrics().key_samples.take();
+        let keys = samples
+            .iter()
+            .map(|sample| (sample.region_id, SAMPLED_EVERY));
+        self.reports.on_load(self.store.now(), keys);
         let mut known = self.known.lock();
         if let Some(load) = known.period.add(&samples) {
             known.last_period = load;
         }
-        if self.splits.take_busy_splits() > 0 {
+        if self.reports.take_busy_splits() > 0 {
             known.busy.was_cut();
         }
         let found = match self.keys_max {
@@ -97,7 +101,7 @@ impl Load {
             Some((_, found)) if found.cuts.is_empty() => {
                 known.hot_range = Some((told(&found), HOT_RANGE_LOOKS));
             }
-            Some((region, found)) => self.splits.request_split(SplitProposal {
+            Some((region, found)) => self.reports.request_split(SplitProposal {
                 region_id: region.id,
                 epoch: region.region_epoch,
                 keys: found.cuts,

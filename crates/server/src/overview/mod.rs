@@ -31,6 +31,7 @@ use crate::findings::{Kind, ReplicaReport, groups};
 use crate::health::Health;
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
+use crate::pd::Locator;
 use crate::security::CertificateMonitor;
 use crate::transport::SnapshotStreams;
 use crate::wall_clocks::{WallClocks, wall_clock_ms};
@@ -81,6 +82,7 @@ pub(crate) struct Sources {
     /// `None` without TLS.
     pub(crate) certificates: Option<Arc<CertificateMonitor>>,
     pub(crate) load: Load,
+    pub(crate) locator: Arc<Locator>,
     pub(crate) wall_clocks: Arc<WallClocks>,
     pub(crate) reserve_bytes: u64,
     /// What the running program calls itself.

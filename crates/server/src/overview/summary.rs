@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use strata_proto::metapb::PeerRole;
-use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary};
+use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary, SchedulingSummary};
 use strata_raftstore::RegionSummary;
 
 use super::Sources;
@@ -23,6 +23,8 @@ const ELECTIONS_TIME: Duration = Duration::from_secs(300);
 const REST: u32 = 50;
 /// Most lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
+/// Operators in a summary.
+const OPERATORS_MAX: usize = 16;
 
 /// What was counted at some moment.
 struct Counted {
@@ -93,7 +95,22 @@ impl SummaryMaker {
             busy_region,
             key_load: Some(key_load),
             certificate: certificates.map(|monitor| monitor.report()),
+            scheduling: self.scheduling(),
         }
+    }
+
+    fn scheduling(&self) -> Option<SchedulingSummary> {
+        let locator = &self.sources.locator;
+        let mut all = locator.leading()?.scheduling(&locator.settings()).ok()?;
+        all.operators
+            .sort_by_key(|operator| std::cmp::Reverse(operator.age_ms));
+        Some(SchedulingSummary {
+            running: all.operators.len() as u64,
+            operators: all.operators.into_iter().take(OPERATORS_MAX).collect(),
+            regions_left: all.regions_left,
+            stuck: all.stuck,
+            paused: all.stores.is_some_and(|list| list.paused),
+        })
     }
 
     /// Replicas of regions led here that lag, the worst first.

@@ -45,6 +45,12 @@ pub(super) fn check_header(header: Option<&RequestHeader>, cluster_id: u64) -> R
     }
 }
 
+/// Rounded down; 100 if there was nothing to do.
+pub(super) fn percentage(done: usize, all: usize) -> u64 {
+    assert!(done <= all, "{done} of {all} are done");
+    (done * 100).checked_div(all).unwrap_or(100) as u64
+}
+
 /// One node as a member. All fields are the same in every answer, because clients compare members.
 pub(super) fn member(store_id: u64, url: String) -> Member {
     Member {
@@ -78,17 +84,26 @@ pub(super) fn region(
 
 /// The answer to a scan, in the old parallel arrays and in the new form. A region without
 /// a leader has an empty peer in the old one.
-pub(super) fn regions(cluster_id: u64, found: Vec<(Region, Option<Peer>)>) -> ScanRegionsResponse {
+pub(super) fn regions(
+    cluster_id: u64,
+    found: Vec<(Region, Option<Peer>)>,
+    report_of: impl Fn(u64) -> Option<RegionHeartbeatRequest>,
+) -> ScanRegionsResponse {
     let (region_metas, leaders) = found
         .iter()
         .map(|(region, leader)| (region.clone(), leader.unwrap_or_default()))
         .unzip();
     let regions = found
         .into_iter()
-        .map(|(region, leader)| pdpb::Region {
-            region: Some(region),
-            leader,
-            ..Default::default()
+        .map(|(region, leader)| {
+            let report = report_of(region.id).unwrap_or_default();
+            pdpb::Region {
+                region: Some(region),
+                leader,
+                down_peers: report.down_peers,
+                pending_peers: report.pending_peers,
+                approximate_bytes: report.approximate_size,
+            }
         })
         .collect();
     ScanRegionsResponse {
@@ -169,7 +184,15 @@ mod tests {
             store_id: 1,
             ..Default::default()
         };
-        let answer = regions(9, vec![(region(2), Some(leader)), (region(3), None)]);
+        let report = RegionHeartbeatRequest {
+            pending_peers: vec![leader],
+            approximate_size: 7,
+            ..Default::default()
+        };
+        let found = vec![(region(2), Some(leader)), (region(3), None)];
+        let answer = regions(9, found, |id| (id == 2).then(|| report.clone()));
+        assert_eq!(answer.regions[0].pending_peers, [leader]);
+        assert_eq!(answer.regions[0].approximate_bytes, 7);
         assert_eq!(answer.region_metas.len(), 2);
         assert_eq!(answer.leaders, [leader, Peer::default()]);
         assert_eq!(answer.regions[0].leader, Some(leader));

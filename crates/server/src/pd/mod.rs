@@ -17,6 +17,7 @@ mod leadership;
 mod locate;
 mod query_region;
 mod reporter;
+mod scatter;
 mod scheduling;
 mod service;
 mod split;

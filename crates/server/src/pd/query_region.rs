@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::answer;
-use super::leadership::{Found, Leadership};
+use super::leadership::Leadership;
 use super::locate::{Locator, forwarding};
 
 /// Answers of one stream.
@@ -114,28 +114,19 @@ async fn respond(
 /// before `previous` keys, then those that were named by their ids.
 fn response(
     cluster_id: u64,
-    found: Vec<Option<Found>>,
+    found: Vec<Option<RegionResponse>>,
     keys: usize,
     previous: usize,
 ) -> QueryRegionResponse {
     // A client reads one entry for each key, whatever was found.
-    let mut ids = found
-        .iter()
-        .map(|found| found.as_ref().map_or(0, |(region, _)| region.id));
+    let id_of = |found: &RegionResponse| found.region.as_ref().map_or(0, |region| region.id);
+    let mut ids = found.iter().map(|found| found.as_ref().map_or(0, id_of));
     let key_id_map = ids.by_ref().take(keys).collect();
     let prev_key_id_map = ids.take(previous).collect();
     let regions_by_id: HashMap<_, _> = found
         .into_iter()
         .flatten()
-        .map(|(region, leader)| {
-            let response = RegionResponse {
-                leader,
-                ..Default::default()
-            };
-            let id = region.id;
-            let region = Some(region);
-            (id, RegionResponse { region, ..response })
-        })
+        .map(|found| (id_of(&found), found))
         .collect();
     QueryRegionResponse {
         header: answer::header(cluster_id),
@@ -146,7 +137,7 @@ fn response(
 }
 
 /// Regions as this store knows them, in one view of the directory.
-fn known(leadership: &Leadership, look_ups: &[LookUp]) -> Vec<Option<Found>> {
+fn known(leadership: &Leadership, look_ups: &[LookUp]) -> Vec<Option<RegionResponse>> {
     let exists = RefCell::new(Vec::with_capacity(look_ups.len()));
     let found = leadership.look_up_now(&|directory| {
         let mut exists = exists.borrow_mut();
@@ -160,7 +151,15 @@ fn known(leadership: &Leadership, look_ups: &[LookUp]) -> Vec<Option<Found>> {
             })
             .collect()
     });
-    let mut found = found.into_iter();
+    let mut found = found.into_iter().map(|(region, leader)| {
+        let report = leadership.region_report(region.id).unwrap_or_default();
+        RegionResponse {
+            region: Some(region),
+            leader,
+            down_peers: report.down_peers,
+            pending_peers: report.pending_peers,
+        }
+    });
     exists
         .into_inner()
         .into_iter()
@@ -169,7 +168,10 @@ fn known(leadership: &Leadership, look_ups: &[LookUp]) -> Vec<Option<Found>> {
 }
 
 /// Asks the store that leads the scheduler for each region.
-async fn ask(channel: Channel, look_ups: Vec<LookUp>) -> Result<Vec<Option<Found>>, Status> {
+async fn ask(
+    channel: Channel,
+    look_ups: Vec<LookUp>,
+) -> Result<Vec<Option<RegionResponse>>, Status> {
     let client = PdClient::new(channel);
     stream::iter(look_ups)
         .map(|look_up| ask_for_one(client.clone(), look_up))
@@ -181,7 +183,7 @@ async fn ask(channel: Channel, look_ups: Vec<LookUp>) -> Result<Vec<Option<Found
 async fn ask_for_one(
     mut client: PdClient<Channel>,
     look_up: LookUp,
-) -> Result<Option<Found>, Status> {
+) -> Result<Option<RegionResponse>, Status> {
     let by_key = |region_key| {
         let message = GetRegionRequest {
             region_key,
@@ -201,20 +203,34 @@ async fn ask_for_one(
             client.get_region_by_id(request).await?
         }
     };
-    let GetRegionResponse { region, leader, .. } = answer.into_inner();
-    Ok(region.map(|region| (region, leader)))
+    let GetRegionResponse {
+        region,
+        leader,
+        down_peers,
+        pending_peers,
+        ..
+    } = answer.into_inner();
+    Ok(region.is_some().then_some(RegionResponse {
+        region,
+        leader,
+        down_peers,
+        pending_peers,
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(id: u64) -> Option<Found> {
+    fn found(id: u64) -> Option<RegionResponse> {
         let region = Region {
             id,
             ..Default::default()
         };
-        Some((region, None))
+        Some(RegionResponse {
+            region: Some(region),
+            ..Default::default()
+        })
     }
 
     #[test]

@@ -61,6 +61,11 @@ impl ReportQueue {
         self.ready.notify_one();
     }
 
+    /// See [`Agent::on_load`].
+    pub(crate) fn on_load(&self, now: Duration, keys: impl Iterator<Item = (u64, u64)>) {
+        self.agent.lock().on_load(now, keys);
+    }
+
     /// See [`Agent::lag`].
     pub(crate) fn lag(&self) -> Option<String> {
         self.agent.lock().lag()

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use slog::info;
 use strata_proto::metapb::Store;
-use strata_proto::stratapb::SchedulingResponse;
 use strata_proto::stratapb::change_cluster_request::Change;
+use strata_proto::stratapb::{MovePeerRequest, MovePeerResponse, SchedulingResponse};
 use strata_scheduler::{ChangeRefused, Lead, LeaveOutRefused, SYSTEM_REGION_ID, Settings, Update};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -69,6 +69,22 @@ impl Leadership {
         Ok(())
     }
 
+    pub(crate) async fn move_peer(
+        self: &Arc<Self>,
+        request: MovePeerRequest,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Result<MovePeerResponse, Status> {
+        let mut waits_for = String::new();
+        self.change(deadline, |lead, now| {
+            let progress = lead.move_peer(now, settings, request)?;
+            waits_for = progress.waits_for;
+            Ok(progress.update)
+        })
+        .await?;
+        Ok(MovePeerResponse { waits_for })
+    }
+
     /// Removes a lost store at once.
     pub(crate) async fn forget(
         self: &Arc<Self>,
@@ -99,7 +115,7 @@ impl Leadership {
     async fn change(
         self: &Arc<Self>,
         deadline: Instant,
-        decide: impl Fn(&mut Lead, Duration) -> Result<Option<Update>, ChangeRefused>,
+        mut decide: impl FnMut(&mut Lead, Duration) -> Result<Option<Update>, ChangeRefused>,
     ) -> Result<(), Status> {
         // A deposed leader would judge the request by an old list.
         let confirmed = read_system(

@@ -23,8 +23,8 @@ use super::batch_scan::{self, FoundRegions};
 use super::leadership::{Found, Leadership};
 use super::locate::{Locator, confirm, forwarding, is_forwarded, marked, not_leading};
 use super::query_region::{self, QueryRegionStream};
-use super::split;
 use super::timestamps::{self, TsoStream};
+use super::{scatter, split};
 use crate::deadline::scheduler_time;
 
 /// Largest answer that a node takes from the leader to pass it on, in bytes.
@@ -56,9 +56,10 @@ impl PdService {
         self.locator.cluster.cluster_id
     }
 
-    /// Runs a call at the leader of region 1: `local` here, `remote` there.
+    /// Runs a call at the leader of region 1: `local` here, `remote` there. It takes at most `time_max`.
     async fn at_leader<Q, A, L, LF, R, RF>(
         &self,
+        time_max: Duration,
         request: Request<Q>,
         header: impl Fn(&Q) -> Option<&RequestHeader>,
         local: L,
@@ -71,7 +72,8 @@ impl PdService {
         R: Fn(PdClient<Channel>, Request<Q>) -> RF + Send + Sync,
         RF: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        let deadline = self.locator.deadline(request.metadata());
+        let time = scheduler_time(request.metadata()).map_or(time_max, |asked| asked.min(time_max));
+        let deadline = Instant::now() + time;
         let forwarded = is_forwarded(request.metadata());
         let message = request.into_inner();
         answer::check_header(header(&message), self.cluster_id())?;
@@ -221,6 +223,7 @@ impl Pd for PdService {
     ) -> Result<Response<AllocIdResponse>, Status> {
         let cluster_id = self.cluster_id();
         self.at_leader(
+            self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
@@ -243,6 +246,7 @@ impl Pd for PdService {
     ) -> Result<Response<GetStoreResponse>, Status> {
         let cluster_id = self.cluster_id();
         self.at_leader(
+            self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, _| async move {
@@ -270,6 +274,7 @@ impl Pd for PdService {
     ) -> Result<Response<GetAllStoresResponse>, Status> {
         let cluster_id = self.cluster_id();
         self.at_leader(
+            self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, _| async move {
@@ -292,6 +297,7 @@ impl Pd for PdService {
     ) -> Result<Response<GetRegionResponse>, Status> {
         let cluster_id = self.cluster_id();
         self.at_leader(
+            self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
@@ -311,6 +317,7 @@ impl Pd for PdService {
     ) -> Result<Response<GetRegionResponse>, Status> {
         let cluster_id = self.cluster_id();
         self.at_leader(
+            self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
@@ -330,6 +337,7 @@ impl Pd for PdService {
     ) -> Result<Response<GetRegionResponse>, Status> {
         let cluster_id = self.cluster_id();
         self.at_leader(
+            self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
@@ -349,6 +357,7 @@ impl Pd for PdService {
     ) -> Result<Response<ScanRegionsResponse>, Status> {
         let cluster_id = self.cluster_id();
         self.at_leader(
+            self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
@@ -366,7 +375,9 @@ impl Pd for PdService {
                             .collect()
                     })
                     .await;
-                Ok(answer::regions(cluster_id, found))
+                Ok(answer::regions(cluster_id, found, |id| {
+                    leadership.region_report(id)
+                }))
             },
             |mut client, request| async move { client.scan_regions(request).await },
         )
@@ -378,12 +389,78 @@ impl Pd for PdService {
         request: Request<SplitRegionsRequest>,
     ) -> Result<Response<SplitRegionsResponse>, Status> {
         self.at_leader(
+            split::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
-                split::split(&leadership, message, deadline).await
+                split::split(
+                    &leadership,
+                    message.split_keys,
+                    message.retry_limit,
+                    deadline,
+                )
+                .await
             },
             |mut client, request| async move { client.split_regions(request).await },
+        )
+        .await
+    }
+
+    async fn split_and_scatter_regions(
+        &self,
+        request: Request<SplitAndScatterRegionsRequest>,
+    ) -> Result<Response<SplitAndScatterRegionsResponse>, Status> {
+        self.at_leader(
+            split::CALL_TIME_MAX,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, deadline| async move {
+                let (keys, retries) = (message.split_keys, message.retry_limit);
+                let split = split::split(&leadership, keys, retries, deadline).await?;
+                let scattered = scatter::scatter(&leadership, &split.regions_id)?;
+                Ok(SplitAndScatterRegionsResponse {
+                    header: split.header,
+                    split_finished_percentage: split.finished_percentage,
+                    scatter_finished_percentage: scattered.finished_percentage,
+                    regions_id: split.regions_id,
+                })
+            },
+            |mut client, request| async move { client.split_and_scatter_regions(request).await },
+        )
+        .await
+    }
+
+    async fn scatter_region(
+        &self,
+        request: Request<ScatterRegionRequest>,
+    ) -> Result<Response<ScatterRegionResponse>, Status> {
+        self.at_leader(
+            self.locator.config.forward_time,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, _| async move {
+                match &message.regions_id[..] {
+                    [] => scatter::scatter(&leadership, &[message.region_id]),
+                    ids => scatter::scatter(&leadership, ids),
+                }
+            },
+            |mut client, request| async move { client.scatter_region(request).await },
+        )
+        .await
+    }
+
+    async fn get_operator(
+        &self,
+        request: Request<GetOperatorRequest>,
+    ) -> Result<Response<GetOperatorResponse>, Status> {
+        self.at_leader(
+            self.locator.config.forward_time,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, _| async move {
+                Ok(scatter::operator(&leadership, message.region_id))
+            },
+            |mut client, request| async move { client.get_operator(request).await },
         )
         .await
     }

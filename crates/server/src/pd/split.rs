@@ -1,39 +1,46 @@
 //! PD's SplitRegions: each key goes to the leader of the region that holds it.
 //!
-//! Keys have the form of region boundaries. A key at which a region begins already counts as done, so that
-//! a client that repeats its call reaches 100 %.
+//! Keys have the form of region boundaries. A key is done when a region of the directory begins at it, which
+//! also covers a lost response and a client that repeats its call.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream;
-use strata_proto::pdpb::{SplitRegionsRequest, SplitRegionsResponse};
+use strata_proto::pdpb::SplitRegionsResponse;
 use strata_proto::stratapb::SplitRegionRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_raftstore::MAX_SPLIT_KEYS;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Status;
 
 use super::answer;
 use super::leadership::Leadership;
-use super::locate::forwarding;
+use super::locate::{forwarding, not_leading};
+use crate::split::KEYS_MAX;
 
-/// Most keys of one call.
-const KEYS_MAX: usize = 10_000;
+/// Longest time of a call, as in PD.
+pub(super) const CALL_TIME_MAX: Duration = Duration::from_secs(60);
+/// Longest time for one split, and for the directory to show it.
+const STEP_TIME: Duration = Duration::from_secs(10);
 /// Regions that are split at the same time.
 const REGIONS_TOGETHER: usize = 8;
+/// Pause before keys are tried again, in which a stale directory catches up.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const DIRECTORY_POLL: Duration = Duration::from_millis(20);
 
-/// Splits regions at the keys of a call.
+/// Splits regions at `keys`. Those that fail are regrouped and tried again, up to `retry_limit` times.
 ///
 /// # Errors
-/// `InvalidArgument` for too many keys.
+/// `InvalidArgument` for too many keys, `Unavailable` if this node has lost the leadership of region 1.
 pub(super) async fn split(
     leadership: &Leadership,
-    request: SplitRegionsRequest,
+    mut keys: Vec<Bytes>,
+    retry_limit: u64,
     deadline: Instant,
 ) -> Result<SplitRegionsResponse, Status> {
-    let mut keys = request.split_keys;
     if keys.len() > KEYS_MAX {
         return Err(Status::invalid_argument(format!(
             "{} split keys are above the limit of {KEYS_MAX} a call",
@@ -42,75 +49,103 @@ pub(super) async fn split(
     }
     keys.sort();
     keys.dedup();
-    let (all, mut done) = (keys.len(), 0);
-    let mut by_region: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
-    {
-        let lead = leadership.lead.lock();
-        for key in keys {
-            match lead.directory().find(&key) {
-                Some(region) if region.start_key == key => done += 1,
-                Some(region) => by_region.entry(region.id).or_default().push(key),
-                None => {}
-            }
+    let mut left = remaining(leadership, &keys);
+    let mut new_keys: Vec<Bytes> = left.values().flatten().cloned().collect();
+    new_keys.sort();
+    for retries_left in (0..=retry_limit).rev() {
+        let split = |(region_id, keys)| split_one(leadership, region_id, keys, deadline);
+        stream::iter(left)
+            .for_each_concurrent(REGIONS_TOGETHER, split)
+            .await;
+        if retries_left > 0 && !remaining(leadership, &new_keys).is_empty() {
+            sleep_until(deadline.min(Instant::now() + RETRY_PAUSE)).await;
+        }
+        left = remaining(leadership, &new_keys);
+        if left.is_empty() || Instant::now() >= deadline {
+            break;
+        }
+        if !leadership.is_of_present_term() {
+            return Err(not_leading(None));
         }
     }
-    let mut calls = Vec::new();
-    for (region_id, keys) in by_region {
-        // The part behind the last key of a group keeps the region's id, and holds the keys of the next
-        // group.
-        let groups: Vec<Vec<Bytes>> = keys.chunks(MAX_SPLIT_KEYS).map(<[_]>::to_vec).collect();
-        calls.push(split_one(leadership, region_id, groups, deadline));
-    }
-    let ended: Vec<(usize, Vec<u64>)> = stream::iter(calls)
-        .buffer_unordered(REGIONS_TOGETHER)
-        .collect()
-        .await;
-    done += ended.iter().map(|(keys, _)| keys).sum::<usize>();
-    assert!(done <= all, "{done} of {all} keys are done");
+    // The right part of a split keeps the region's id, so the new region ends at the key.
+    let lead = leadership.lead.lock();
+    let ending_at = |key: &Bytes| {
+        lead.directory()
+            .previous(key)
+            .filter(|region| region.end_key == *key)
+    };
+    let regions_id: Vec<u64> = new_keys
+        .iter()
+        .filter_map(ending_at)
+        .map(|region| region.id)
+        .collect();
+    let done = keys.len() - new_keys.len() + regions_id.len();
     Ok(SplitRegionsResponse {
         header: answer::header(leadership.cluster.cluster_id),
-        finished_percentage: (done * 100).checked_div(all).unwrap_or(100) as u64,
-        regions_id: ended.into_iter().flat_map(|(_, regions)| regions).collect(),
+        finished_percentage: answer::percentage(done, keys.len()),
+        regions_id,
     })
 }
 
-/// Splits one region at several groups of ascending keys, one after the other. Returns the number of keys
-/// done, and the ids of the new regions.
-async fn split_one(
+/// The keys at which no region begins, by the region that holds them.
+fn remaining(leadership: &Leadership, keys: &[Bytes]) -> BTreeMap<u64, Vec<Bytes>> {
+    let lead = leadership.lead.lock();
+    let mut by_region = BTreeMap::<u64, Vec<Bytes>>::new();
+    for key in keys {
+        if let Some(region) = lead
+            .directory()
+            .find(key)
+            .filter(|region| region.start_key != *key)
+        {
+            by_region.entry(region.id).or_default().push(key.clone());
+        }
+    }
+    by_region
+}
+
+/// Splits one region at ascending keys until a split fails, and waits for the directory to show the parts.
+async fn split_one(leadership: &Leadership, region_id: u64, keys: Vec<Bytes>, deadline: Instant) {
+    let step_deadline = || deadline.min(Instant::now() + STEP_TIME);
+    let mut done = 0;
+    // The last part keeps the region's id, and holds the keys of the next group.
+    for group in keys.chunks(MAX_SPLIT_KEYS) {
+        if send(leadership, region_id, group, step_deadline())
+            .await
+            .is_none()
+        {
+            break;
+        }
+        done += group.len();
+    }
+    let deadline = step_deadline();
+    while !remaining(leadership, &keys[..done]).is_empty()
+        && Instant::now() < deadline
+        && leadership.is_of_present_term()
+    {
+        sleep_until(deadline.min(Instant::now() + DIRECTORY_POLL)).await;
+    }
+}
+
+/// `None` if the split has failed, or its outcome is unknown.
+async fn send(
     leadership: &Leadership,
     region_id: u64,
-    groups: Vec<Vec<Bytes>>,
+    keys: &[Bytes],
     deadline: Instant,
-) -> (usize, Vec<u64>) {
-    let (mut done, mut created) = (0, Vec::new());
-    for split_keys in groups {
-        let count = split_keys.len();
-        let found = leadership
-            .look_up(deadline, |directory| {
-                directory.by_id(region_id).into_iter().cloned().collect()
-            })
-            .await;
-        let leader = found.into_iter().next().and_then(|(_, leader)| leader);
-        let channel = leader.and_then(|leader| leadership.cluster.channel(leader.store_id));
-        let time = deadline.saturating_duration_since(Instant::now());
-        let (Some(channel), false) = (channel, time.is_zero()) else {
-            break;
-        };
-        let message = SplitRegionRequest {
-            region_id,
-            split_keys,
-        };
-        let mut client = StrataClient::new(channel);
-        let Ok(answer) = client.split_region(forwarding(message, time)).await else {
-            break;
-        };
-        let regions = answer
-            .into_inner()
-            .regions
-            .into_iter()
-            .map(|region| region.id);
-        created.extend(regions.filter(|id| *id != region_id));
-        done += count;
-    }
-    (done, created)
+) -> Option<()> {
+    let mut found = leadership
+        .look_up(deadline, |directory| {
+            directory.by_id(region_id).into_iter().cloned().collect()
+        })
+        .await;
+    let (_, leader) = found.pop()?;
+    let mut client = StrataClient::new(leadership.cluster.channel(leader?.store_id)?);
+    let time = deadline.checked_duration_since(Instant::now())?;
+    let message = SplitRegionRequest {
+        region_id,
+        split_keys: keys.to_vec(),
+    };
+    let response = timeout_at(deadline, client.split_region(forwarding(message, time))).await;
+    response.ok()?.ok().map(drop)
 }

@@ -217,7 +217,7 @@ impl Tikv for RawService {
             Ok(()) => {
                 let parts = self
                     .splitter
-                    .split(header, split::boundaries(message))
+                    .split(header, split::boundaries(message), crate::split::KEYS_MAX)
                     .await;
                 parts.map_err(|error| refuse(error, self.store_id))
             }

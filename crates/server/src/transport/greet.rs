@@ -306,7 +306,7 @@ pub(crate) fn check_election_timeout(
     let own_us = cluster.election_timeout.as_micros() as u64;
     if timeout_us != own_us {
         return Err(format!(
-            "{who} has an election time-out of {} ms, store {} of {} ms; reads may be stale \
+            "{who} has an election timeout of {} ms, store {} of {} ms; reads may be stale \
              unless raft.tick-interval times raft.election-ticks is the same on all nodes",
             timeout_us as f64 / 1000.0,
             cluster.store_id,

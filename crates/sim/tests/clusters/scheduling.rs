@@ -93,6 +93,26 @@ fn a_move_races_a_split() {
 }
 
 #[test]
+fn a_manual_move_survives_a_split_and_a_new_scheduler() {
+    scenario(3, |cluster| {
+        cluster.change_cluster(Change::Paused(true));
+        join(cluster);
+        cluster.move_peer(REGION, 1, 4);
+        wait(cluster, |cluster| role(cluster, 4).is_some());
+        cluster.split_region(REGION, vec!["b".into()]);
+        wait(cluster, |cluster| cluster.counters().splits == 1);
+        let leader = cluster.leader_of(1).unwrap();
+        cluster.crash_store(leader, Crash::Power);
+        cluster.run_for(ms(100));
+        cluster.start_store(leader);
+        wait(cluster, |cluster| {
+            (role(cluster, 1), role(cluster, 4)) == (None, Some(PeerRole::Voter))
+        });
+        cluster.change_cluster(Change::Paused(false));
+    });
+}
+
+#[test]
 fn the_scheduler_changes_twice_during_a_drain() {
     scenario(3, |cluster| {
         move_until(cluster, PeerRole::Learner);

@@ -73,4 +73,42 @@ pub enum RegionCommand {
         #[arg(long, value_name = "STORE")]
         to: u64,
     },
+    /// Move a replica to another store, and wait until it has moved.
+    ///
+    /// The new replica catches up before the old one is removed. Ctrl-C does not cancel the move.
+    #[command(after_help = "Examples:
+  strata region move-peer 2 --from 1 --to 4")]
+    MovePeer {
+        /// Region ID.
+        id: u64,
+        /// ID of the store that gives up the replica.
+        #[arg(long, value_name = "STORE")]
+        from: u64,
+        /// ID of the store that gets the replica.
+        #[arg(long, value_name = "STORE")]
+        to: u64,
+    },
+    /// Add a replica, and wait until it has caught up.
+    ///
+    /// If the region then has an extra replica, the scheduler removes one within ten minutes. Use
+    /// remove-peer before that to choose which.
+    #[command(after_help = "Examples:
+  strata region add-peer 2 --to 4")]
+    AddPeer {
+        /// Region ID.
+        id: u64,
+        /// ID of the store that gets the replica.
+        #[arg(long, value_name = "STORE")]
+        to: u64,
+    },
+    /// Remove a replica from a region that has an extra one.
+    #[command(after_help = "Examples:
+  strata region remove-peer 2 --from 1")]
+    RemovePeer {
+        /// Region ID.
+        id: u64,
+        /// ID of the store that gives up the replica.
+        #[arg(long, value_name = "STORE")]
+        from: u64,
+    },
 }

@@ -1,4 +1,7 @@
-//! Evens out the number of leaders.
+//! Evens out the load of hot regions and the number of leaders.
+//!
+//! The two policies cannot undo each other: a move by load narrows a gap in load, and a move by number widens
+//! none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +11,34 @@ use super::is_worth_moving;
 use crate::schedule::operator::{Plan, Reason};
 use crate::schedule::view::{RegionView, View};
 
+/// Least difference in load between two stores, in keys per second, that justifies a transfer.
+const LOAD_GAP_MIN: u64 = 1000;
+/// Load fluctuates, so a difference below the higher load divided by this is left alone.
+const LOAD_TOLERANCE: u64 = 4;
+
 /// Region 1 stays: moving it interrupts every client's timestamps.
-pub(in crate::schedule) fn plan(view: &View, region: &RegionView) -> Option<Plan> {
-    let stores = region.voters().map(|id| view.store(id));
-    let candidates = stores.filter(|store| {
-        store.takes_leaders && store.is_settled && view.is_healthy(region, store.id)
+pub(in crate::schedule) fn by_number(view: &View, region: &RegionView) -> Option<Plan> {
+    let from = view.store(region.leader);
+    let candidates = view.leader_candidates(region).filter(|store| {
+        store.is_settled && (region.load == 0 || store.load + region.load <= from.load)
     });
     let to = candidates.min_by_key(|store| store.leaders)?;
-    let is_worth = is_worth_moving(view.store(region.leader).leaders, to.leaders, 1);
-    (is_worth && !region.is_system()).then(|| Plan {
-        reason: Reason::BalanceLeaders,
-        from: Some(region.leader),
-        to: vec![to.id],
-    })
+    (is_worth_moving(from.leaders, to.leaders, 1) && !region.is_system())
+        .then(|| Plan::transfer(Reason::BalanceLeaders, region, to.id))
+}
+
+pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<Plan> {
+    if region.load == 0 {
+        return None;
+    }
+    let from = view.store(region.leader);
+    let candidates = view
+        .leader_candidates(region)
+        .filter(|store| store.is_settled);
+    let to = candidates.min_by_key(|store| store.load)?;
+    let is_wide = from.load >= to.load + LOAD_GAP_MIN.max(from.load / LOAD_TOLERANCE);
+    (is_wide && is_worth_moving(from.load, to.load, region.load))
+        .then(|| Plan::transfer(Reason::BalanceLoad, region, to.id))
 }
 
 /// For a store that gives up its leaders, which must work without region 1: the `targets` to try for each

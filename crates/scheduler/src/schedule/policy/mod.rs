@@ -25,10 +25,7 @@ fn best_target<'a>(
 ) -> Option<&'a StoreView> {
     let is_new = |store: &StoreView| region.peer_on(store.id).is_none();
     let candidates = view.stores.iter().filter(|store| {
-        // A snapshot's files and the installed data may exist side by side.
-        let fits = store.spare_bytes >= 2 * region.bytes || !is_new(store);
-        store.takes_replicas
-            && fits
+        store.has_room_for(region)
             && region
                 .voters()
                 .chain(staying.clone())

@@ -1,7 +1,10 @@
 //! The scheduler against model stores, which execute each step at once.
 
 mod heartbeats;
+mod load;
+mod manual;
 mod policies;
+mod scatter;
 mod store_list;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +37,8 @@ struct Model {
     /// Stores whose replicas do not catch up.
     lagging: BTreeSet<u64>,
     regions: BTreeMap<u64, RegionHeartbeatRequest>,
+    /// Keys per second, by region.
+    loads: BTreeMap<u64, u64>,
     executed: Vec<RegionStep>,
 }
 
@@ -103,6 +108,7 @@ impl Model {
                 .map(|region| (region.id, report(region)))
                 .collect(),
             layout,
+            loads: BTreeMap::new(),
             executed: Vec::new(),
         }
     }
@@ -153,6 +159,7 @@ impl Model {
             store: Some(store),
             condition: Some(condition),
             regions,
+            region_loads: self.loads.clone(),
             ..Default::default()
         };
         let known = ClusterDecisions {

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use strata_proto::stratapb::NodeFigures;
 
 use super::keys::busy_keys;
-use super::{answer, frame, lasting, note, when};
+use super::{answer, frame, lasting, note, scheduling, when};
 use crate::findings::{Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
@@ -38,7 +38,13 @@ pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
 
 /// The page of the cluster.
 pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
+    let moves = scheduling::newest(state, now);
+    let is_stuck = moves.is_some_and(|moves| !moves.stuck.is_empty());
     let (mood, sentence) = match state.is_ready {
+        true if is_stuck && state.findings.is_empty() => (
+            "look",
+            "Everything is served; a repair or drain is stuck.".to_owned(),
+        ),
         true => sentence(&state.findings),
         false => {
             let unknown = "This node has just started, and does not know yet how the cluster is.";
@@ -63,6 +69,7 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
             h2 #nodes { "Nodes" }
             (nodes(state, now))
         }
+        @if let Some(moves) = moves { (scheduling::section(moves)) }
         section aria-labelledby="past" {
             h2 #past { "The last hour" }
             (plots(&together(&hour), HOUR_STEP))
@@ -328,6 +335,31 @@ mod tests {
         }));
         assert!(page.contains("Writes are refused.</h1>"), "{page}");
         assert!(page.contains("the disk of node 2 has 0 B free"), "{page}");
+    }
+
+    #[test]
+    fn page_shows_what_is_moving_and_what_is_stuck() {
+        use strata_proto::stratapb::{OperatorStatus, SchedulingSummary};
+        let page = drawn(&state(3, "host", |id, summary| {
+            summary.scheduling = (id == 2).then(|| SchedulingSummary {
+                operators: vec![OperatorStatus {
+                    region_id: 77,
+                    ..Default::default()
+                }],
+                running: 20,
+                regions_left: 31,
+                stuck: "region 9 <needs> a store".into(),
+                paused: false,
+            });
+        }));
+        for text in [
+            "drain is stuck.</h1>",
+            "running: 20. Regions left to change: 31.",
+            "/regions/77",
+            "9 &lt;needs&gt; a",
+        ] {
+            assert!(page.contains(text), "{text}: {page}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 mod cluster;
 mod keys;
 mod region;
+mod scheduling;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

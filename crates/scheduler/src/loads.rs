@@ -1,0 +1,115 @@
+//! The load of hot regions: each store measures it, and the leader of region 1 keeps it for balancing.
+//!
+//! Load belongs to a region, not to a store, so it follows a leader transfer without a new measurement.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time over which load is averaged.
+const PERIOD: Duration = Duration::from_secs(30);
+/// A region that is not reported for so long is no longer hot. This covers one lost report.
+const LIFETIME: Duration = Duration::from_secs(75);
+/// Keys per second from which a region is hot.
+const LOAD_MIN: u64 = 100;
+/// Keeps sums of reported loads from overflowing.
+const LOAD_MAX: u64 = 1 << 32;
+/// Most regions that a store reports for one period.
+const REGIONS_MAX: usize = 256;
+
+/// A store's measurement.
+#[derive(Debug, Default)]
+pub(crate) struct LoadMeter {
+    started: Option<Duration>,
+    keys: BTreeMap<u64, u64>,
+    unreported: BTreeMap<u64, u64>,
+}
+
+impl LoadMeter {
+    pub(crate) fn count(&mut self, now: Duration, keys: impl Iterator<Item = (u64, u64)>) {
+        for (region_id, keys) in keys {
+            *self.keys.entry(region_id).or_default() += keys;
+        }
+        let elapsed = now.saturating_sub(*self.started.get_or_insert(now));
+        if elapsed < PERIOD {
+            return;
+        }
+        self.started = Some(now);
+        let rates = std::mem::take(&mut self.keys)
+            .into_iter()
+            .map(|(id, keys)| (id, keys / elapsed.as_secs()));
+        let mut hot: Vec<_> = rates.filter(|(_, load)| *load >= LOAD_MIN).collect();
+        hot.sort_by_key(|(_, load)| Reverse(*load));
+        self.unreported = hot.into_iter().take(REGIONS_MAX).collect();
+    }
+
+    /// Keys per second by region, once for each period.
+    pub(crate) fn take(&mut self) -> BTreeMap<u64, u64> {
+        std::mem::take(&mut self.unreported)
+    }
+}
+
+#[derive(Debug)]
+struct Reported {
+    load: u64,
+    store_id: u64,
+    at: Duration,
+}
+
+/// What the regions' leaders have reported, by region.
+#[derive(Debug, Default)]
+pub(crate) struct Loads(BTreeMap<u64, Reported>);
+
+impl Loads {
+    pub(crate) fn on_report(&mut self, at: Duration, region_id: u64, store_id: u64, load: u64) {
+        // A new leader has seen only part of its first period, and would attract more load.
+        let inherited = self
+            .0
+            .get(&region_id)
+            .filter(|last| last.store_id != store_id);
+        let load = load.clamp(inherited.map_or(0, |last| last.load), LOAD_MAX);
+        self.0.insert(region_id, Reported { load, store_id, at });
+    }
+
+    pub(crate) fn expire(&mut self, now: Duration) {
+        self.0.retain(|_, reported| now < reported.at + LIFETIME);
+    }
+
+    pub(crate) fn of(&self, region_id: u64) -> u64 {
+        self.0.get(&region_id).map_or(0, |reported| reported.load)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hottest_regions_are_reported_once_per_period() {
+        let mut meter = LoadMeter::default();
+        meter.count(PERIOD, (0..1000).map(|id| (id, id * PERIOD.as_secs())));
+        assert!(meter.take().is_empty());
+        meter.count(PERIOD * 2, [].into_iter());
+        assert!(meter.take().into_iter().eq((744..1000).map(|id| (id, id))));
+        assert!(meter.take().is_empty());
+        meter.count(PERIOD * 3, [(999, LOAD_MIN)].into_iter());
+        assert!(meter.take().is_empty());
+    }
+
+    #[test]
+    fn load_survives_a_partial_period_and_then_expires() {
+        let mut loads = Loads::default();
+        for (store_id, reported, kept) in [
+            (1, u64::MAX, LOAD_MAX),
+            (1, 900, 900),
+            (2, 200, 900),
+            (2, 700, 700),
+        ] {
+            loads.on_report(PERIOD, 7, store_id, reported);
+            loads.expire(LIFETIME);
+            assert_eq!(loads.of(7), kept);
+        }
+        loads.expire(PERIOD + LIFETIME);
+        assert_eq!(loads.of(7), 0);
+    }
+}

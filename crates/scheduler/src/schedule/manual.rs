@@ -1,0 +1,170 @@
+//! Replicas that a user adds, removes or moves.
+//!
+//! A request names the result, and the caller repeats it until that is reached. So it survives a cancelled
+//! operator and a new leader of region 1. Its steps obey the same rules as those of a repair.
+
+use std::time::Duration;
+
+use strata_proto::stratapb::MovePeerRequest;
+
+use super::Settings;
+use super::operator::{Plan, Reason, can_spare};
+use super::view::{RegionView, View};
+use crate::lead::{Lead, Update};
+use crate::records::SYSTEM_REGION_ID;
+use crate::stores::ChangeRefused;
+
+/// How far a requested move is.
+#[derive(Debug, Default, PartialEq)]
+pub struct MoveProgress {
+    /// Empty once the region is as requested.
+    pub waits_for: String,
+    /// To be replicated.
+    pub update: Option<Update>,
+}
+
+fn waiting(waits_for: impl Into<String>) -> MoveProgress {
+    MoveProgress {
+        waits_for: waits_for.into(),
+        update: None,
+    }
+}
+
+impl Lead {
+    /// Starts an operator for the request if it needs one, even while scheduling is paused.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`].
+    pub fn move_peer(
+        &mut self,
+        now: Duration,
+        settings: &Settings,
+        request: MovePeerRequest,
+    ) -> Result<MoveProgress, ChangeRefused> {
+        self.list_to_change(now)?;
+        self.check_move(request)?;
+        let id = request.region_id;
+        if let Some(operator) = self.schedule.operators.get(&id) {
+            let status = operator.status(now, id);
+            return Ok(waiting(format!(
+                "the step {} of a {} operator",
+                status.step, status.reason
+            )));
+        }
+        if !self.is_informed(now) {
+            return Ok(waiting("the reports of all stores"));
+        }
+        let mut schedule = std::mem::take(&mut self.schedule);
+        let progress = schedule.start_move(now, self, View::new(self, now, settings), request);
+        self.schedule = schedule;
+        progress.map_err(|why| ChangeRefused::Invalid(format!("region {id} {why}")))
+    }
+
+    fn check_move(&self, request: MovePeerRequest) -> Result<(), ChangeRefused> {
+        let (from, to) = (request.from_store_id, request.to_store_id);
+        match from
+            .into_iter()
+            .chain(to)
+            .find(|id| !self.stores().contains_key(id))
+        {
+            Some(unknown) => Err(ChangeRefused::Unknown(unknown)),
+            None if from == to => Err(ChangeRefused::Invalid(
+                "the source and the target must be different stores".into(),
+            )),
+            None if request.region_id == SYSTEM_REGION_ID => Err(ChangeRefused::Invalid(
+                "region 1 holds the scheduler and is placed automatically".into(),
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+impl super::Schedule {
+    fn start_move(
+        &mut self,
+        now: Duration,
+        lead: &Lead,
+        mut view: View,
+        request: MovePeerRequest,
+    ) -> Result<MoveProgress, String> {
+        let view_of = |id| Some(RegionView::new(lead, now, lead.directory.by_id(id)?));
+        let region =
+            view_of(request.region_id).ok_or("does not exist: see `strata region list`")?;
+        view.count_region(&region);
+        for (id, operator) in &self.operators {
+            if let Some(other) = view_of(*id) {
+                view.count_region(&other);
+                view.count_plan(&other, &operator.plan);
+            }
+        }
+        if !self.is_free(&view, &region) {
+            return Ok(waiting("a report of the region's leader"));
+        }
+        let rest = self.resting.get(&request.region_id);
+        let failed = rest.map_or(&[][..], |rest| &rest.failed);
+        let Some(plan) = plan(&view, &region, request, failed)? else {
+            return Ok(MoveProgress::default());
+        };
+        let is_needed = |voter| Some(voter) == plan.from && !can_spare(&view, &region, voter);
+        if plan.to.is_empty() && region.voters().any(is_needed) {
+            return Ok(waiting("the other replicas to catch up"));
+        }
+        let earlier = self.started;
+        if !self.start(now, &mut view, &region, plan) {
+            return Ok(waiting("other snapshots to finish"));
+        }
+        Ok(MoveProgress {
+            update: self.ids_since(earlier),
+            ..waiting("the operator to start")
+        })
+    }
+}
+
+/// What remains of a request, or why the region cannot follow it. `failed`: targets that have timed out.
+fn plan(
+    view: &View,
+    region: &RegionView,
+    request: MovePeerRequest,
+    failed: &[u64],
+) -> Result<Option<Plan>, String> {
+    let votes = |store: u64| region.voters().any(|voter| voter == store);
+    let from = request
+        .from_store_id
+        .filter(|from| region.peer_on(*from).is_some());
+    let to = request.to_store_id.filter(|to| !votes(*to));
+    let voters = region.voters().count();
+    let has_extra = Some(voters) > view.wanted_voters(region);
+    match (request.from_store_id, to) {
+        (_, None) if from.is_none() => return Ok(None),
+        (Some(from), None) if votes(from) && !has_extra => {
+            return Err(match request.to_store_id {
+                Some(to) => format!("already has a replica on store {to}"),
+                None => "would have too few replicas: use `strata region move-peer`, or lower their number with `strata cluster set replicas`".into(),
+            });
+        }
+        (Some(from), Some(_)) if !votes(from) => {
+            return Err(format!("has no replica on store {from}"));
+        }
+        (None, Some(_)) if has_extra => {
+            return Err(
+                "already has an extra replica: remove one with `strata region remove-peer`".into(),
+            );
+        }
+        (_, Some(to)) if failed.contains(&to) => {
+            return Err(format!(
+                "did not catch up on store {to} in time: check that store's log, and retry in ten minutes"
+            ));
+        }
+        (_, Some(to)) if !view.store(to).has_room_for(region) => {
+            return Err(format!(
+                "cannot get a replica on store {to}, which must be up and have free disk space: see `strata store show {to}`"
+            ));
+        }
+        _ => {}
+    }
+    Ok(Some(Plan {
+        reason: Reason::Manual,
+        from,
+        to: Vec::from_iter(to),
+    }))
+}

@@ -1,0 +1,99 @@
+//! Spreads the leaders of regions that a client names, usually after it has split them for a bulk load.
+//!
+//! Balancing evens out the stores' totals, which may leave neighbouring regions on one store. Scattering gives
+//! them to their stores in turn. Replicas are left to balancing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::operator::{Plan, Reason};
+use super::view::{RegionView, View};
+use super::{SEARCHES_MAX, Schedule};
+use crate::lead::Lead;
+
+/// Most regions that wait to be scattered.
+const WAITING_MAX: usize = 16_384;
+/// A region that cannot be scattered within this time is skipped. The Go client waits twice as long.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Scatter {
+    /// Deadlines by region.
+    waiting: BTreeMap<u64, Duration>,
+    turn: u64,
+    /// By store.
+    last_turns: BTreeMap<u64, u64>,
+}
+
+impl Scatter {
+    pub fn expire(&mut self, now: Duration) {
+        self.waiting.retain(|_, deadline| now < *deadline);
+    }
+
+    pub fn is_waiting(&self, region_id: u64) -> bool {
+        self.waiting.contains_key(&region_id)
+    }
+}
+
+impl Schedule {
+    pub(super) fn plan_scatter(&mut self, now: Duration, view: &mut View, regions: &[RegionView]) {
+        let waiting = self.scatter.waiting.keys().take(SEARCHES_MAX);
+        let found = waiting.filter_map(|id| {
+            regions
+                .binary_search_by_key(id, |region| region.region.id)
+                .ok()
+        });
+        for region in Vec::from_iter(found.map(|index| &regions[index])) {
+            let id = region.region.id;
+            // The followers of a new region need a moment to respond to their leader.
+            let is_forming = region
+                .voters()
+                .any(|id| view.store(id).takes_leaders && !view.is_healthy(region, id));
+            if is_forming || !self.is_free(view, region) {
+                continue;
+            }
+            let is_resting = self.resting.get(&id).is_some_and(|rest| now < rest.leader);
+            let stores = view.leader_candidates(region).map(|store| store.id);
+            let next = stores.min_by_key(|id| self.scatter.last_turns.get(id));
+            if let Some(to) = next.filter(|_| !is_resting) {
+                let plan = Plan::transfer(Reason::Scatter, region, to);
+                if to != region.leader && !self.start(now, view, region, plan) {
+                    continue;
+                }
+                self.scatter.turn += 1;
+                self.scatter.last_turns.insert(to, self.scatter.turn);
+            }
+            self.scatter.waiting.remove(&id);
+        }
+    }
+}
+
+impl Lead {
+    /// Queues a region to be scattered. False if it is unknown, too many wait, or scheduling is paused.
+    pub fn scatter(&mut self, now: Duration, region_id: u64) -> bool {
+        let is_accepted = self.directory.by_id(region_id).is_some()
+            && self.schedule.scatter.waiting.len() < WAITING_MAX
+            && !self.is_paused();
+        if is_accepted {
+            self.schedule
+                .scatter
+                .waiting
+                .insert(region_id, now + WAIT_MAX);
+        }
+        is_accepted
+    }
+
+    /// The reason of a region's waiting or running operator.
+    #[must_use]
+    pub fn operator_reason(&self, region_id: u64) -> Option<&'static str> {
+        let running = self.schedule.operators.get(&region_id);
+        let waiting = self
+            .schedule
+            .scatter
+            .is_waiting(region_id)
+            .then_some(Reason::Scatter);
+        waiting
+            .or(running.map(|operator| operator.plan.reason))
+            .map(Reason::name)
+    }
+}

@@ -1,0 +1,53 @@
+//! Scattering in a cluster whose totals are even: store 1 leads the regions 2 to 301.
+
+use super::*;
+
+fn model() -> Model {
+    let mut model = Model::new(3, 900, |id| {
+        (0..3)
+            .map(|n| (id.saturating_sub(2) / 300 + n) % 3 + 1)
+            .collect()
+    });
+    model.settings.balance_delay = 3600 * SECOND;
+    model.run(5);
+    model
+}
+
+#[test]
+fn more_regions_than_the_transfer_limit_are_spread_evenly() {
+    let mut model = model();
+    assert!((2..302).all(|id| model.lead.scatter(model.now, id)));
+    assert_eq!(model.lead.operator_reason(301), Some("scatter-region"));
+    model.run(30);
+    assert_eq!(model.leaders(), [100, 400, 400]);
+    assert!((2..302).all(|id| model.lead.operator_reason(id).is_none()));
+}
+
+#[test]
+fn an_unfit_store_is_skipped_and_a_manual_transfer_stands() {
+    let mut model = model();
+    model.stores.get_mut(&3).unwrap().1.disk_slow = true;
+    for region_id in 2..12 {
+        model.lead.schedule.pin(
+            model.now,
+            PinnedLeader {
+                region_id,
+                remaining_ms: 600_000,
+            },
+        );
+    }
+    assert!((2..22).all(|id| model.lead.scatter(model.now, id)));
+    model.run(30);
+    assert_eq!(model.leaders(), [295, 305, 300]);
+}
+
+#[test]
+fn no_client_waits_forever() {
+    let mut model = model();
+    assert!(!model.lead.scatter(model.now, 1) && !model.lead.scatter(model.now, 999));
+    assert!(model.lead.scatter(model.now, 2));
+    model.change(Change::Paused(true)).unwrap();
+    assert!(!model.lead.scatter(model.now, 3));
+    model.run(61);
+    assert_eq!(model.lead.operator_reason(2), None);
+}

@@ -1,0 +1,59 @@
+//! What the scheduler is moving, for the page of the cluster.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use strata_proto::stratapb::SchedulingSummary;
+
+use super::lasting;
+use crate::overview::State;
+
+/// The newest summary of a scheduler. That of a former leader may still be around.
+pub(super) fn newest(state: &State, now: Duration) -> Option<&SchedulingSummary> {
+    let summaries = state
+        .nodes
+        .values()
+        .filter_map(|known| Some((known.heard, known.summary(now)?.scheduling.as_ref()?)));
+    summaries
+        .max_by_key(|(heard, _)| *heard)
+        .map(|(_, summary)| summary)
+}
+
+pub(super) fn section(summary: &SchedulingSummary) -> Markup {
+    let stores =
+        |ids: &[u64]| html! { @for id in ids { a href=(format!("/nodes/{id}")) { (id) } " " } };
+    html! {
+        section aria-labelledby="scheduling" {
+            h2 #scheduling { "Scheduling" }
+            @if !summary.stuck.is_empty() {
+                p { b { "Stuck: " } (summary.stuck) "." }
+            } @else if summary.paused {
+                p { b { "Paused: " } "nothing is repaired until " code { "strata operator resume" } "." }
+            }
+            @if summary.running == 0 && summary.regions_left == 0 {
+                p.quiet { "Nothing is moving." }
+            } @else {
+                p { "Operators running: " (summary.running) ". Regions left to change: " (summary.regions_left) "." }
+            }
+            @if !summary.operators.is_empty() {
+                table {
+                    thead {
+                        tr { @for name in ["Region", "Reason", "From", "To", "Step", "Age"] { th scope="col" { (name) } } }
+                    }
+                    tbody {
+                        @for operator in &summary.operators {
+                            tr {
+                                td data-name="Region" { a href=(format!("/regions/{}", operator.region_id)) { (operator.region_id) } }
+                                td data-name="Reason" { (operator.reason) }
+                                td data-name="From" { (stores(&operator.from_stores)) }
+                                td data-name="To" { (stores(&operator.to_stores)) }
+                                td data-name="Step" { (operator.step) }
+                                td data-name="Age" { (lasting(operator.age_ms)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

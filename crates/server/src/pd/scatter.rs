@@ -1,0 +1,59 @@
+//! PD's ScatterRegion, and GetOperator, with which clients wait for it.
+
+use strata_proto::pdpb::{ErrorType, GetOperatorResponse, OperatorStatus, ScatterRegionResponse};
+use tonic::Status;
+
+use super::answer;
+use super::leadership::Leadership;
+use crate::split::KEYS_MAX;
+
+/// # Errors
+/// `InvalidArgument` for more regions than one call can split off.
+pub(super) fn scatter(
+    leadership: &Leadership,
+    ids: &[u64],
+) -> Result<ScatterRegionResponse, Status> {
+    if ids.len() > KEYS_MAX {
+        return Err(Status::invalid_argument(format!(
+            "{} regions exceed the limit of {KEYS_MAX} per call",
+            ids.len()
+        )));
+    }
+    let (cluster_id, now) = (leadership.cluster.cluster_id, leadership.store.now());
+    let mut lead = leadership.lead.lock();
+    let accepted = ids.iter().filter(|id| lead.scatter(now, **id)).count();
+    // Clients retry on this error, and often call before a new region's first report.
+    let header = match ids.iter().find(|id| lead.directory().by_id(**id).is_none()) {
+        Some(id) if accepted == 0 => answer::error_header(
+            cluster_id,
+            ErrorType::RegionNotFound,
+            format!("region {id} not found"),
+        ),
+        _ => answer::header(cluster_id),
+    };
+    Ok(ScatterRegionResponse {
+        header,
+        finished_percentage: answer::percentage(accepted, ids.len()),
+    })
+}
+
+pub(super) fn operator(leadership: &Leadership, region_id: u64) -> GetOperatorResponse {
+    let cluster_id = leadership.cluster.cluster_id;
+    match leadership.lead.lock().operator_reason(region_id) {
+        Some(reason) => GetOperatorResponse {
+            header: answer::header(cluster_id),
+            region_id,
+            desc: reason.into(),
+            status: OperatorStatus::Running.into(),
+        },
+        // As in PD. Clients take it for the end of the operator.
+        None => GetOperatorResponse {
+            header: answer::error_header(
+                cluster_id,
+                ErrorType::RegionNotFound,
+                format!("region {region_id} has no operator"),
+            ),
+            ..GetOperatorResponse::default()
+        },
+    }
+}
