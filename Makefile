@@ -116,7 +116,7 @@ bench: build ## measure StrataKV and etcd side by side; SECONDS=10 a run, QUICK=
 	$(if $(ONLY),,@$(MAKE) --no-print-directory bench-data)
 	scripts/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
-bench-data: build ## measure large data, slow disks, queues and expiring values; options as for bench
+bench-data: build ## measure large data, slow disks, queues, expiry and scheduling; options as for bench
 	@cargo build $(ALL) -q --example queue
 	scripts/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures large data sets, slow disks, queues and expiring values on three-node clusters.
+"""Measures large data sets, slow disks, queues, expiring values and scheduling.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
 
@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Any
 
 import bench_plots
+import bench_scheduling
 from bench import commit
 from bench_clusters import (
     ONE_REGION,
@@ -204,7 +205,9 @@ def expiry(run: Run) -> Table:
 
 
 PARTS: dict[str, Callable[[Run], Table]] = {
-    "sizes": sizes, "etcd": etcd, "slow-disk": slow_disk, "queues": queues, "expiry": expiry}
+    "sizes": sizes, "etcd": etcd, "slow-disk": slow_disk, "queues": queues, "expiry": expiry,
+    "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
+    "restart": bench_scheduling.restart}
 
 
 def write(name: str, lines: Table, measured_commit: str) -> None:
@@ -226,7 +229,7 @@ def main() -> None:
     if not set(names) <= set(PARTS):
         parser.error(f"--only takes these parts: {', '.join(PARTS)}")
     measured_commit = commit()
-    with prepared(2 if options.quick else options.seconds, options.quick) as run:
+    with prepared(2 if options.quick else options.seconds, options.quick, "etcd" in names) as run:
         for name in names:
             lines = PARTS[name](run)
             print(name, *lines, sep="\n", flush=True)
