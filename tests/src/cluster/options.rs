@@ -48,17 +48,20 @@ impl Default for ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// Adds an environment variable for every node.
+    /// Adds an environment variable for every node. The last value of a name wins.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl ToString) -> Self {
         self.environment.push((name.into(), value.to_string()));
         self
     }
 
-    /// For tests that an unplanned change of leader would fail. `make soak` keeps the default election timeout.
+    /// For tests that an unplanned change of leader or a split by load would fail. `make soak` keeps the
+    /// default election timeout.
     #[must_use]
     pub fn stable(self) -> Self {
-        let options = self.with("STRATA_SCHEDULER_BALANCE_DELAY", "24h");
+        let options = self
+            .with("STRATA_SCHEDULER_BALANCE_DELAY", "24h")
+            .with("STRATA_STORE_REGION_SPLIT_LOAD", 0);
         match crate::is_soak() {
             true => options,
             false => options.with(STABLE_LEADERS.0, STABLE_LEADERS.1),

@@ -35,6 +35,13 @@ async fn bad_input_no_quorum() {
             cluster.kill(id);
         }
     }
+    // If an election preceded the kills, the survivor is a follower and may still name its leader.
+    let state = cluster
+        .region_state(survivor, place.info.region.id)
+        .unwrap();
+    let follows = state["leader"]["store_id"]
+        .as_u64()
+        .is_some_and(|id| id != survivor);
     // The store itself answers within the deadline that it was given.
     let mut direct = store(&cluster, survivor).await;
     let mut request = tonic::Request::new(put(&place.context, b"a-key", b"lost"));
@@ -51,7 +58,7 @@ async fn bad_input_no_quorum() {
                     || error
                         .not_leader
                         .as_ref()
-                        .is_some_and(|error| error.leader.is_none()),
+                        .is_some_and(|error| follows || error.leader.is_none()),
                 "only errors that may be retried are right: {error:?}"
             );
         }
@@ -301,6 +308,8 @@ async fn bad_input_wiped_store_refused() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
     let mut acknowledged = write(&client, "before", 50).await;
+    // A majority acknowledges without store 3, which must have taken part before it is wiped.
+    cluster.assert_replicas_equal().await;
     cluster.kill(3);
     std::fs::remove_dir_all(&cluster.spec(3).folder).unwrap();
     cluster.start_node(3);

@@ -327,6 +327,8 @@ async fn bad_input_put_to_follower() {
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let leader = place.context.peer.unwrap();
+    // A region serves before its last follower has heard of the leader.
+    cluster.assert_replicas_equal().await;
     for follower in place
         .info
         .region

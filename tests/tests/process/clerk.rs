@@ -9,7 +9,9 @@ use strata_client::{Error, Options};
 use strata_tests::{Cluster, eventually, eventually_sync, strata};
 use tokio::sync::watch;
 
-use crate::snapshot::{compacted_past, last_index_of_the_dead, leader_of, reached, short_logs};
+use crate::snapshot::{
+    compacted_past, last_index_of_the_dead, leader_of, patient_client, reached, short_logs,
+};
 
 const CLERKS: u64 = 4;
 const WORDS: u64 = 2_500;
@@ -140,8 +142,8 @@ async fn clerk_writes_in_every_region() {
 /// An append that would make the value larger than an entry is refused and changes nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_append_beyond_the_entry_limit() {
-    let cluster = Cluster::start().await;
-    let client = cluster.client().await;
+    let cluster = Cluster::start_stable().await;
+    let client = patient_client(&cluster).await;
     let mut clerk = Clerk::new(client.clone());
     let part = vec![b'x'; 3 << 20];
     clerk.put(b"a-large", part.clone()).await.unwrap();

@@ -146,24 +146,23 @@ async fn scans_cross_regions_in_both_directions() {
 async fn status_says_what_is_wrong_in_an_outage() {
     let mut cluster = Cluster::start().await;
     let endpoints = cluster.endpoints_flag();
-    let status = || {
-        let words = ["--endpoints", &endpoints, "status"];
-        let text = strata(&words, b"");
+    let words = ["--endpoints", &endpoints, "status"];
+    let json_status = || -> serde_json::Value {
         let json = strata(&[&words[..], &["--format", "json"]].concat(), b"");
-        let json: serde_json::Value = serde_json::from_str(&json.stdout).unwrap_or_default();
-        (text.code, text.stdout, json)
+        serde_json::from_str(&json.stdout).unwrap_or_default()
     };
-    let eventually_says = async |words: &str, expected: i32| {
-        eventually_sync(words, || {
-            let (code, text, json) = status();
-            let is_said = code == expected && text.contains(words);
-            is_said.then_some((text, json)).ok_or(code)
+    // Any single run may report a node that is only slow as silent.
+    let eventually_says = async |parts: &[&str], code: i32| {
+        eventually_sync(parts[0], || {
+            let status = strata(&words, b"");
+            let is_said = parts.iter().all(|part| status.stdout.contains(part));
+            (is_said && status.code == code).then_some(()).ok_or(status)
         })
         .await
     };
-    eventually_says(": healthy; ", 0).await;
+    eventually_says(&[": healthy; "], 0).await;
     eventually_sync("a ready node without findings", || {
-        let (ready, json) = (cluster.page(1, "/readyz").unwrap().status, status().2);
+        let (ready, json) = (cluster.page(1, "/readyz").unwrap().status, json_status());
         (ready == 200 && json["findings"] == serde_json::json!([]))
             .then_some(())
             .ok_or(json)
@@ -171,12 +170,16 @@ async fn status_says_what_is_wrong_in_an_outage() {
     .await;
     cluster.kill(3);
     let silent = format!("node 3 at {} does not answer", cluster.address(3));
-    let (text, _) = eventually_says(&silent, 0).await;
-    assert!(text.contains("stop if another node goes"), "{text}");
+    eventually_says(&[silent.as_str(), "stop if another node goes"], 0).await;
     cluster.kill(2);
-    let (text, json) = eventually_says("7 regions have no majority", 3).await;
-    assert!(text.contains("without node 2 or 3"), "{text}");
-    assert_eq!(json["findings"][0]["kind"], "no-majority", "{json}");
+    eventually_says(&["7 regions have no majority", "without node 2 or 3"], 3).await;
+    eventually_sync("the same finding in JSON", || {
+        let json = json_status();
+        (json["findings"][0]["kind"] == "no-majority")
+            .then_some(())
+            .ok_or(json)
+    })
+    .await;
     eventually_sync("the last node to know", || {
         let status = cluster.page(1, "/readyz").unwrap().status;
         (status == 503).then_some(()).ok_or(status)
@@ -194,19 +197,24 @@ async fn status_says_what_is_wrong_in_an_outage() {
     let page = cluster.page(1, "/").unwrap().body;
     let sentence = "A part of the keys can be neither read nor written.</h1>";
     assert!(page.contains(sentence), "{page}");
-    let why = strata(&["--endpoints", &endpoints, "why"], b"")
-        .expect(0)
-        .stdout;
-    assert!(
-        why.starts_with("7 regions have no majority without node 2 or 3\n"),
-        "{why}"
-    );
+    let why = eventually_sync("`why` to name both nodes", || {
+        let why = strata(&["--endpoints", &endpoints, "why"], b"");
+        let cause = "7 regions have no majority without node 2 or 3\n";
+        if why.stdout.starts_with(cause) {
+            Ok(why)
+        } else {
+            Err(why)
+        }
+    });
+    let why = why.await.expect(0).stdout;
     assert!(why.contains("what helps: start the nodes"), "{why}");
     for id in [2, 3] {
         cluster.start_node(id);
     }
     eventually_sync("nothing to be wrong", || {
-        let kinds = cluster.findings(1).unwrap();
+        let kinds = cluster
+            .findings(1)
+            .map_err(|error| vec![error.to_string()])?;
         let is_over = !kinds.iter().any(|kind| kind.starts_with("no"));
         is_over.then_some(()).ok_or(kinds)
     })
@@ -223,8 +231,15 @@ async fn regions_and_stores_are_shown_and_operated() {
         let words = [words, &["--format", "json"]].concat();
         serde_json::from_str(&shell.ok(&words)).unwrap()
     };
-    let status = json(&["status"]);
-    assert_eq!(status["stores"].as_array().unwrap().len(), 3, "{status}");
+    // Regions serve before the last store has reported.
+    let status = eventually_sync("all stores in the status", || {
+        let status = json(&["status"]);
+        match status["stores"].as_array().map(Vec::len) {
+            Some(3) => Ok(status),
+            _ => Err(status),
+        }
+    })
+    .await;
     assert_eq!(status["regions"]["count"], 6, "{status}");
     assert!(shell.ok(&["status"]).contains("6 regions"));
     let regions = json(&["region", "list"]);

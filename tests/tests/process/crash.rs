@@ -63,7 +63,10 @@ async fn all_nodes_killed_at_once_lose_nothing_between_flushes() {
                 .extension()
                 .is_some_and(|ending| ending == "log")
         });
-        let bytes: u64 = logs.map(|log| log.metadata().unwrap().len()).sum();
+        // A flush may remove a file after it was listed.
+        let bytes: u64 = logs
+            .map(|log| log.metadata().map_or(0, |file| file.len()))
+            .sum();
         assert_eq!(bytes, 0, "node {id} has a data log");
     }
 }

@@ -1,12 +1,13 @@
 //! `strata debug` on the folders of stopped nodes.
 
+use crate::snapshot::number;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use strata_client::RawClient;
-use strata_tests::{Cluster, ClusterOptions, Finished, strata};
+use strata_tests::{Cluster, ClusterOptions, Finished, WHOLE_LOGS, strata};
 
 fn debug(folder: &Path, words: &[&str]) -> Finished {
     let dir = folder.to_str().unwrap();
@@ -39,10 +40,13 @@ fn listing(folder: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
 /// Keys of [`filled`].
 const KEYS: u64 = 300;
 
-/// Three nodes with a setting, and some keys.
-async fn filled((key, value): (&str, &str)) -> (Cluster, RawClient) {
+/// Three nodes with a setting, and some keys. Logs are not compacted, because the tests read their entries.
+async fn filled(setting: (&'static str, &'static str)) -> (Cluster, RawClient) {
+    let settings = [setting].into_iter().chain(WHOLE_LOGS);
     let cluster = Cluster::start_with(ClusterOptions {
-        environment: vec![(key.to_owned(), value.to_owned())],
+        environment: settings
+            .map(|(k, v)| (k.to_owned(), v.to_owned()))
+            .collect(),
         ..ClusterOptions::default()
     })
     .await;
@@ -112,6 +116,10 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
     let (mut cluster, client) = filled(("STRATA_STORAGE_FLUSH_INTERVAL", "1h")).await;
     let sum = client.checksum(b"", b"").await.unwrap();
     let region = cluster.region_of(&client, b"debug-").await.region.id;
+    // Read before the kill: any later change of leader adds an entry that node 3 cannot have.
+    let committed = |id| number(&cluster, id, region, "committed_index");
+    let written = cluster.ids().into_iter().map(committed).max().unwrap();
+    assert!(written >= KEYS, "{written} entries");
     let region = region.to_string();
     cluster.assert_replicas_equal().await;
     cluster.kill(3);
@@ -130,7 +138,7 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
     }
     // Of the killed one the log has them all.
     let last = applied(3, "raft-state", "last_index");
-    assert!(last >= applied(1, "apply-state", "applied_index"), "{last}");
+    assert!(last >= written, "{last} of {written}");
     let flushed = applied(3, "apply-state", "applied_index");
     assert!(flushed < last, "{flushed} of {last} were flushed");
     let found = json_lines(&cluster.spec(3).folder, &["checksum", "--region", &region]);

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use strata_storage::{
     Cf, DataFolder, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
-use strata_tests::{Acknowledged, Cluster, ClusterOptions, RAFT_ENGINE, ReservedPort, strata};
+use strata_tests::{
+    Acknowledged, Cluster, ClusterOptions, RAFT_ENGINE, ReservedPort, WHOLE_LOGS, strata,
+};
 
 /// Block of a write-ahead log of the kv engine.
 const BLOCK_BYTES: u64 = 32 << 10;
@@ -26,6 +28,8 @@ async fn one_node() -> (Cluster, Acknowledged) {
 }
 
 async fn one_node_with(settings: &[(&str, &str)]) -> (Cluster, Acknowledged) {
+    // Recovery from a damaged data log needs the Raft entries that a compaction would remove.
+    let settings = [&WHOLE_LOGS[..], settings].concat();
     let environment = settings.iter();
     let cluster = Cluster::start_with(ClusterOptions {
         nodes: 1,
@@ -292,14 +296,18 @@ async fn bad_input_flipped_bit_kv_wal_of_a_node_that_has_tables() {
     for number in 0.. {
         let length = wal(&folder).metadata().map_or(0, |log| log.len());
         if paths(&folder, "sst").len() > 1 && length > BLOCK_BYTES {
-            break;
+            cluster.kill(1);
+            if wal(&folder).metadata().unwrap().len() > BLOCK_BYTES {
+                break;
+            }
+            // A flush started a new log just before the kill.
+            assert_comes_back(&mut cluster, &acknowledged).await;
         }
         let key = bytes::Bytes::from(format!("more-{number}"));
         let value = bytes::Bytes::from(vec![number as u8; VALUE_BYTES]);
         client.put(&key, value.clone()).await.unwrap();
         acknowledged.note(key, value);
     }
-    cluster.kill(1);
     flip(&wal(&folder), BLOCK_BYTES / 2);
     assert_comes_back(&mut cluster, &acknowledged).await;
 }

@@ -97,6 +97,8 @@ async fn overload_largest_values_fail_no_small_write() {
     // Leaves space for the entry around it.
     large.value = vec![b'L'; (8 << 20) - 1024].into();
     assert_acknowledged(&small, 0..1000).await;
+    // A follower that lags may not know the current term yet.
+    cluster.assert_replicas_equal().await;
     let before = terms(&cluster).await;
     for number in 0..4 {
         let put = tokio::spawn(large.put(number));

@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
-use strata_client::{Options, RawClient, Scan};
-use strata_tests::{Cluster, ClusterOptions, DEADLINE, ReadShim, eventually, eventually_sync};
+use strata_client::{RawClient, Scan};
+use strata_tests::{Cluster, ClusterOptions, ReadShim, eventually, eventually_sync};
 use tokio::task::JoinSet;
 
-use crate::snapshot::{MIB, random_bytes};
+use crate::snapshot::{MIB, patient_client, random_bytes};
 
 const VALUE_BYTES: usize = 32 << 10;
 
@@ -24,14 +24,6 @@ async fn start(options: ClusterOptions, settings: &[(&str, &str)]) -> Cluster {
         ..options
     })
     .await
-}
-
-async fn patient_client(cluster: &Cluster) -> RawClient {
-    let options = Options {
-        operation_timeout: DEADLINE,
-        ..Options::default()
-    };
-    cluster.client_with(options).await
 }
 
 async fn load(client: &RawClient, keys: Range<u64>, ttl: u64) {

@@ -1,7 +1,7 @@
 //! Disks whose syncs take long, and one whose syncs do not end.
 
 use std::time::Duration;
-use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually, eventually_sync};
+use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually};
 
 /// A vote takes two syncs, one behind the other: more than an election time-out.
 const SLOW_SYNC: Duration = Duration::from_millis(300);
@@ -19,15 +19,18 @@ async fn cluster_on_slow_disks_gets_ready_and_names_them() {
     }
     let region = cluster.region_of(&client, b"key").await;
     let leader = region.leader.unwrap().store_id;
-    eventually_sync("a line that names the disk", || {
-        let said = cluster.output(leader);
-        let is_told = said.contains("the disk is slow");
-        is_told.then_some(()).ok_or(said)
+    // Only recent syncs count, so the writes continue until the disk is reported.
+    eventually("a line, a metric and a finding", || async {
+        let is_logged = cluster.output(leader).contains("the disk is slow");
+        let seconds = cluster.metric(leader, "strata_log_sync_seconds");
+        let kinds = cluster.findings(leader).unwrap_or_default();
+        if is_logged && seconds > 0.1 && kinds.iter().any(|kind| kind == "disk-slow") {
+            return Ok(());
+        }
+        client.put(b"key", "more").await.unwrap();
+        Err((is_logged, seconds, kinds))
     })
     .await;
-    let seconds = cluster.metric(leader, "strata_log_sync_seconds");
-    assert!(seconds > 0.1, "{seconds}");
-    cluster.wait_finding(leader, "disk-slow").await;
 }
 
 /// Heartbeats go on while the disk of a leader hangs, so no other node would campaign by itself.
@@ -55,7 +58,10 @@ async fn regions_leave_a_node_whose_disk_hangs() {
         client.put(b"key", "after")
     })
     .await;
-    assert_ne!(leader().await, stuck);
+    eventually("the scheduler to learn of the new leader", || async {
+        (leader().await != stuck).then_some(()).ok_or(stuck)
+    })
+    .await;
     cluster.wait_finding(stuck % 3 + 1, "disk-hangs").await;
     let said = cluster.output(stuck);
     assert!(said.contains("the disk hangs"), "{said}");

@@ -43,6 +43,8 @@ pub(super) fn short_logs(settings: &[(&str, &str)]) -> ClusterOptions {
 pub(super) async fn patient_client(cluster: &Cluster) -> RawClient {
     let options = strata_client::Options {
         operation_timeout: strata_tests::DEADLINE,
+        // Repeating a request that is only slow adds to the backlog that delays it.
+        attempt_timeout: strata_tests::DEADLINE / 4,
         ..strata_client::Options::default()
     };
     cluster.client_with(options).await

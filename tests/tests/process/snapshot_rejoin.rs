@@ -66,9 +66,12 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
             }
         })
         .await;
-        let held = number(&cluster, id, region, "last_index")
-            - number(&cluster, id, region, "truncated_index");
-        assert!(held < 1000, "the log of node {id} holds {held} entries");
+        eventually_sync("the log to be compacted", || {
+            let truncated = number(&cluster, id, region, "truncated_index");
+            let held = number(&cluster, id, region, "last_index") - truncated;
+            (held < 1000).then_some(()).ok_or((id, held))
+        })
+        .await;
         let memory = cluster.node(id).peak_memory() / MIB;
         println!(
             "node {id}: {} MiB of logs, {memory} MiB of memory",

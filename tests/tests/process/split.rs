@@ -152,8 +152,10 @@ async fn regions_split_by_themselves_as_they_grow() {
 /// A region that is busier than all others is split between its busy keys. A single busy key is named.
 #[tokio::test(flavor = "multi_thread")]
 async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
-    let options = ClusterOptions::default().with("STRATA_STORE_REGION_SPLIT_LOAD", 1);
-    let cluster = Cluster::start_with(options.stable()).await;
+    let options = ClusterOptions::default()
+        .stable()
+        .with("STRATA_STORE_REGION_SPLIT_LOAD", 1);
+    let cluster = Cluster::start_with(options).await;
     let client = cluster.client().await;
     let before = assert_no_hole(&cluster).await;
     let keys: Vec<bytes::Bytes> = (0..1000).map(|n| format!("user{n:03}").into()).collect();
@@ -207,7 +209,8 @@ async fn scans_find_each_key_once_where_boundaries_are_plain_keys() {
     .await;
     // Each with a cache that knows no region yet.
     let all = "a".to_owned().."z".to_owned();
-    let published = tikv_client::RawClient::new(cluster.endpoints())
+    let config = tikv_client::Config::default().with_timeout(DEADLINE);
+    let published = tikv_client::RawClient::new_with_config(cluster.endpoints(), config)
         .await
         .unwrap();
     let found = published.scan_keys(all, 100).await.unwrap();
@@ -241,7 +244,8 @@ async fn scans_find_each_key_once_where_boundaries_are_plain_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_is_refused_in_one_line() {
     let cluster = Cluster::start_stable().await;
-    let transactions = tikv_client::TransactionClient::new(cluster.endpoints())
+    let config = tikv_client::Config::default().with_timeout(DEADLINE);
+    let transactions = tikv_client::TransactionClient::new_with_config(cluster.endpoints(), config)
         .await
         .unwrap();
     let mut transaction = transactions.begin_optimistic().await.unwrap();

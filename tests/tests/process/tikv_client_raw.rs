@@ -28,7 +28,7 @@ impl Up {
             .args(["--port", &ports[0].number().to_string(), "--data-dir"])
             .arg(folder)
             .args(words)
-            .envs([STABLE_LEADERS])
+            .envs([STABLE_LEADERS, ("STRATA_SCHEDULER_BALANCE_DELAY", "24h")])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()

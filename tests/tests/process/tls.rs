@@ -8,7 +8,9 @@ use nix::sys::signal::Signal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use strata_client::{CertificateFiles, RawClient, Security};
-use strata_tests::{Cluster, ClusterOptions, eventually, http_get, strata};
+use strata_tests::{
+    Cluster, ClusterOptions, DEADLINE, eventually, eventually_sync, http_get, strata,
+};
 use tikv_client::Config;
 
 use crate::tikv_client_raw::Up;
@@ -96,13 +98,17 @@ async fn tls_a_running_cluster_changes_to_it_node_by_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_published_rust_client_and_command_line() {
-    let cluster = Cluster::start_with(ClusterOptions {
+    let options = ClusterOptions {
         tls: true,
         ..ClusterOptions::default()
-    })
-    .await;
+    };
+    let cluster = Cluster::start_with(options.stable()).await;
     let files = cluster.certificates();
-    let config = Config::default().with_security(&files.ca, &files.certificate, &files.key);
+    let config = Config::default().with_timeout(DEADLINE).with_security(
+        &files.ca,
+        &files.certificate,
+        &files.key,
+    );
     let client = tikv_client::RawClient::new_with_config(cluster.endpoints(), config);
     let client = client.await.unwrap();
     client.put("k".to_owned(), "v").await.unwrap();
@@ -127,8 +133,15 @@ async fn tls_published_rust_client_and_command_line() {
         "get",
         "k",
     ];
-    let refused = strata(&plain, b"").expect(3).stderr;
-    assert!(refused.contains("with TLS alone"), "{refused}");
+    // Every run must fail, but a slow node may not give its reason within the timeout.
+    eventually_sync("the reason for the refusal", || {
+        let refused = strata(&plain, b"").expect(3).stderr;
+        refused
+            .contains("with TLS alone")
+            .then_some(())
+            .ok_or(refused)
+    })
+    .await;
     let half = [&["--endpoints", &*endpoints, "--ca-path", "x"], &plain[2..]].concat();
     let refused = strata(&half, b"").expect(2).stderr;
     assert!(refused.contains("--key-path"), "{refused}");

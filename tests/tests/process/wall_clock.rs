@@ -13,7 +13,7 @@ fn ahead_ms(cluster: &Cluster, id: u64) -> anyhow::Result<i64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
     let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::prepare(ClusterOptions::default());
+    let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     let mut clocks: Vec<_> = (1..=3)
         .map(|id| {
             let clocks = NodeClocks::create(&folder.path().join(id.to_string()));
@@ -37,8 +37,13 @@ async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
         let left = client.ttl(b"key").await.unwrap();
         assert!(left.is_some_and(|left| left > 900), "{left:?} s are left");
     }
-    let ahead = ahead_ms(&cluster, leader).unwrap();
-    assert!(ahead > HOUR * 900, "{ahead} ms");
+    eventually_sync("the leader to measure its offset", || {
+        match ahead_ms(&cluster, leader) {
+            Ok(ahead) if ahead > HOUR * 900 => Ok(()),
+            other => Err(other),
+        }
+    })
+    .await;
     cluster.wait_finding(leader % 3 + 1, "clock-off").await;
     // New values expire in time, not an hour later.
     client.put_with_ttl(b"key-short", "value", 5).await.unwrap();

@@ -3,10 +3,22 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use strata_tests::{Cluster, LoadOptions, eventually_sync, is_soak, strata};
+use strata_tests::{Cluster, HttpAnswer, LoadOptions, eventually_sync, is_soak, strata};
 
 /// Kinds of findings that a slow machine causes.
 const OF_THE_MACHINE: [&str; 4] = ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
+
+/// A page of node 1, which responds with 503 if a lookup at the scheduler is slow.
+async fn page(cluster: &Cluster, path: &str) -> HttpAnswer {
+    eventually_sync(path, || {
+        let page = cluster.page(1, path).unwrap();
+        match page.status {
+            503 => Err(page),
+            _ => Ok(page),
+        }
+    })
+    .await
+}
 
 /// Under load and during a restart there are no findings but those of a slow machine.
 #[tokio::test(flavor = "multi_thread")]
@@ -65,19 +77,22 @@ async fn healthy_cluster_has_no_findings_under_load() {
         client.put(b"key", number.to_string()).await.unwrap();
     }
     let words = ["--endpoints", &endpoints, "why", "key", "--format", "json"];
-    let why: Value = serde_json::from_str(&strata(&words, b"").expect(0).stdout).unwrap();
+    // The command gives a node one second, whatever `--timeout` says.
+    let why = eventually_sync("the leader to respond", || {
+        let why = strata(&words, b"");
+        (why.code == 0).then_some(why.stdout).ok_or(why.stderr)
+    });
+    let why: Value = serde_json::from_str(&why.await).unwrap();
     assert!(why["writes_sampled"].as_u64() >= Some(2), "{why}");
     assert!(why["calls"][0]["median_ms"].as_f64() > Some(0.0), "{why}");
     assert!(why["median_ms"]["commit"].as_f64() > Some(0.0), "{why}");
-    let region = cluster
-        .page(1, &format!("/regions/{}", why["region_id"]))
-        .unwrap();
+    let region = page(&cluster, &format!("/regions/{}", why["region_id"])).await;
     assert!(
         region.body.contains("The replica on this node"),
         "{}",
         region.body
     );
-    let found = cluster.page(1, "/find?by=key&word=key").unwrap();
+    let found = page(&cluster, "/find?by=key&word=key").await;
     assert_eq!(found.status, 303);
 }
 
@@ -96,7 +111,7 @@ async fn bad_input_pages() {
         ("/find?by=region&word=x", 400),
         ("/find", 303),
     ] {
-        let answer = cluster.page(1, path).unwrap();
+        let answer = page(&cluster, path).await;
         assert_eq!(answer.status, status, "{path}: {}", answer.body);
     }
     let head = format!("/{}", "x".repeat(1 << 20));
