@@ -44,6 +44,19 @@ fn leader_transfer_from_follower() {
 }
 
 #[test]
+fn leader_transfer_to_up_to_date_node_from_follower() {
+    for mut net in [Network::of(3), Network::guarded(3)] {
+        net.campaign(1);
+        // Node 3 forwards the request and must not be mistaken for its target.
+        net.transfer(3, 2);
+        net.assert_leader(2);
+        net.propose(2, "some data");
+        net.transfer(3, 1);
+        net.assert_leader(1);
+    }
+}
+
+#[test]
 fn leader_transfer_with_check_quorum() {
     // The others have just heard from the leader; a transfer overrides their promise.
     let mut net = Network::guarded(3);
@@ -121,6 +134,27 @@ fn leader_transfer_higher_term_vote() {
 }
 
 #[test]
+fn leader_transfer_receive_higher_term_vote() {
+    let mut net = led_by_one();
+    net.isolate(3);
+    net.transfer(1, 3);
+    assert_eq!(transferee(&net, 1), Some(3));
+    net.start_campaign(2);
+    let requests = net.node(2).sent();
+    let request = requests.into_iter().find(|sent| sent.to == 1).unwrap();
+    assert_eq!(request.msg_type(), MessageType::MsgRequestVote);
+    // The request alone ends the transfer, before the election has a winner.
+    net.node(1).step(request);
+    assert_eq!((net.role(1), transferee(&net, 1)), (Role::Follower, None));
+    assert_eq!((net.nodes[&1].term(), net.nodes[&1].vote()), (2, 2));
+    net.settle();
+    assert_eq!(
+        (net.role(2), net.nodes[&1].leader()),
+        (Role::Leader, Some(2))
+    );
+}
+
+#[test]
 fn leader_transfer_remove_node() {
     let mut net = led_by_one();
     net.ignore(MessageType::MsgTimeoutNow);
@@ -153,6 +187,25 @@ fn leader_transfer_second_transfer() {
     assert_eq!(transferee(&net, 1), Some(3));
     net.transfer(1, 2);
     assert_eq!((net.role(1), net.role(2)), (Role::Follower, Role::Leader));
+}
+
+#[test]
+fn leader_transfer_second_transfer_to_another_node() {
+    let mut net = led_by_one();
+    net.ignore(MessageType::MsgTimeoutNow);
+    net.transfer(1, 3);
+    for _ in 0..ELECTION_TICKS - 1 {
+        net.beat(1);
+    }
+    assert_eq!(transferee(&net, 1), Some(3));
+    // The second transfer replaces the first and has its own deadline.
+    net.transfer(1, 2);
+    net.beat(1);
+    assert_eq!((net.role(1), transferee(&net, 1)), (Role::Leader, Some(2)));
+    // The next heartbeat repeats the lost `MsgTimeoutNow`.
+    net.heal();
+    net.beat(1);
+    net.assert_leader(2);
 }
 
 #[test]
