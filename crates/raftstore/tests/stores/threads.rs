@@ -13,9 +13,9 @@ use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{DataCommand, Mutation, RawSpace, WriteCommand, data_command::Body};
 use strata_raftstore::{
-    Answer, Dependencies, Error, PeerChange, PeerChangeKind, ReadCommand, ReportSink, Request,
-    RequestBody, RequestHeader, Store, StoreOptions, SystemStateMachine, SystemView,
-    SystemViewError, SystemWrites, wall_offset,
+    Answer, Dependencies, Error, InvalidRequest, PeerChange, PeerChangeFault, PeerChangeKind,
+    ReadCommand, ReportSink, Request, RequestBody, RequestHeader, Store, StoreOptions,
+    SystemStateMachine, SystemView, SystemViewError, SystemWrites, wall_offset,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
 use strata_storage::snapshot::{DiskFiles, MemFiles, SnapshotManager};
@@ -147,6 +147,11 @@ impl Cluster {
 
     /// Asks the leader until there is one that answers.
     fn call(&self, region_id: u64, body: &RequestBody) -> Answer {
+        self.try_call(region_id, body).unwrap()
+    }
+
+    /// As [`Self::call`], but returns the reason if a membership change is refused.
+    fn try_call(&self, region_id: u64, body: &RequestBody) -> Result<Answer, PeerChangeFault> {
         let end = Instant::now() + PATIENCE;
         let mut last = None;
         while Instant::now() < end {
@@ -167,7 +172,10 @@ impl Cluster {
                 let result = receiver.recv_timeout(PATIENCE).unwrap();
                 token.detach();
                 match result {
-                    Ok(answer) => return answer,
+                    Ok(answer) => return Ok(answer),
+                    Err(Error::Invalid(InvalidRequest::PeerChange { fault, .. })) => {
+                        return Err(fault);
+                    }
                     Err(Error::NotLeader { .. } | Error::RegionNotFound { .. }) => {}
                     Err(error) => last = Some(error),
                 }
@@ -263,12 +271,14 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
     let batches = |store: &Store| {
         let metrics = store.handle().metrics();
         let on_threads = metrics.apply_batches_on_threads.get();
-        (metrics.apply_batches.get() - on_threads, on_threads)
+        // A thread counts its batch before the total includes it.
+        let inline = metrics.apply_batches.get().saturating_sub(on_threads);
+        (inline, on_threads)
     };
     let before: Vec<_> = cluster.stores.iter().map(batches).collect();
-    let write_round = || {
+    let write_round = |writers: usize| {
         std::thread::scope(|scope| {
-            for writer in 0..4 {
+            for writer in 0..writers {
                 let (cluster, value) = (&cluster, &value);
                 scope.spawn(move || {
                     for number in 0..WRITES {
@@ -284,9 +294,12 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
             }
         })
     };
+    let mut writers = 4;
     // A follower that was stalled catches up in a few large batches, and needs more writes.
     until("every store applies batches both ways", || {
-        write_round();
+        write_round(writers);
+        // Slow syncs keep the writers in step. With more than two, every batch may hold a large value.
+        writers = 2;
         cluster.stores.iter().zip(&before).all(|(store, before)| {
             let after = batches(store);
             // Empty entries of new leaders are few: as many as there are regions.
@@ -400,15 +413,23 @@ fn peer_destroyed_on_threads() {
     };
     let handle = cluster.stores[0].handle();
     let state = handle.region_state(region_id).unwrap();
-    let leader = cluster.leader_store(region_id);
-    let mut peers = state.region.peers.iter();
-    let peer = *peers.find(|peer| peer.store_id != leader).unwrap();
-    let kind = PeerChangeKind::Remove;
-    let changes = vec![PeerChange { kind, peer }];
-    match cluster.call(region_id, &RequestBody::ChangePeers { changes }) {
-        Answer::Region(region) => assert_eq!(region.peers.len(), 2),
-        other => panic!("{other:?}"),
-    }
+    let mut peer = state.region.peers[0];
+    until("a follower is removed", || {
+        let leader = cluster.leader_store(region_id);
+        let mut peers = state.region.peers.iter();
+        peer = *peers.find(|peer| peer.store_id != leader).unwrap();
+        let kind = PeerChangeKind::Remove;
+        let changes = vec![PeerChange { kind, peer }];
+        match cluster.try_call(region_id, &RequestBody::ChangePeers { changes }) {
+            Ok(Answer::Region(region)) => assert_eq!(region.peers.len(), 2),
+            // An earlier attempt succeeded, but a leader change left its outcome unknown.
+            Err(PeerChangeFault::NoSuchPeer { .. }) => {}
+            // The peer has been elected in the meantime.
+            Err(PeerChangeFault::Leads { .. }) => return false,
+            other => panic!("{other:?}"),
+        }
+        true
+    });
     let store = cluster.stores[peer.store_id as usize - 1].handle();
     until("the peer is destroyed", || {
         store.region_state(region_id).is_none() && store.metrics().peers_destroyed.get() > 0
@@ -446,8 +467,9 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
         cluster.call(region_id, &put(&format!("a{number}"), "value"));
     }
     let last_here = state(away).last_index;
+    // On both other stores, because either may be the leader when the third returns.
     until("the log is compacted", || {
-        (1..=3).any(|store| state(store).truncated_index > last_here)
+        (1..=3).all(|store| store == away || state(store).truncated_index > last_here)
     });
     let metrics = cluster.stores[away as usize - 1].handle().metrics();
     assert_eq!(metrics.snapshots_installed.get(), 0);
