@@ -86,7 +86,9 @@ async fn the_rate_limit_holds_over_all_sends() {
 
 #[tokio::test]
 async fn a_later_stream_of_the_same_store_takes_the_place_of_a_dead_one() {
-    let mut pair = pair().await;
+    let mut config = small_config();
+    config.snapshot.stall_time = 10 * PATIENCE;
+    let mut pair = pair_with(&config, Vec::new()).await;
     let snapshot = make(&pair.leader, 7, 20);
     let (frames, mut replies) = raw_stream(&pair).await;
     let offer = snapshot_frame::Frame::Offer(SnapshotOffer {
@@ -98,10 +100,13 @@ async fn a_later_stream_of_the_same_store_takes_the_place_of_a_dead_one() {
         matches!(progress, Some(snapshot_reply::Reply::Progress(_))),
         "{progress:?}"
     );
-    // It says nothing more, and would only be given up after ten seconds.
+    // It says nothing more, and does not time out while the test waits.
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
-    assert_eq!(pair.follower.metrics.snapshots_refused.get(), 1);
+    // Every attempt is refused until the dead stream has closed its files.
+    let refused = pair.follower.metrics.snapshots_refused.get();
+    assert!(refused > 0);
+    assert_eq!(pair.leader.metrics.snapshot_streams_broken.get(), refused);
     assert!(replies.message().await.unwrap().is_none());
     drop(frames);
 }

@@ -33,14 +33,23 @@ async fn a_broken_connection_resumes_at_what_was_synced() {
     let snapshot = make(&pair.leader, 7, 200);
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
-    assert_eq!(pair.wire.connections.load(Ordering::Relaxed), 3);
+    // A retry is refused as busy while the receiver is still closing the broken stream. Such a
+    // connection ends before it reaches its fault.
+    let refused = pair.follower.metrics.snapshots_refused.get();
+    let cuts = pair.wire.faults.load(Ordering::Relaxed) as u64;
+    assert!(cuts == 2 || (cuts == 1 && refused > 0), "{cuts} cuts");
+    let connections = pair.wire.connections.load(Ordering::Relaxed) as u64;
+    assert_eq!(connections, cuts + refused + 1);
     // Of each broken stream only what was under way is sent again.
     let (sent, all) = (pair.leader.chunks_sent(7), chunks_of(&snapshot));
     assert!(
-        (all + 1..=all + 2 * (WINDOW_CHUNKS + 1)).contains(&sent),
+        (all + 1..=all + cuts * (WINDOW_CHUNKS + 1)).contains(&sent),
         "{sent} of {all}"
     );
-    assert_eq!(pair.leader.metrics.snapshot_streams_broken.get(), 2);
+    assert_eq!(
+        pair.leader.metrics.snapshot_streams_broken.get(),
+        cuts + refused
+    );
 }
 
 #[tokio::test]
