@@ -33,7 +33,12 @@ fn keys(
 }
 
 /// Asserts that no tenth of the steps compares more than twice as many keys as the first.
-fn assert_flat(steps: u64, mut step: impl FnMut(u64)) {
+fn assert_flat(steps: u64, step: impl FnMut(u64)) {
+    assert_growth_below(2, steps, step);
+}
+
+/// As [`assert_flat`], with any factor. A cost proportional to the queue's age grows 19-fold.
+fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
     let mut tenth = |n: u64| {
         let steps = n * steps / 10..(n + 1) * steps / 10;
         count(UserKeyComparisonCount, || steps.for_each(&mut step))
@@ -42,7 +47,7 @@ fn assert_flat(steps: u64, mut step: impl FnMut(u64)) {
     for n in 1..10 {
         let later = tenth(n);
         assert!(
-            later < 2 * first,
+            later < factor * first,
             "tenth {n}: {later} comparisons, the first had {first}"
         );
     }
@@ -50,10 +55,11 @@ fn assert_flat(steps: u64, mut step: impl FnMut(u64)) {
 
 #[test]
 fn trimming_a_queue_by_range_costs_the_same_at_any_age() {
-    // Point deletions, and range tombstones.
-    for (steps, jobs) in [(10_000, 1), (100, 1500)] {
+    // Point deletions, and range tombstones. The former cost little more than seeks in the memtable's
+    // skip list, whose shape is random and cannot be seeded: they can double by chance.
+    for (steps, jobs, factor) in [(10_000, 1, 3), (100, 1500, 2)] {
         let (_directory, engine) = default_engine();
-        assert_flat(steps, |n| {
+        assert_growth_below(factor, steps, |n| {
             let head = (n + 1) * jobs;
             write(&engine, |b| {
                 (n * jobs + 1..=head).for_each(|n| b.put(Cf::Raw, key(n), "job"))
