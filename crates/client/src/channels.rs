@@ -171,9 +171,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_refused_connection_was_never_sent() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        // Refuses connections, and keeps other processes from taking the port.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
         let channel = Channels::new(&Options::default(), None)
             .to(&address)
             .unwrap();

@@ -154,8 +154,10 @@ async fn a_call_that_was_under_way_fails_and_may_have_been_executed() {
 
 #[tokio::test]
 async fn calls_to_a_node_that_is_not_there_were_not_sent() {
-    let (listener, address) = listen().await;
-    drop(listener);
+    // Refuses connections, and keeps other processes from taking the port.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
     let connection = Connection::new(&address, PATIENCE).unwrap();
     let calls = (0..20).map(|_| ask(&connection, body("nobody")));
     for answer in join_all(calls).await {
@@ -163,7 +165,7 @@ async fn calls_to_a_node_that_is_not_there_were_not_sent() {
         assert!(is_never_sent(&error), "{error:?}");
     }
     // A node that comes later is found.
-    let listener = TcpListener::bind(&address).await.unwrap();
+    let listener = socket.listen(16).unwrap();
     let (answer, _) = tokio::join!(ask(&connection, body("there")), serve(&listener, 1));
     assert_eq!(answer.unwrap().0, "there");
 }

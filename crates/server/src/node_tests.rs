@@ -541,7 +541,9 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
         .zip(ports.iter().map(|(_, address)| address.clone()))
         .collect();
     let mut listeners: Vec<_> = ports.into_iter().map(|(listener, _)| listener).collect();
-    let third = listeners.pop().unwrap();
+    // Stays open while store 3 restarts, so that no other process takes its port.
+    let reserved = listeners.pop().unwrap().into_std().unwrap();
+    let third = TcpListener::from_std(reserved.try_clone().unwrap()).unwrap();
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
         let folder = new_folder(&ids, id, id + 10);
@@ -580,7 +582,7 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
     }
     // Store 3 comes back with an empty folder, so with another incarnation.
     nodes.pop().unwrap().stop().await;
-    let third = TcpListener::bind(&addresses[&3]).await.unwrap();
+    let third = TcpListener::from_std(reserved).unwrap();
     let wiped = new_folder(&ids, 3, 99);
     nodes.push(Served::start_store(3, third, addresses.clone(), wiped).await);
     let wiped_waits = "waiting for stores [1, 2]";

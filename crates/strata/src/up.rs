@@ -137,8 +137,12 @@ mod tests {
 
     #[test]
     fn a_taken_port_is_one_clear_line() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        // Keeps the kernel from assigning the port to another process, but permits a listener on it.
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = reserved.local_addr().unwrap().to_string();
+        let listener = TcpListener::bind(&address).unwrap();
         let Err(Failure::Error(line)) = check_port(&address) else {
             panic!("the taken port was not noticed");
         };
