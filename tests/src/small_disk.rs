@@ -124,10 +124,17 @@ impl SmallDisk {
         let mut file = std::fs::File::create(&path).expect("the filler is made");
         if bytes > 0 {
             // Never completely, even for a moment: that would end a node that is writing.
-            let disk = nix::sys::statvfs::fstatvfs(&file).expect("the free space is known");
-            let length = (disk.blocks_available() * disk.fragment_size()).saturating_sub(bytes);
-            std::io::copy(&mut std::io::repeat(0).take(length), &mut file)
-                .expect("the filler fits");
+            loop {
+                // In steps, because the node allocates space meanwhile.
+                let disk = nix::sys::statvfs::fstatvfs(&file).expect("the free space is known");
+                let excess = (disk.blocks_available() * disk.fragment_size()).saturating_sub(bytes);
+                match file.write(&vec![0; STEPS[0].min(excess as usize)]) {
+                    Ok(0) => break,
+                    Ok(_) => {}
+                    Err(error) if error.kind() == ErrorKind::StorageFull => break,
+                    Err(error) => panic!("{}: {error}", path.display()),
+                }
+            }
             return;
         }
         for step in STEPS {

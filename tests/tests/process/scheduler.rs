@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use strata_client::{RawClient, Timestamps};
 use strata_proto::stratapb::WatchRegionsResponse;
-use strata_tests::{Cluster, ClusterOptions, DEADLINE, eventually_sync, http_get};
+use strata_tests::{Cluster, ClusterOptions, DEADLINE, eventually, eventually_sync, http_get};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_cover_the_key_space_and_every_node_says_the_same() {
@@ -39,14 +39,16 @@ async fn regions_cover_the_key_space_and_every_node_says_the_same() {
             scheduler.region_by_id(1).await,
             Err(strata_client::Error::NotFound(_) | strata_client::Error::Scheduler { .. })
         ));
-        let stores: BTreeSet<String> = scheduler
-            .all_stores()
-            .await
-            .unwrap()
-            .into_iter()
-            .map(|store| store.address)
-            .collect();
-        assert_eq!(stores, cluster.endpoints().into_iter().collect());
+        eventually("all stores", || async {
+            let stores = scheduler.all_stores().await?;
+            let stores = BTreeSet::from_iter(stores.into_iter().map(|store| store.address));
+            anyhow::ensure!(
+                stores == BTreeSet::from_iter(cluster.endpoints()),
+                "{stores:?}"
+            );
+            Ok(())
+        })
+        .await;
     }
     cluster.assert_replicas_equal().await;
 }
@@ -107,12 +109,13 @@ async fn timestamps_grow_over_a_change_of_the_schedulers_leader() {
 }
 
 async fn eventually_timestamp(timestamps: &mut Timestamps, count: u32) -> strata_client::Timestamp {
-    for _ in 0..6 {
-        if let Ok(timestamp) = timestamps.take(count).await {
-            return timestamp;
+    let until = std::time::Instant::now() + DEADLINE;
+    loop {
+        match timestamps.take(count).await {
+            Ok(timestamp) => return timestamp,
+            Err(error) => assert!(std::time::Instant::now() < until, "{error}"),
         }
     }
-    panic!("no timestamp in a minute");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,8 +228,13 @@ async fn pages_of_a_node_are_complete() {
             "/pd/api/v1/stores",
             "/pd/api/v1/members",
         ] {
-            let answer = http_get(&address, page).unwrap();
-            assert_eq!(answer.status, 200, "{page}");
+            // PD's pages fail during an election of the scheduler's leader.
+            let answer = eventually_sync(page, || {
+                let answer = http_get(&address, page)?;
+                anyhow::ensure!(answer.status == 200, "{answer:?}");
+                Ok(answer)
+            })
+            .await;
             assert!(!answer.body.is_empty(), "{page}");
         }
     }

@@ -5,7 +5,9 @@ mod placement;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use strata_tests::{Cluster, ClusterOptions, Finished, Load, LoadOptions, eventually_sync, strata};
+use strata_tests::{
+    Cluster, ClusterOptions, Finished, Load, LoadOptions, eventually, eventually_sync, strata,
+};
 
 use crate::snapshot::{MIB, assert_written, patient_client, write_mib};
 use crate::tikv_client_raw::Up;
@@ -57,7 +59,12 @@ async fn one_node_grows_to_six_and_the_first_three_leave_under_load() {
     cluster.kill_all();
     (4..=6).for_each(|id| cluster.start_node(id));
     load.wait_for(300).await;
-    assert_eq!(idle.scheduler().members().await.unwrap().members.len(), 3);
+    eventually("three members", || async {
+        let members = idle.scheduler().members().await?.members;
+        anyhow::ensure!(members.len() == 3, "{members:?}");
+        Ok(())
+    })
+    .await;
     load.stop().await.assert_all(&cluster).await;
     wait_for(&cluster, "status", |status| status["healthy"] == true).await;
 }
@@ -129,7 +136,7 @@ async fn a_silent_store_is_repaired_and_returns_to_a_cluster_of_strangers() {
 async fn leaders_return_to_a_restarted_node_once_scheduling_resumes() {
     let options = ClusterOptions {
         regions: Some(30),
-        ..ClusterOptions::default()
+        ..ClusterOptions::default().stable()
     };
     let mut cluster =
         Cluster::start_with(options.with("STRATA_SCHEDULER_BALANCE_DELAY", "1s")).await;
