@@ -107,7 +107,11 @@ impl super::Schedule {
         };
         let is_needed = |voter| Some(voter) == plan.from && !can_spare(&view, &region, voter);
         if plan.to.is_empty() && region.voters().any(is_needed) {
-            return Ok(waiting("the other replicas to catch up"));
+            let is_down = |id: &u64| Some(*id) != plan.from && !view.store(*id).is_live;
+            return match region.voters().find(is_down) {
+                Some(down) => Err(format!("needs that replica while store {down} is down")),
+                None => Ok(waiting("the other replicas to catch up")),
+            };
         }
         let earlier = self.started;
         if !self.start(now, &mut view, &region, plan) {
@@ -144,6 +148,10 @@ fn plan(
         }
         (Some(from), Some(_)) if !votes(from) => {
             return Err(format!("has no replica on store {from}"));
+        }
+        // Two voters fail twice as often as one.
+        (None, Some(_)) if voters == 1 => {
+            return Err("would need both of its two replicas: use `strata region move-peer` or `strata cluster set replicas 3`".into());
         }
         (None, Some(_)) if has_extra => {
             return Err(

@@ -72,7 +72,10 @@ struct Rest {
     leader: Duration,
     /// Applies only to transfers by load.
     load: Duration,
-    /// A voter that a user has added does not count as surplus before this.
+    /// Applies only to transfers by number, while the store that it was scattered to leads it.
+    scattered: Duration,
+    scattered_to: u64,
+    /// A peer that a user has added does not count as surplus before this.
     surplus: Duration,
     /// Targets of a move that timed out.
     failed: Vec<u64>,
@@ -157,8 +160,13 @@ impl Schedule {
     }
 
     fn advance(&mut self, now: Duration, view: &mut View, regions: &[RegionView]) {
-        self.resting
-            .retain(|_, rest| now < rest.replicas.max(rest.leader).max(rest.load));
+        self.resting.retain(|_, rest| {
+            now < rest
+                .replicas
+                .max(rest.leader)
+                .max(rest.load)
+                .max(rest.scattered)
+        });
         for (id, mut operator) in std::mem::take(&mut self.operators) {
             let Ok(index) = regions.binary_search_by_key(&id, |region| region.region.id) else {
                 continue;
@@ -191,7 +199,12 @@ impl Schedule {
                     self.resting.entry(id).or_default().failed = operator.plan.to.clone();
                 }
                 Progress::Cancelled | Progress::TimedOut => {
-                    self.rest(id, now + FAILURE_REST, now + FAILURE_REST)
+                    self.rest(id, now + FAILURE_REST, now + FAILURE_REST);
+                    if operator.plan.reason == Reason::Manual {
+                        // The repeated request takes over the learner.
+                        let rest = self.resting.entry(id).or_default();
+                        rest.surplus = rest.surplus.max(now + FAILURE_REST);
+                    }
                 }
             }
             if self.ended.len() < ENDED_MAX {
@@ -207,6 +220,19 @@ impl Schedule {
             && !self.operators.contains_key(&region.region.id)
     }
 
+    /// As [`repair::need`], except for an extra peer that a user has asked for.
+    fn need(&self, now: Duration, view: &View, region: &RegionView) -> Option<Reason> {
+        let id = &region.region.id;
+        let is_requested = || {
+            self.resting.get(id).is_some_and(|rest| now < rest.surplus)
+                || self
+                    .operators
+                    .get(id)
+                    .is_some_and(|operator| operator.plan.reason == Reason::Manual)
+        };
+        repair::need(view, region).filter(|need| *need != Reason::Surplus || !is_requested())
+    }
+
     fn plan_repairs<'a>(
         &mut self,
         now: Duration,
@@ -214,7 +240,7 @@ impl Schedule {
         regions: impl Iterator<Item = &'a RegionView<'a>>,
     ) {
         let mut needs: Vec<_> = regions
-            .filter_map(|region| Some((repair::need(view, region)?, region)))
+            .filter_map(|region| Some((self.need(now, view, region)?, region)))
             .collect();
         // Snapshots that a lost operator has started keep their place within the limits.
         needs.sort_by_key(|(reason, region)| {
@@ -226,9 +252,6 @@ impl Schedule {
         });
         for (reason, region) in needs.into_iter().take(SEARCHES_MAX) {
             let rest = self.resting.get(&region.region.id);
-            if reason == Reason::Surplus && rest.is_some_and(|rest| now < rest.surplus) {
-                continue;
-            }
             let failed = rest.map_or(&[][..], |rest| &rest.failed);
             let plan = match region.leader {
                 0 => Err("has no leader: start a majority of its stores"),
@@ -263,10 +286,10 @@ impl Schedule {
             if !self.is_free(view, region) || self.scatter.is_waiting(region.region.id) {
                 continue;
             }
-            let rest = self
-                .resting
-                .get(&region.region.id)
-                .map(|rest| (rest.replicas, rest.leader, rest.load));
+            let rest = self.resting.get(&region.region.id);
+            let is_scattered =
+                rest.is_some_and(|rest| now < rest.scattered && rest.scattered_to == region.leader);
+            let rest = rest.map(|rest| (rest.replicas, rest.leader, rest.load));
             let (replicas_at, leader_at, load_at) = rest.unwrap_or_default();
             let may_move =
                 !is_repairing && now >= replicas_at && repair::need(view, region).is_none();
@@ -277,7 +300,8 @@ impl Schedule {
                 continue;
             }
             let by_load = leaders::by_load(view, region).filter(|_| now >= load_at);
-            let plan = by_load.or_else(|| leaders::by_number(view, region));
+            let plan =
+                by_load.or_else(|| leaders::by_number(view, region).filter(|_| !is_scattered));
             if let Some(plan) = plan.filter(|_| now >= leader_at) {
                 self.start(now, view, region, plan);
             }
@@ -389,7 +413,7 @@ impl Lead {
             ..SchedulingResponse::default()
         };
         for region in self.region_views(now) {
-            response.regions_left += u64::from(repair::need(&view, &region).is_some());
+            response.regions_left += u64::from(self.schedule.need(now, &view, &region).is_some());
             for peer in &region.region.peers {
                 *response.replicas.entry(peer.store_id).or_default() += 1;
             }

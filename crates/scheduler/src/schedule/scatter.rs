@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::operator::{Plan, Reason};
 use super::view::{RegionView, View};
-use super::{SEARCHES_MAX, Schedule};
+use super::{FAILURE_REST, MOVE_REST, SEARCHES_MAX, Schedule};
 use crate::lead::Lead;
 
 /// Most regions that wait to be scattered.
@@ -45,21 +45,28 @@ impl Schedule {
         });
         for region in Vec::from_iter(found.map(|index| &regions[index])) {
             let id = region.region.id;
+            let rests_until = self.resting.get(&id).map_or(now, |rest| rest.leader);
+            let (is_pinned, leader) = (rests_until > now + FAILURE_REST, view.store(region.leader));
+            if is_pinned || (leader.is_live && !leader.executes_steps) {
+                self.scatter.waiting.remove(&id);
+                continue;
+            }
             // The followers of a new region need a moment to respond to their leader.
             let is_forming = region
                 .voters()
                 .any(|id| view.store(id).takes_leaders && !view.is_healthy(region, id));
-            if is_forming || !self.is_free(view, region) {
+            if is_forming || now < rests_until || !self.is_free(view, region) {
                 continue;
             }
-            let is_resting = self.resting.get(&id).is_some_and(|rest| now < rest.leader);
             let stores = view.leader_candidates(region).map(|store| store.id);
             let next = stores.min_by_key(|id| self.scatter.last_turns.get(id));
-            if let Some(to) = next.filter(|_| !is_resting) {
+            if let Some(to) = next {
                 let plan = Plan::transfer(Reason::Scatter, region, to);
                 if to != region.leader && !self.start(now, view, region, plan) {
                     continue;
                 }
+                let rest = self.resting.entry(id).or_default();
+                (rest.scattered, rest.scattered_to) = (now + MOVE_REST, to);
                 self.scatter.turn += 1;
                 self.scatter.last_turns.insert(to, self.scatter.turn);
             }

@@ -416,8 +416,10 @@ impl Pd for PdService {
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
                 let (keys, retries) = (message.split_keys, message.retry_limit);
-                let split = split::split(&leadership, keys, retries, deadline).await?;
-                let scattered = scatter::scatter(&leadership, &split.regions_id)?;
+                let split = split::split(&leadership, keys.clone(), retries, deadline).await?;
+                // An earlier attempt of this call may have created some of the regions.
+                let scattered =
+                    scatter::scatter(&leadership, &split::ending_at(&leadership, &keys))?;
                 Ok(SplitAndScatterRegionsResponse {
                     header: split.header,
                     split_finished_percentage: split.finished_percentage,

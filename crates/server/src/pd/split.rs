@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream;
+use slog::info;
 use strata_proto::pdpb::SplitRegionsResponse;
 use strata_proto::stratapb::SplitRegionRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_raftstore::MAX_SPLIT_KEYS;
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::answer;
 use super::leadership::Leadership;
@@ -68,24 +69,27 @@ pub(super) async fn split(
             return Err(not_leading(None));
         }
     }
-    // The right part of a split keeps the region's id, so the new region ends at the key.
-    let lead = leadership.lead.lock();
-    let ending_at = |key: &Bytes| {
-        lead.directory()
-            .previous(key)
-            .filter(|region| region.end_key == *key)
-    };
-    let regions_id: Vec<u64> = new_keys
-        .iter()
-        .filter_map(ending_at)
-        .map(|region| region.id)
-        .collect();
+    let regions_id = ending_at(leadership, &new_keys);
     let done = keys.len() - new_keys.len() + regions_id.len();
     Ok(SplitRegionsResponse {
         header: answer::header(leadership.cluster.cluster_id),
         finished_percentage: answer::percentage(done, keys.len()),
         regions_id,
     })
+}
+
+/// The regions that end at these keys. They are the new ones, as the right part of a split keeps the id.
+pub(super) fn ending_at(leadership: &Leadership, keys: &[Bytes]) -> Vec<u64> {
+    let lead = leadership.lead.lock();
+    let find = |key: &Bytes| {
+        lead.directory()
+            .previous(key)
+            .filter(|region| region.end_key == *key)
+    };
+    keys.iter()
+        .filter_map(find)
+        .map(|region| region.id)
+        .collect()
 }
 
 /// The keys at which no region begins, by the region that holds them.
@@ -104,22 +108,28 @@ fn remaining(leadership: &Leadership, keys: &[Bytes]) -> BTreeMap<u64, Vec<Bytes
     by_region
 }
 
-/// Splits one region at ascending keys until a split fails, and waits for the directory to show the parts.
+/// Splits one region at ascending keys, and waits for the directory to show the parts.
 async fn split_one(leadership: &Leadership, region_id: u64, keys: Vec<Bytes>, deadline: Instant) {
     let step_deadline = || deadline.min(Instant::now() + STEP_TIME);
-    let mut done = 0;
+    let (mut done, mut failure) = (Vec::new(), None);
     // The last part keeps the region's id, and holds the keys of the next group.
     for group in keys.chunks(MAX_SPLIT_KEYS) {
-        if send(leadership, region_id, group, step_deadline())
-            .await
-            .is_none()
-        {
-            break;
+        match send(leadership, region_id, group, step_deadline()).await {
+            Ok(()) => done.extend_from_slice(group),
+            // A bad key fails only its own group.
+            Err(status) if status.code() == Code::InvalidArgument => failure = Some(status),
+            Err(status) => {
+                failure = Some(status);
+                break;
+            }
         }
-        done += group.len();
+    }
+    if let Some(status) = failure {
+        // The response has no field for it.
+        info!(leadership.logger, "a requested split failed"; "region" => region_id, "reason" => status.message());
     }
     let deadline = step_deadline();
-    while !remaining(leadership, &keys[..done]).is_empty()
+    while !remaining(leadership, &done).is_empty()
         && Instant::now() < deadline
         && leadership.is_of_present_term()
     {
@@ -127,25 +137,31 @@ async fn split_one(leadership: &Leadership, region_id: u64, keys: Vec<Bytes>, de
     }
 }
 
-/// `None` if the split has failed, or its outcome is unknown.
+/// Sends one split to the region's leader.
 async fn send(
     leadership: &Leadership,
     region_id: u64,
     keys: &[Bytes],
     deadline: Instant,
-) -> Option<()> {
+) -> Result<(), Status> {
     let mut found = leadership
         .look_up(deadline, |directory| {
             directory.by_id(region_id).into_iter().cloned().collect()
         })
         .await;
-    let (_, leader) = found.pop()?;
-    let mut client = StrataClient::new(leadership.cluster.channel(leader?.store_id)?);
-    let time = deadline.checked_duration_since(Instant::now())?;
+    let channel = found
+        .pop()
+        .and_then(|(_, leader)| leadership.cluster.channel(leader?.store_id));
+    let mut client =
+        StrataClient::new(channel.ok_or_else(|| Status::unavailable("it has no leader"))?);
+    let late = || Status::deadline_exceeded("it timed out");
+    let time = deadline
+        .checked_duration_since(Instant::now())
+        .ok_or_else(late)?;
     let message = SplitRegionRequest {
         region_id,
         split_keys: keys.to_vec(),
     };
     let response = timeout_at(deadline, client.split_region(forwarding(message, time))).await;
-    response.ok()?.ok().map(drop)
+    response.map_err(|_| late())?.map(drop)
 }

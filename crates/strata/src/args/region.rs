@@ -75,7 +75,8 @@ pub enum RegionCommand {
     },
     /// Move a replica to another store, and wait until it has moved.
     ///
-    /// The new replica catches up before the old one is removed. Ctrl-C does not cancel the move.
+    /// The new replica catches up before the old one is removed. After Ctrl-C the move usually
+    /// continues; repeat the command to make sure that it completes.
     #[command(after_help = "Examples:
   strata region move-peer 2 --from 1 --to 4")]
     MovePeer {
@@ -90,8 +91,8 @@ pub enum RegionCommand {
     },
     /// Add a replica, and wait until it has caught up.
     ///
-    /// If the region then has an extra replica, the scheduler removes one within ten minutes. Use
-    /// remove-peer before that to choose which.
+    /// If the region then has an extra replica, the scheduler removes one within ten minutes, unless
+    /// it is paused. Use remove-peer before that to choose which.
     #[command(after_help = "Examples:
   strata region add-peer 2 --to 4")]
     AddPeer {

@@ -9,9 +9,7 @@ use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{
     ErrorType, GetOperatorRequest, ScatterRegionRequest, SplitAndScatterRegionsRequest,
 };
-use strata_tests::{
-    Cluster, ClusterOptions, DEADLINE, Load, LoadOptions, eventually, eventually_sync,
-};
+use strata_tests::{Cluster, DEADLINE, Load, LoadOptions, eventually, eventually_sync};
 
 use super::{one_node, run, wait_for, wait_repaired};
 use crate::direct::{place, store};
@@ -22,16 +20,16 @@ fn keys(count: usize) -> Vec<Bytes> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_moved_added_and_removed_by_command() {
-    let mut cluster = Cluster::start_with(one_node().stable()).await;
+    let mut cluster = Cluster::start_stable().await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     run(&cluster, "operator pause").expect(0);
     cluster.join().await;
-    wait_for(&cluster, "store show 2", |store| store["health"] == "up").await;
+    wait_for(&cluster, "store show 4", |store| store["health"] == "up").await;
     for (command, stores) in [
-        ("move-peer 2 --from 1 --to 2", json!([2])),
-        ("move-peer 2 --from 1 --to 2", json!([2])),
-        ("add-peer 2 --to 1", json!([1, 2])),
-        ("remove-peer 2 --from 2", json!([1])),
+        ("move-peer 2 --from 1 --to 4", json!([2, 3, 4])),
+        ("move-peer 2 --from 1 --to 4", json!([2, 3, 4])),
+        ("add-peer 2 --to 1", json!([1, 2, 3, 4])),
+        ("remove-peer 2 --from 2", json!([1, 3, 4])),
     ] {
         let finished = run(&cluster, &format!("region {command} --format json")).expect(0);
         let printed: Value = serde_json::from_str(&finished.stdout).unwrap();
@@ -46,8 +44,8 @@ async fn replicas_are_moved_added_and_removed_by_command() {
         let refused = run(&cluster, &format!("region {command}")).expect(3);
         assert!(refused.stderr.contains(reason), "{refused:?}");
     }
-    eventually_sync("the pause on the page of the other node", || {
-        let page = cluster.page(2, "/")?.body;
+    eventually_sync("the pause on the page of the new node", || {
+        let page = cluster.page(4, "/")?.body;
         anyhow::ensure!(page.contains("Paused: "), "{page}");
         Ok(())
     })
@@ -91,7 +89,7 @@ async fn a_client_splits_at_many_keys_in_one_call_unless_one_is_bad() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn split_and_scatter_names_every_new_region_and_spreads_the_leaders() {
-    let mut cluster = Cluster::start_with(ClusterOptions::default().stable()).await;
+    let mut cluster = Cluster::start_stable().await;
     wait_repaired(&cluster).await;
     for id in cluster.ids() {
         cluster.wait_caught_up(id).await;
@@ -129,12 +127,28 @@ async fn split_and_scatter_names_every_new_region_and_spreads_the_leaders() {
                 region_id,
             };
             let response = pd.clone().get_operator(request).await?.into_inner();
-            anyhow::ensure!(response.desc.is_empty(), "{response:?}");
+            if response.header.unwrap().error.is_none() {
+                assert_eq!(response.desc, "scatter-region");
+                anyhow::bail!("it is running");
+            }
             Ok(())
         })
         .await;
     }
     // A store gets no leaders while its disk is slow. Balancing is off, so only scattering moves any.
+    eventually("leaders on all stores", async || {
+        let regions = client.scheduler().all_regions().await?;
+        let new = regions.iter().filter(|info| ids.contains(&info.region.id));
+        let stores = BTreeSet::from_iter(new.filter_map(|info| Some(info.leader?.store_id)));
+        if stores.len() < 3 {
+            pd.clone()
+                .split_and_scatter_regions(request.clone())
+                .await?;
+            anyhow::bail!("only on {stores:?}");
+        }
+        Ok(())
+    })
+    .await;
     let scatter = async |regions_id| {
         let request = ScatterRegionRequest {
             regions_id,
@@ -142,17 +156,6 @@ async fn split_and_scatter_names_every_new_region_and_spreads_the_leaders() {
         };
         pd.clone().scatter_region(request).await
     };
-    eventually("leaders on all stores", async || {
-        let regions = client.scheduler().all_regions().await?;
-        let new = regions.iter().filter(|info| ids.contains(&info.region.id));
-        let stores = BTreeSet::from_iter(new.filter_map(|info| Some(info.leader?.store_id)));
-        if stores.len() < 3 {
-            scatter(ids.clone()).await?;
-            anyhow::bail!("only on {stores:?}");
-        }
-        Ok(())
-    })
-    .await;
     let unknown = eventually("a response", || scatter(vec![999]))
         .await
         .into_inner();

@@ -96,6 +96,13 @@ fn a_healthy_replica_is_not_removed_while_another_lags() {
         model.finish(Some(1), None).unwrap_err(),
         "the other replicas to catch up"
     );
+    model.down.insert(3);
+    assert!(
+        model
+            .finish(Some(1), None)
+            .unwrap_err()
+            .contains("store 3 is down")
+    );
     assert_eq!(model.placement(), [1, 2, 3, 5]);
 }
 
@@ -135,4 +142,34 @@ fn bad_input_moves_are_refused_and_change_nothing() {
     }
     model.run(10);
     assert_eq!(model.executed, []);
+}
+
+#[test]
+fn a_move_keeps_its_learner_when_the_epoch_changes() {
+    let mut model = model();
+    model.lagging.insert(3);
+    model.request(4, Some(1), Some(3)).unwrap();
+    model.run(5);
+    let learner = model.peers(4)[3].id;
+    assert_eq!(model.status().regions_left, 0);
+    let region = model.regions.get_mut(&4).unwrap().region.as_mut().unwrap();
+    region.region_epoch.as_mut().unwrap().version += 1;
+    model.run(3);
+    model.lagging.clear();
+    model.finish(Some(1), Some(3)).unwrap();
+    assert!(model.peers(4).iter().any(|peer| peer.id == learner));
+}
+
+#[test]
+fn a_single_replica_is_moved_but_not_doubled() {
+    let mut model = Model::new(2, 4, |id| vec![id % 2 + 1]);
+    model.run(60);
+    assert!(
+        model
+            .finish(None, Some(2))
+            .unwrap_err()
+            .contains("need both")
+    );
+    model.finish(Some(1), Some(2)).unwrap();
+    assert_eq!(model.placement(), [2]);
 }

@@ -51,3 +51,14 @@ fn no_client_waits_forever() {
     model.run(61);
     assert_eq!(model.lead.operator_reason(2), None);
 }
+
+#[test]
+fn balancing_restores_the_totals_with_other_regions() {
+    let mut model = model();
+    model.settings.balance_delay = SECOND;
+    assert!((2..302).all(|id| model.lead.scatter(model.now, id)));
+    model.run(120);
+    let stayed = (2..302).filter(|id| model.regions[id].leader.unwrap().store_id == 1);
+    assert_eq!(stayed.count(), 100);
+    assert!(model.leaders()[0] >= 280, "{:?}", model.leaders());
+}
