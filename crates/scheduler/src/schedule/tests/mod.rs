@@ -200,7 +200,7 @@ impl Model {
                     .reply
                     .steps
                     .into_iter()
-                    .for_each(|step| self.execute(step));
+                    .for_each(|step| self.execute(id, step));
             }
             let system = self.regions[&1].region.clone().unwrap();
             let updates = self.lead.tick(self.now, &self.settings, system, self.level);
@@ -208,10 +208,12 @@ impl Model {
         }
     }
 
-    fn execute(&mut self, step: RegionStep) {
+    /// Like a real store, it refuses a step for another epoch or for a region that it does not lead.
+    fn execute(&mut self, store_id: u64, step: RegionStep) {
         let report = self.regions.get_mut(&step.region_id).unwrap();
         let region = report.region.as_mut().unwrap();
-        if region.region_epoch != step.epoch {
+        let leads = report.leader.is_some_and(|peer| peer.store_id == store_id);
+        if !leads || region.region_epoch != step.epoch {
             return;
         }
         if let Some(to) = region
