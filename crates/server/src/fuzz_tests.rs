@@ -12,10 +12,10 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{RawSpace, data_command::Body};
 use tonic::metadata::MetadataMap;
 
+use crate::config::options::NodeOptions;
 use crate::config::{Config, ConfigError, KEYS, Setting, Size, environment_variable};
-use crate::deadline::{grpc_timeout, request_time};
-use crate::options::NodeOptions;
 use crate::raw::{calls::RawCall, convert};
+use crate::rpc::deadline::{grpc_timeout, request_time};
 
 /// A refusal is one line that says where and what.
 fn check_refusal(error: &ConfigError, text: &str) {

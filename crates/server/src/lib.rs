@@ -5,46 +5,30 @@
 //! or of the scheduler, waits within the deadline, and turns the result into the answer
 //! that published clients expect.
 
-mod answer_room;
-mod clerk_service;
 mod cluster;
 pub mod config;
-mod deadline;
-mod decisions;
 mod disk;
-mod file_limit;
 pub mod findings;
-mod forwarded_host;
-mod health;
 mod http;
-mod key_text;
-mod listener;
 mod load;
-mod log_disk;
-mod logging;
 mod membership;
 mod metrics;
-mod open;
-mod options;
 mod overview;
 mod pd;
 mod raw;
+mod rpc;
 mod security;
-mod settings;
-mod split;
-mod store_call;
-mod strata_service;
-mod transfer_leaders;
+mod services;
 mod transport;
-mod volume;
-mod wall_clocks;
 
 pub mod node;
 
-pub use file_limit::raise as raise_file_limit;
-pub use listener::serve_port;
-pub use options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions, REGIONS_MAX, REGIONS_MIN};
-pub use settings::network_threads;
+pub use config::file_limit::raise as raise_file_limit;
+pub use config::options::{
+    DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions, REGIONS_MAX, REGIONS_MIN,
+};
+pub use config::settings::network_threads;
+pub use rpc::listener::serve_port;
 
 #[cfg(test)]
 mod fuzz_tests;

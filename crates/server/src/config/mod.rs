@@ -7,7 +7,10 @@
 //!
 //! Elsewhere: the table of keys (`keys`), kinds of values (`value`).
 
+pub(crate) mod file_limit;
 mod keys;
+pub(crate) mod options;
+pub(crate) mod settings;
 mod value;
 
 use std::path::Path;

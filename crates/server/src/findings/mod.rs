@@ -16,7 +16,7 @@ use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary, ReplicaGr
 
 pub use kind::Kind;
 
-use crate::key_text::shown;
+use crate::overview::key_text::shown;
 
 /// Groups of replicas in a summary: those of a cluster of many stores are as many as regions.
 const GROUPS_MAX: usize = 200;

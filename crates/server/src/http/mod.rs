@@ -23,16 +23,16 @@ use strata_storage::RaftEngineKind;
 use tonic::Request;
 
 use crate::cluster::Cluster;
+use crate::cluster::health::Health;
+use crate::cluster::wall_clocks::WallClocks;
 use crate::config::Config;
 use crate::disk::DiskSpace;
 use crate::findings::ReplicaReport;
-use crate::health::Health;
 use crate::metrics::ServerMetrics;
 use crate::overview::{Overview, report};
 use crate::pd::PdService;
-use crate::strata_service::ToolService;
+use crate::services::strata::ToolService;
 use crate::transport::{Admission, SnapshotStreams};
-use crate::wall_clocks::WallClocks;
 
 /// What the handlers read.
 pub(crate) struct HttpState {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
 use crate::cluster::Cluster;
-use crate::options::check_address;
+use crate::config::options::check_address;
 use crate::pd::{Locator, forwarding, is_forwarded};
 use crate::transport::check_election_timeout;
 

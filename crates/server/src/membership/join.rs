@@ -21,8 +21,8 @@ use tonic::{Code, Status};
 
 use super::{Standing, contradict, own_store, standing};
 use crate::cluster::Cluster;
-use crate::open::random_number;
-use crate::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
+use crate::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
+use crate::node::open::random_number;
 use crate::overview::root_cause;
 use crate::pd::ReportQueue;
 

@@ -16,7 +16,7 @@ use strata_proto::stratapb::ClusterDecisions;
 use strata_raftstore::KNOWN_LEVEL;
 use strata_scheduler::{find_record, set_level};
 
-use crate::options::NodeOptions;
+use crate::config::options::NodeOptions;
 use crate::pd::TIKV_VERSION;
 
 pub(crate) use admit::{admit, name_old_store};

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::options::NodeError;
+use crate::config::options::NodeError;
 
 const MARKER: &str = "SUPERSEDED";
 

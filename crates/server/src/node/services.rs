@@ -14,16 +14,16 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
 use super::Node;
-use crate::answer_room::AnswerRoom;
-use crate::clerk_service::ClerkService;
-use crate::forwarded_host::ForwardedHosts;
-use crate::health::HealthService;
+use crate::cluster::health::HealthService;
 use crate::http::{self, HttpState};
-use crate::listener::PortServices;
 use crate::pd::{KeyspaceService, PdService};
 use crate::raw::{BATCH_BYTES_MAX, RawService};
+use crate::rpc::forwarded_host::ForwardedHosts;
+use crate::rpc::listener::PortServices;
+use crate::rpc::response_memory::AnswerRoom;
 use crate::security::Access;
-use crate::strata_service::{ToolService, TransportService};
+use crate::services::clerk::ClerkService;
+use crate::services::strata::{ToolService, TransportService};
 use crate::transport::{ExchangeServer, Greeter, SnapshotServer};
 
 impl Node {

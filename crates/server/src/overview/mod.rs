@@ -9,6 +9,7 @@
 
 mod busy_keys;
 mod history;
+pub(crate) mod key_text;
 mod measure;
 mod share;
 mod state;
@@ -26,15 +27,15 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::cluster::Cluster;
+use crate::cluster::health::Health;
+use crate::cluster::wall_clocks::{WallClocks, wall_clock_ms};
 use crate::disk::DiskSpace;
 use crate::findings::{Kind, ReplicaReport, groups};
-use crate::health::Health;
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
 use crate::pd::Locator;
 use crate::security::CertificateMonitor;
 use crate::transport::SnapshotStreams;
-use crate::wall_clocks::{WallClocks, wall_clock_ms};
 
 pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};

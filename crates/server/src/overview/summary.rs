@@ -11,9 +11,9 @@ use strata_raftstore::RegionSummary;
 
 use super::Sources;
 use super::measure::Measured;
+use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{ReplicaReport, groups, is_behind};
 use crate::metrics::CallTotals;
-use crate::wall_clocks::wall_clock_ms;
 
 /// Time over which rates are taken.
 const RATE_TIME: Duration = Duration::from_secs(10);

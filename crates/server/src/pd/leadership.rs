@@ -27,7 +27,7 @@ use tonic::Status;
 
 use crate::cluster::Cluster;
 use crate::config::SchedulerConfig;
-use crate::store_call::write_system;
+use crate::rpc::store_call::write_system;
 
 /// Time for one write of the scheduler's state.
 pub(super) const WRITE_TIME: Duration = Duration::from_secs(2);

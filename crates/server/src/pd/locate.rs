@@ -29,8 +29,8 @@ use tonic::{Code, Request, Status};
 use super::leadership::Leadership;
 use crate::cluster::Cluster;
 use crate::config::SchedulerConfig;
-use crate::deadline::scheduler_time;
-use crate::store_call::read_system;
+use crate::rpc::deadline::scheduler_time;
+use crate::rpc::store_call::read_system;
 
 /// Marks a call that one node forwards to another.
 const FORWARDED: &str = "strata-forwarded";
@@ -491,7 +491,7 @@ mod tests {
         let request = forwarding((), Duration::from_millis(600));
         assert!(is_forwarded(request.metadata()));
         assert_eq!(
-            crate::deadline::grpc_timeout(request.metadata()),
+            crate::rpc::deadline::grpc_timeout(request.metadata()),
             Some(Duration::from_millis(600))
         );
         assert!(!is_forwarded(&MetadataMap::new()));

@@ -21,6 +21,7 @@ mod scatter;
 mod scheduling;
 mod service;
 mod split;
+pub(crate) mod splitter;
 mod timestamps;
 
 pub(crate) use keyspace::KeyspaceService;

@@ -16,9 +16,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::locate::{Locator, forwarding};
+use crate::cluster::health::Health;
 use crate::disk::DiskSpace;
-use crate::health::Health;
-use crate::log_disk::SLOW_SYNC;
+use crate::disk::log_sync::SLOW_SYNC;
 use crate::metrics::ServerMetrics;
 
 /// Pause before reports are sent again that no leader took.

@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::answer;
 use super::leadership::Leadership;
-use crate::split::KEYS_MAX;
+use crate::pd::splitter::KEYS_MAX;
 
 /// # Errors
 /// `InvalidArgument` for more regions than one call can split off.

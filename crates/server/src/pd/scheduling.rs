@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::leadership::Leadership;
-use crate::store_call::read_system;
+use crate::rpc::store_call::read_system;
 
 /// Pause before a request looks at the store list again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

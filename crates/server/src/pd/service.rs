@@ -25,7 +25,7 @@ use super::locate::{Locator, confirm, forwarding, is_forwarded, marked, not_lead
 use super::query_region::{self, QueryRegionStream};
 use super::timestamps::{self, TsoStream};
 use super::{scatter, split};
-use crate::deadline::scheduler_time;
+use crate::rpc::deadline::scheduler_time;
 
 /// Largest answer that a node takes from the leader to pass it on, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

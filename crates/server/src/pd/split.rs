@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use super::answer;
 use super::leadership::Leadership;
 use super::locate::{forwarding, not_leading};
-use crate::split::KEYS_MAX;
+use crate::pd::splitter::KEYS_MAX;
 
 /// Longest time of a call, as in PD.
 pub(super) const CALL_TIME_MAX: Duration = Duration::from_secs(60);

@@ -25,7 +25,7 @@ use tonic::{Status, Streaming};
 use super::answer;
 use super::leadership::{Leadership, WRITE_TIME};
 use super::locate::{Locator, not_leading};
-use crate::store_call::{read_system, write_system};
+use crate::rpc::store_call::{read_system, write_system};
 
 /// Answers of one stream.
 pub(crate) type TsoStream = Pin<Box<dyn Stream<Item = Result<TsoResponse, Status>> + Send>>;

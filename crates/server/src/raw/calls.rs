@@ -9,7 +9,7 @@ use strata_raftstore::{Answer, CommandOutcome, ReadCommand, RequestBody};
 
 use super::convert;
 use super::refusal::{Refusal, refuse};
-use crate::store_call::unexpected;
+use crate::rpc::store_call::unexpected;
 
 /// A kind of raw call.
 pub(crate) trait RawCall: Send + 'static {

@@ -25,12 +25,12 @@ use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::answer_room::{AnswerRoom, Held};
 use crate::config::ServerConfig;
-use crate::deadline::request_time;
 use crate::metrics::ServerMetrics;
-use crate::split::Splitter;
-use crate::store_call::call;
+use crate::pd::splitter::Splitter;
+use crate::rpc::deadline::request_time;
+use crate::rpc::response_memory::{AnswerRoom, Held};
+use crate::rpc::store_call::call;
 
 use batch::CommandStream;
 pub(crate) use batch::MESSAGE_BYTES_MAX as BATCH_BYTES_MAX;
@@ -217,7 +217,11 @@ impl Tikv for RawService {
             Ok(()) => {
                 let parts = self
                     .splitter
-                    .split(header, split::boundaries(message), crate::split::KEYS_MAX)
+                    .split(
+                        header,
+                        split::boundaries(message),
+                        crate::pd::splitter::KEYS_MAX,
+                    )
                     .await;
                 parts.map_err(|error| refuse(error, self.store_id))
             }

@@ -21,8 +21,8 @@ use tonic::Status;
 use tonic::body::Body as CallBody;
 use tonic::codegen::http;
 
+use crate::config::options::NodeError;
 use crate::config::{SecurityConfig, Switch};
-use crate::options::NodeError;
 
 pub(crate) use handshake_log::HandshakeLog;
 pub(crate) use monitor::CertificateMonitor;

@@ -20,9 +20,9 @@ use tonic::transport::Channel;
 
 use super::incarnations::IncarnationError;
 use super::{Admission, Incarnations, RaftTransport};
+use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::cluster::{Cluster, ConnectFault};
 use crate::config::TransportConfig;
-use crate::wall_clocks::wall_clock_ms;
 
 /// Largest greeting or response to one; most of it is the store list.
 pub(super) const GREETING_BYTES_MAX: usize = 1 << 20;

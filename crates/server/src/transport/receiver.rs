@@ -27,9 +27,9 @@ use tonic::Status;
 
 use super::frames::{EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame};
 use super::greet::{GREETING_BYTES_MAX, Greeter, one_line};
+use crate::cluster::wall_clocks::WallClocks;
 use crate::metrics::ServerMetrics;
 use crate::security::Access;
-use crate::wall_clocks::WallClocks;
 
 /// What `transport.keepalive` may be.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(100);

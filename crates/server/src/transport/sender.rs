@@ -23,7 +23,7 @@ use super::frames::{FrameError, FrameReader, PREFACE, Ping, put_frame};
 use super::greet::{GREETING_BYTES_MAX, Lost, accept_reply, hello, one_line};
 use super::queue::{MessageQueue, Written};
 use super::{RaftTransport, Running};
-use crate::wall_clocks::wall_clock_ms;
+use crate::cluster::wall_clocks::wall_clock_ms;
 
 /// Runs until the node stops, or the store is left out of the cluster.
 pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc<MessageQueue>) {

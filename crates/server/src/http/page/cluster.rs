@@ -10,11 +10,11 @@ use strata_proto::stratapb::NodeFigures;
 
 use super::keys::busy_keys;
 use super::{answer, frame, lasting, note, scheduling, when};
+use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
 use crate::overview::{DAY_STEP, HOUR_STEP, Known, Moment, PLOTS, State, together};
-use crate::wall_clocks::wall_clock_ms;
 
 /// Nodes that the table shows: those with findings, then the first ones.
 const NODES_SHOWN: usize = 100;
@@ -378,7 +378,8 @@ mod tests {
 
     #[test]
     fn keys_are_shown_as_text_whatever_is_in_them() {
-        let edge = |key: &[u8]| html! { bdi { (crate::key_text::shown(key)) } }.into_string();
+        let edge =
+            |key: &[u8]| html! { bdi { (crate::overview::key_text::shown(key)) } }.into_string();
         assert_eq!(
             edge(b"<script>alert(1)</script>"),
             "<bdi>&lt;script&gt;alert(1)&lt;/script&gt;</bdi>"

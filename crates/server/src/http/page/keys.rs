@@ -7,8 +7,8 @@ use maud::{Markup, html};
 
 use super::lasting;
 use crate::http::plot::short;
-use crate::key_text::shown;
 use crate::load::PERIOD;
+use crate::overview::key_text::shown;
 use crate::overview::{BusyKeys, KeyMap};
 
 /// Colours from nothing to the most, each evenly followed by the next.

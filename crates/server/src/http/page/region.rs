@@ -20,8 +20,8 @@ use tonic::{Request, Status};
 use super::{answer, frame, ms, note};
 use crate::findings::size;
 use crate::http::{HttpState, Shared};
-use crate::key_text;
 use crate::metrics::CallSample;
+use crate::overview::key_text;
 
 /// Time for the scheduler to find a region.
 const LOOK_UP_TIME: Duration = Duration::from_secs(1);

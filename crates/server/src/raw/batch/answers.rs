@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use std::task::Waker;
 use strata_proto::tikvpb::batch_commands_response::response::Cmd;
 
-use crate::answer_room::Held;
 use crate::metrics::Outcome;
+use crate::rpc::response_memory::Held;
 
 /// Most bytes of answers that wait for the client to read them. A single answer may be larger.
 pub(super) const WAITING_BYTES_MAX: usize = 1 << 30;

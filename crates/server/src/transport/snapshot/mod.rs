@@ -46,9 +46,9 @@ use tonic::Status;
 
 use super::{Admission, Incarnations, RaftTransport};
 use crate::cluster::Cluster;
+use crate::config::settings::transfer_options;
 use crate::config::{SnapshotConfig, TransportConfig};
 use crate::metrics::ServerMetrics;
-use crate::settings::transfer_options;
 
 pub(crate) use accept::SnapshotServer;
 pub(crate) use counts::{RegionSnapshots, SnapshotTransfer};

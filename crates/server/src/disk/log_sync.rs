@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::cluster::transfer_leaders::transfer_leaders_to;
 use crate::disk::DiskSpace;
 use crate::metrics::ServerMetrics;
-use crate::transfer_leaders::transfer_leaders_to;
 
 /// Pause between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);

@@ -23,7 +23,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::cluster::Cluster;
-use crate::store_call::call;
+use crate::rpc::store_call::call;
 
 /// Pause before the other stores are asked. If the whole cluster is being stopped, they report that by then.
 const ASK_DELAY: Duration = Duration::from_millis(50);

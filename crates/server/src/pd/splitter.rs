@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::pd::{Locator, ReportQueue};
-use crate::store_call::{call, unexpected};
+use crate::rpc::store_call::{call, unexpected};
 
 /// Most split keys in one call of a TiKV client.
 pub(crate) const KEYS_MAX: usize = 10_000;

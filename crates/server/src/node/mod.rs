@@ -10,6 +10,8 @@
 //!        calls. In the second, streams end, calls under way complete, the store stops and makes its
 //!        engines durable.
 
+pub(crate) mod logging;
+pub(crate) mod open;
 mod services;
 
 use std::future::Future;
@@ -34,32 +36,31 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout_at;
 
 use crate::cluster::Cluster;
+use crate::cluster::decisions::Decisions;
+use crate::cluster::health::Health;
+use crate::cluster::transfer_leaders::transfer_leaders;
+use crate::cluster::wall_clocks::{WallClocks, wall_clock_ms};
 use crate::config::Config;
-use crate::decisions::Decisions;
+use crate::config::file_limit;
+use crate::config::options::{NodeError, NodeOptions};
+use crate::config::settings::store_options;
+use crate::disk::log_sync::watch_log_disk;
+use crate::disk::volume;
 use crate::disk::{DiskSpace, Reserve, watch_space};
-use crate::file_limit;
-use crate::health::Health;
 use crate::http;
-use crate::listener::{self, PortServer};
 use crate::load::Load;
-use crate::log_disk::watch_log_disk;
-use crate::logging;
 use crate::membership::{Joiner, announce, own_store, superseded};
 use crate::metrics::ServerMetrics;
-use crate::open::{self, Opened};
-use crate::options::{NodeError, NodeOptions};
+use crate::node::open::Opened;
 use crate::overview::{Overview, Sources};
+use crate::pd::splitter::Splitter;
 use crate::pd::{Locator, ReportQueue, Reporter};
+use crate::rpc::listener::{self, PortServer};
 use crate::security::{self, CertificateMonitor};
-use crate::settings::store_options;
-use crate::split::Splitter;
-use crate::transfer_leaders::transfer_leaders;
 use crate::transport::{
     Admission, Attached, AttachedStore, Incarnations, Liveness, NodeTransport, RaftTransport,
     SnapshotLink, SnapshotStreams,
 };
-use crate::volume;
-use crate::wall_clocks::{WallClocks, wall_clock_ms};
 
 /// Pause between two log lines that name the stores for which admission waits.
 const ADMISSION_LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -513,5 +514,4 @@ async fn log_missing(
 }
 
 #[cfg(test)]
-#[path = "node_tests.rs"]
 mod tests;

@@ -6,8 +6,8 @@
 use strata_raftstore::{ClusterLevel, StoreOptions, TransferOptions};
 use strata_storage::{EngineOptions, RaftEngineKind};
 
+use crate::config::file_limit::held_log_bytes;
 use crate::config::{Config, RaftEngine, ReadMode, SnapshotConfig, Switch};
-use crate::file_limit::held_log_bytes;
 
 /// Processors for each raft shard, where the setting leaves it open: it runs on the network's
 /// threads, and beside it there is a thread that writes its log.

@@ -18,11 +18,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::config::ServerConfig;
-use crate::deadline::request_time;
 use crate::metrics::ServerMetrics;
 use crate::raw::convert;
 use crate::raw::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
-use crate::store_call::{call, unexpected};
+use crate::rpc::deadline::request_time;
+use crate::rpc::store_call::{call, unexpected};
 
 /// Serves `stratapb.Clerk`.
 #[derive(Clone)]

@@ -39,11 +39,11 @@ use tonic::body::Body as CallBody;
 use tonic::codegen::{Body, Service, StdError, http};
 use tonic::service::Routes;
 
-use crate::answer_room::keep_until_sent;
+use crate::config::options::NodeError;
 use crate::config::{Config, ServerConfig, TransportConfig};
-use crate::forwarded_host::{ForwardedHosts, Place, pass_on};
 use crate::metrics::ServerMetrics;
-use crate::options::NodeError;
+use crate::rpc::forwarded_host::{ForwardedHosts, Place, pass_on};
+use crate::rpc::response_memory::keep_until_sent;
 use crate::security::{Access, Admitted, HandshakeLog, admit};
 use crate::transport::{ExchangeServer, PREFACE};
 

@@ -29,25 +29,15 @@ use tonic::transport::Channel;
 
 use super::*;
 
-#[path = "node_batch_tests.rs"]
 mod batch;
-#[path = "node_forward_tests.rs"]
 mod forward;
-#[path = "node_fuzz_tests.rs"]
 mod fuzz;
-#[path = "node_health_tests.rs"]
 mod health;
-#[path = "node_look_up_tests.rs"]
-mod look_up;
-#[path = "node_metrics_tests.rs"]
+mod lookup;
 mod metrics;
-#[path = "node_published_clients_tests.rs"]
 mod published_clients;
-#[path = "node_reset_tests.rs"]
 mod reset;
-#[path = "node_snapshot_fuzz_tests.rs"]
 mod snapshot_fuzz;
-#[path = "node_stream_tests.rs"]
 mod stream;
 
 /// Panics of all threads since this was first called: one within a connection's task ends nothing

@@ -9,6 +9,9 @@
 //! The free space above the reserve also limits how much log the store holds for followers that catch up
 //! by a snapshot.
 
+pub(crate) mod log_sync;
+pub(crate) mod volume;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::open::SNAPSHOT_FOLDER;
+use crate::node::open::SNAPSHOT_FOLDER;
 
 /// Folders in the data folder that may be on disks of their own.
 const PARTS: [&str; 4] = ["kv", "raft", "raftdb", SNAPSHOT_FOLDER];

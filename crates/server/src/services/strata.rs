@@ -21,12 +21,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::ServerConfig;
-use crate::deadline::request_time;
 use crate::membership::{admit, name_old_store};
 use crate::overview::{self, Overview};
+use crate::pd::splitter::Splitter;
 use crate::pd::{Leadership, Locator, ReportQueue, forwarding, is_forwarded, marked};
-use crate::split::Splitter;
-use crate::store_call::call;
+use crate::rpc::deadline::request_time;
+use crate::rpc::store_call::call;
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
 
 /// Batches of reports that wait for a slow watcher in its stream.

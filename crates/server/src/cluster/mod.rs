@@ -1,5 +1,10 @@
 //! What a node knows of the other nodes: ids, addresses, and channels to them.
 
+pub(crate) mod decisions;
+pub(crate) mod health;
+pub(crate) mod transfer_leaders;
+pub(crate) mod wall_clocks;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -18,8 +23,8 @@ use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::cluster::decisions::Decisions;
 use crate::config::{Config, TransportConfig};
-use crate::decisions::Decisions;
 use crate::membership::{Standing, contradict, standing};
 
 /// In the refusal of a removed store.

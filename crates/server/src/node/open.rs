@@ -21,12 +21,12 @@ use strata_storage::{
     RaftEngineKind, WalDamage, WriteBatch, keys,
 };
 
+use crate::cluster::decisions::{Decisions, together};
 use crate::config::ApiV1;
-use crate::decisions::{Decisions, together};
-use crate::file_limit;
+use crate::config::file_limit;
+use crate::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
+use crate::config::settings::engine_options;
 use crate::membership::{Joined, superseded};
-use crate::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
-use crate::settings::engine_options;
 use crate::transport::Incarnations;
 
 /// Name of the folder of snapshot files in the data folder.

@@ -1,0 +1,7 @@
+//! What all services share: the node's port, deadlines, response memory, forwarding and calls of the store.
+
+pub(crate) mod deadline;
+pub(crate) mod forwarded_host;
+pub(crate) mod listener;
+pub(crate) mod response_memory;
+pub(crate) mod store_call;
