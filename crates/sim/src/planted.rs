@@ -13,7 +13,7 @@ use strata_raftstore::{
 };
 use strata_storage::{Cf, Durability, Engine, EngineError, Engines, MemEngine, WriteBatch, keys};
 
-use crate::observers::states_written;
+use crate::checks::observers::states_written;
 
 /// The planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

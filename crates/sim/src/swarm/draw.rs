@@ -14,8 +14,8 @@ use rand_chacha::ChaCha8Rng;
 use strata_raftstore::StoreOptions;
 
 use super::{Clients, PLAN_VERSION, Plan, SNAPSHOT_KEEP_MS, Settings};
-use crate::fault_kind::{FaultKind, Strike};
-use crate::workload::Mix;
+use crate::clients::workload::Mix;
+use crate::faults::kind::{FaultKind, Strike};
 
 /// Time during which clients work. With the final checks a run takes thirty simulated seconds.
 const LENGTH_MS: u64 = 28_000;

@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize};
 pub use play::Failure;
 pub use shrink::{Shrunk, shrink};
 
-use crate::fault_kind::{FaultKind, Strike};
-use crate::workload::Mix;
+use crate::clients::workload::Mix;
+use crate::faults::kind::{FaultKind, Strike};
 
 /// Version of the plan format. Plans of other versions are refused.
 pub const PLAN_VERSION: u32 = 1;

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use super::Plan;
 use crate::checks::RunReport;
+use crate::checks::violation::Violation;
+use crate::clients::workload::Workload;
 use crate::cluster::Cluster;
-use crate::cluster_options::ClusterOptions;
-use crate::counters::Counters;
-use crate::disk::Disk;
-use crate::fault_kind::FaultKind;
-use crate::guard::guarded;
+use crate::cluster::counters::Counters;
+use crate::cluster::guard::guarded;
+use crate::cluster::options::ClusterOptions;
+use crate::faults::kind::FaultKind;
 use crate::scenario::{spread_keys, suffixed};
-use crate::trace::Trace;
-use crate::violation::Violation;
-use crate::workload::Workload;
+use crate::world::disk::Disk;
+use crate::world::trace::Trace;
 
 /// Time after which a client gives an attempt up.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@
 //! A smaller plan may fail with another violation. That is a bug as well, and easier to read.
 
 use super::{Failure, Plan};
-use crate::fault_kind::Strike;
+use crate::faults::kind::Strike;
 
 /// The result of shrinking.
 #[derive(Clone, Debug)]
@@ -123,10 +123,10 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::counters::Counters;
-    use crate::fault_kind::FaultKind;
-    use crate::trace::Trace;
-    use crate::violation::Violation;
+    use crate::checks::violation::Violation;
+    use crate::cluster::counters::Counters;
+    use crate::faults::kind::FaultKind;
+    use crate::world::trace::Trace;
 
     fn failing(plan: &Plan) -> Box<Failure> {
         Box::new(Failure {

@@ -9,7 +9,7 @@
 use std::fmt::Write as _;
 
 use super::{Plan, PlanError};
-use crate::trace::Trace;
+use crate::world::trace::Trace;
 
 /// Version of the format. Traces of other versions are refused.
 pub const TRACE_VERSION: u32 = 1;

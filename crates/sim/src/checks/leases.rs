@@ -1,0 +1,97 @@
+//! Checks that no leader is elected while another peer holds a lease.
+//!
+//! When a peer sends its first message as leader of a term, no other peer of the region may hold a lease
+//! of an earlier term. Otherwise that peer could serve a read that misses writes of the new leader. This
+//! finds the fault even if no client reads there.
+//!
+//! A leader transfer may override a lease, but only if the leader of the term before has started it with
+//! a TimeoutNow.
+//!
+//! A paused process serves no reads. When it resumes, its clock shows that the lease has ended.
+
+use std::collections::BTreeSet;
+
+use strata_proto::eraftpb::MessageType;
+use strata_proto::raft_serverpb::RaftMessage;
+use strata_raft::CAMPAIGN_TRANSFER;
+
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+
+/// Terms with a leader, and leader transfers.
+#[derive(Debug, Default)]
+pub(crate) struct LedTerms {
+    /// Regions and terms in which a leader has sent a message.
+    seen: BTreeSet<(u64, u64)>,
+    /// Region, term and peer of each TimeoutNow.
+    transferees: BTreeSet<(u64, u64, u64)>,
+}
+
+impl LedTerms {
+    /// Notes leader transfers, and checks the elections that claim to follow from them.
+    ///
+    /// # Errors
+    /// `ForcedElection`.
+    pub(crate) fn check_transfer(&mut self, envelope: &RaftMessage) -> Result<(), Violation> {
+        let Some(message) = &envelope.message else {
+            return Ok(());
+        };
+        let (region_id, term) = (envelope.region_id, message.term);
+        match message.msg_type() {
+            MessageType::MsgTimeoutNow => {
+                self.transferees.insert((region_id, term, message.to));
+                Ok(())
+            }
+            MessageType::MsgRequestVote if message.context.as_ref() == CAMPAIGN_TRANSFER => {
+                let peer_id = message.from;
+                let transferee = (region_id, term.saturating_sub(1), peer_id);
+                if self.transferees.contains(&transferee) {
+                    return Ok(());
+                }
+                Err(Violation::ForcedElection {
+                    region_id,
+                    peer_id,
+                    term,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the term of a message if it is the first of a new leader.
+    pub(crate) fn on_send(&mut self, envelope: &RaftMessage) -> Option<u64> {
+        let message = envelope.message.as_ref()?;
+        let leads = matches!(
+            message.msg_type(),
+            MessageType::MsgAppend | MessageType::MsgHeartbeat
+        );
+        let news = leads && self.seen.insert((envelope.region_id, message.term));
+        news.then_some(message.term)
+    }
+}
+
+impl Cluster {
+    /// Checks that no lease of an earlier term is left when a store becomes leader in `term`.
+    pub(crate) fn check_leases(&mut self, leader: u64, region_id: u64, term: u64) {
+        let now = self.queue.now();
+        let holders = self.stores.iter().filter_map(|(id, store)| {
+            let entry = store.entry(region_id)?;
+            let held = *id != leader
+                && store.paused_until <= now
+                && entry.leads()
+                && entry.view.term() < term
+                && entry.view.holds_lease(store.clock.now(now).monotonic);
+            held.then(|| (*id, entry.view.term()))
+        });
+        let broken: Vec<_> = holders
+            .map(|(holder, holder_term)| Violation::LeaseBroken {
+                region_id,
+                holder,
+                holder_term,
+                leader,
+                term,
+            })
+            .collect();
+        self.checker.report_all(broken);
+    }
+}

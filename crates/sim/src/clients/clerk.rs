@@ -1,0 +1,178 @@
+//! Clerks: clients whose writes are executed exactly once, however often they are sent.
+//!
+//! The production clerk ([`strata_client`]) decides what to send; this module sends it. All attempts of a
+//! write are one operation in the history. So a write that was executed twice makes the history not
+//! linearizable. A write whose outcome the clerk reports as unknown stays unfinished there.
+
+use std::time::Duration;
+
+use strata_client::clerk::course::{Course, Met, Step};
+use strata_proto::stratapb::{
+    DataCommand, OpenSessionCommand, SessionOperation, data_command::Body,
+};
+use strata_raftstore::{Answer, CommandOutcome, RequestBody};
+
+use crate::checks::violation::Violation;
+use crate::clients::client::{Attempt, AttemptResult, Client, ClientId, HistoryEntry, Next};
+use crate::clients::operation::ClientOperation;
+use crate::clients::workload::Workload;
+use crate::cluster::{Cluster, Event};
+
+impl Cluster {
+    /// Adds a clerk. With a workload it starts at once, without one it waits for [`Cluster::order`].
+    pub fn add_clerk(&mut self, workload: Option<Workload>) -> ClientId {
+        let mut client = self.new_client(workload);
+        client.clerk = Some(Default::default());
+        self.start_client(client)
+    }
+
+    /// Queues an operation for a clerk.
+    ///
+    /// # Panics
+    /// If there is no such client.
+    pub fn order(&mut self, client: ClientId, operation: ClientOperation) {
+        let ordered = self.clients.get_mut(&client);
+        let ordered = ordered.unwrap_or_else(|| panic!("no client {client}"));
+        ordered.queue.push_back(operation);
+        self.queue.push(Duration::ZERO, Event::Client { client });
+    }
+
+    /// True if a client has finished all queued operations.
+    ///
+    /// # Panics
+    /// If there is no such client.
+    #[must_use]
+    pub fn has_done_all(&self, client: ClientId) -> bool {
+        self.clients[&client].is_idle()
+    }
+
+    /// The answer to the last acknowledged operation of a client.
+    ///
+    /// # Panics
+    /// If there is no such client.
+    #[must_use]
+    pub fn last_answer(&self, client: ClientId) -> Option<&Answer> {
+        self.clients[&client].last_answer.as_ref()
+    }
+
+    /// Handles the result of a clerk's attempt.
+    pub(crate) fn on_clerk_attempt_result(
+        &mut self,
+        client: &mut Client,
+        operation: &ClientOperation,
+        attempt: Attempt,
+        store: u64,
+        result: &AttemptResult,
+    ) -> Next {
+        if let AttemptResult::Refused(error) = result
+            && self.is_surprising(error)
+        {
+            let detail = format!("clerk {}: {operation:?}: {error}", client.id);
+            self.checker.report(Violation::UnexpectedAnswer(detail));
+        }
+        let region_id = attempt.region_id;
+        // A clerk follows leaders and backs off as other clients do.
+        let pause = match client.decide(region_id, store, result, &mut self.rng) {
+            Next::Retry(pause) => pause,
+            Next::Done | Next::GiveUp => Duration::ZERO,
+        };
+        let sessions = client
+            .clerk
+            .as_mut()
+            .expect("only a clerk has attempts in sessions");
+        if attempt.step == Some(Step::Open) {
+            if let AttemptResult::Answered(Answer::Written(outcomes)) = result
+                && let [CommandOutcome::SessionOpened(id)] = &outcomes[..]
+            {
+                sessions.on_opened(region_id, id.clone());
+            }
+            client.entry = Some(attempt.entry);
+            return Next::Retry(pause);
+        }
+        match sessions.on_met(met(result)) {
+            Course::Done => {
+                self.record(client, operation, &attempt, result);
+                Next::Done
+            }
+            Course::Again => {
+                client.entry = Some(attempt.entry);
+                Next::Retry(pause)
+            }
+            Course::Unknown => Next::GiveUp,
+            Course::Broken => {
+                let detail = format!("clerk {}: {operation:?}: {result:?}", client.id);
+                self.checker.report(Violation::UnexpectedAnswer(detail));
+                Next::GiveUp
+            }
+        }
+    }
+
+    /// The clerk's next request for an operation, with its history entry.
+    pub(crate) fn prepare_clerk_attempt(
+        &mut self,
+        client: &mut Client,
+        operation: &ClientOperation,
+    ) -> (Step, RequestBody, HistoryEntry) {
+        let region = self.region_for(operation).clone();
+        let entry = match client.entry.take() {
+            Some(entry) => entry,
+            None => self.enter_into_history(client.id, operation, &region),
+        };
+        let sessions = client.clerk.as_mut().expect("called for a clerk");
+        if client.tries == 1 {
+            sessions.begin();
+        }
+        let step = sessions.next(region.id);
+        let body = match &step {
+            Step::Open => RequestBody::Write(vec![DataCommand {
+                session: None,
+                body: Some(Body::OpenSession(OpenSessionCommand::default())),
+            }]),
+            Step::Execute {
+                session_id,
+                sequence,
+            } => {
+                let operation_of_session = SessionOperation {
+                    session_id: session_id.clone(),
+                    sequence: *sequence,
+                    ..SessionOperation::default()
+                };
+                in_session(operation.body(self.options.space), operation_of_session)
+            }
+        };
+        (step, body, entry)
+    }
+}
+
+/// True for operations that a clerk executes in a session.
+pub(crate) fn needs_session(operation: &ClientOperation) -> bool {
+    !operation.reads()
+        && !matches!(
+            operation,
+            ClientOperation::SystemPut(..) | ClientOperation::SystemGet(_)
+        )
+}
+
+fn in_session(body: RequestBody, operation: SessionOperation) -> RequestBody {
+    match body {
+        RequestBody::Write(mut commands) => {
+            assert_eq!(commands.len(), 1, "an operation is one command");
+            commands[0].session = Some(operation);
+            RequestBody::Write(commands)
+        }
+        other => panic!("{other:?} is no operation of a session"),
+    }
+}
+
+fn met(result: &AttemptResult) -> Met {
+    match result {
+        AttemptResult::Answered(Answer::Written(outcomes)) => match &outcomes[..] {
+            [CommandOutcome::SessionExpired] => Met::Expired,
+            [CommandOutcome::SequenceMismatch { .. }] => Met::OutOfOrder,
+            _ => Met::Executed,
+        },
+        AttemptResult::Answered(_) => Met::Executed,
+        AttemptResult::Refused(_) | AttemptResult::Unreachable => Met::Refused,
+        AttemptResult::Unknown(_) => Met::Lost,
+    }
+}

@@ -1,0 +1,546 @@
+//! The runtime of a simulated store: executes the effects that its core returns.
+//!
+//! Work that a thread would do in a node becomes an event with a random delay: the end of a sync, the
+//! work of an apply shard, a read, the arrival of a message. Anything can happen before it, such as a
+//! crash.
+//!
+//! Difference to a node: a node notifies a shard of a synced log only if the shard waits for it. Here the
+//! shard is always notified, and one that did not wait must have nothing to do.
+
+use std::time::Duration;
+
+use rand::Rng;
+use strata_proto::raft_serverpb::RaftMessage;
+use strata_raftstore::{
+    ApplyTask, LogBatch, LogWritten, Now, StoreCore, StoreEffect, StoreEvent, gather_log, write_log,
+};
+use strata_storage::{Durability, Engine, EngineError, MemEngine};
+
+use crate::checks::violation::Violation;
+use crate::cluster::counters::applied_indexes;
+use crate::cluster::guard::guarded;
+use crate::cluster::store::SimStore;
+use crate::cluster::{Cluster, Event, ProcessEvent};
+use crate::world::disk::Crash;
+use crate::world::network::Envelope;
+
+/// Longest time until a store drains its inbox.
+const STEP_DELAY_MAX: Duration = Duration::from_micros(300);
+/// Part of the text of every injected disk error.
+pub(crate) const INJECTED: &str = "injected failure";
+
+impl Cluster {
+    /// Puts an event into a store's inbox.
+    pub(crate) fn enqueue(&mut self, id: u64, event: StoreEvent) {
+        self.store_mut(id).inbox.push(event);
+        self.schedule_step(id);
+    }
+
+    pub(crate) fn schedule_step(&mut self, id: u64) {
+        let delay = self.draw_time((Duration::ZERO, STEP_DELAY_MAX));
+        let now = self.queue.now();
+        let store = self.store_mut(id);
+        // The last effect may have ended the store.
+        if store.step_scheduled || !store.is_up() {
+            return;
+        }
+        store.step_scheduled = true;
+        let stall = store.stalled_until.saturating_sub(now);
+        self.schedule(id, delay.max(stall), ProcessEvent::Step);
+    }
+
+    pub(crate) fn on_step(&mut self, id: u64) {
+        let now = self.queue.now();
+        let store = self.store_mut(id);
+        store.step_scheduled = false;
+        if store.stalled_until > now {
+            return self.schedule_step(id);
+        }
+        let mut events = std::mem::take(&mut store.inbox);
+        let ticked = events.iter().any(|e| matches!(e, StoreEvent::Tick));
+        if ticked {
+            let more = self.store_mut(id).due_ticks(now).saturating_sub(1);
+            events.extend((0..more).map(|_| StoreEvent::Tick));
+        }
+        let count = events.len() as u64;
+        let quiet = self.is_unneeded_sync(id, &events);
+        self.counters.quiet_syncs += u64::from(quiet);
+        self.observe_reads(id, &events);
+        let Some(effects) = self.step_core(id, |core, local| core.handle_all(local, events)) else {
+            self.given_up.clear();
+            return;
+        };
+        assert!(
+            !quiet || effects.is_empty(),
+            "store {id} did not wait for its log, and does this when it hears of it: {effects:?}"
+        );
+        self.trace
+            .note(now, "step", [id, count, effects.len() as u64, 0]);
+        self.carry_out(id, effects);
+        self.given_up.clear();
+        self.check_ranges(id);
+        if ticked {
+            self.check_deadlines(id, true);
+        }
+    }
+
+    /// True if the only event is a synced log batch for which no shard waits. A node would deliver it
+    /// together with the next event.
+    fn is_unneeded_sync(&self, id: u64, events: &[StoreEvent]) -> bool {
+        let [StoreEvent::LogPersisted { .. }] = events else {
+            return false;
+        };
+        let core = self.store(id).core.as_ref();
+        core.is_some_and(|core| core.shards().iter().all(|s| !s.waits_for_log()))
+    }
+
+    /// Executes effects in their order.
+    pub(crate) fn carry_out(&mut self, id: u64, effects: Vec<StoreEffect>) {
+        let life = self.store(id).life;
+        for effect in effects {
+            // A fault may have stopped the store halfway.
+            if !self.is_live(id, life) {
+                break;
+            }
+            match effect {
+                StoreEffect::Send {
+                    to_store_id,
+                    messages,
+                } => self.send(id, to_store_id, messages),
+                StoreEffect::WriteLog { shard, batch } => {
+                    self.store_mut(id).logs[shard].push(batch);
+                    self.maybe_write_log(id, shard);
+                }
+                StoreEffect::Apply(work) => {
+                    let lane = work.apply_shard;
+                    self.store_mut(id).applies[lane].waiting.push_back(work);
+                    self.maybe_start_apply(id, lane);
+                }
+                StoreEffect::WriteData(write) => {
+                    let lane = write.apply_shard;
+                    let before = self.store_mut(id).applies[lane].write.replace(write);
+                    assert!(
+                        before.is_none(),
+                        "store {id}: apply lane {lane} gets a batch while it writes {before:?}"
+                    );
+                    let delay = self.draw_time(self.store(id).disk.apply);
+                    self.schedule(id, delay, ProcessEvent::ApplyWrite { lane });
+                }
+                StoreEffect::Read(task) => {
+                    let delay = self.draw_time(self.store(id).disk.read);
+                    let task = Box::new(task);
+                    self.schedule(id, delay, ProcessEvent::Serve { task });
+                }
+                StoreEffect::FetchLog(fetch) => {
+                    let delay = self.draw_time(self.store(id).disk.read);
+                    let fetch = Box::new(fetch);
+                    self.schedule(id, delay, ProcessEvent::FetchLog { fetch });
+                }
+                StoreEffect::Reply { reply, result } => reply.deliver(result),
+                StoreEffect::Report(reports) => {
+                    let now = self.queue.now();
+                    self.trace
+                        .note(now, "report", [id, reports.len() as u64, 0, 0]);
+                    self.keep_reports(id, reports);
+                }
+                StoreEffect::ProposeSplit(request) => self.on_split_request(id, request),
+                StoreEffect::Job(job) => self.start_job(id, job),
+                StoreEffect::SendSnapshot {
+                    to_store_id,
+                    message,
+                } => self.send_snapshot(id, to_store_id, *message),
+                StoreEffect::Fatal(reason) => self.store_failed(id, reason),
+            }
+        }
+        self.empty_mailbox();
+        if self.is_live(id, life) {
+            self.check_deadlines(id, false);
+        }
+    }
+
+    /// Steps a store's core at the store's own time. `None` if it panicked, which ends the store.
+    pub(crate) fn step_core<T>(
+        &mut self,
+        id: u64,
+        act: impl FnOnce(&mut StoreCore<MemEngine>, Now) -> T,
+    ) -> Option<T> {
+        let now = self.queue.now();
+        let store = self.store_mut(id);
+        let local = store.clock.now(now);
+        let core = store.core.as_mut().expect("the store is live");
+        match guarded(|| act(core, local)) {
+            Ok(done) => Some(done),
+            Err(reason) => {
+                self.store_failed(id, reason);
+                None
+            }
+        }
+    }
+
+    /// Handles an error with which a store must not continue. After an injected disk error that is
+    /// correct: the process ends and restarts. Otherwise it is a violation.
+    pub(crate) fn store_failed(&mut self, store_id: u64, reason: String) {
+        if was_injected(&reason) {
+            return self.end_process(store_id, Crash::Kill);
+        }
+        self.checker
+            .report(Violation::StoreStopped { store_id, reason });
+        self.crash_store(store_id, Crash::Kill);
+    }
+
+    fn send(&mut self, from: u64, to: u64, messages: Vec<RaftMessage>) {
+        for message in &messages {
+            self.checker.on_send(message);
+            self.observe_message(from, message);
+        }
+        let now = self.queue.now();
+        let count = messages.len() as u64;
+        let together = self
+            .network
+            .common_arrival(now, (from, to), count, &mut self.rng);
+        if let Some(delay) = together {
+            for message in &messages {
+                self.note_send(from, to, message, 1);
+            }
+            self.queue.push(delay, Event::Deliver { to, messages });
+            return;
+        }
+        for message in messages {
+            let envelope = Envelope {
+                from,
+                to,
+                message: &message,
+            };
+            let deliveries = self.network.deliveries(now, &envelope, &mut self.rng);
+            self.note_send(from, to, &message, deliveries.len() as u64);
+            for delay in deliveries {
+                let messages = vec![message.clone()];
+                self.queue.push(delay, Event::Deliver { to, messages });
+            }
+        }
+    }
+
+    fn note_send(&mut self, from: u64, to: u64, message: &RaftMessage, copies: u64) {
+        let now = self.queue.now();
+        let inner = message.message.as_ref();
+        let summary = inner.map_or(0, |m| {
+            (m.msg_type as u64) << 56 ^ m.term << 40 ^ m.index << 16 ^ m.entries.len() as u64
+        });
+        let place = from << 32 | to;
+        self.trace
+            .note(now, "send", [place, message.region_id, summary, copies]);
+    }
+
+    /// Starts to write the waiting batches of an idle log lane. Their changes reach the engine when the
+    /// write ends; after a crash, perhaps a part of them.
+    fn maybe_write_log(&mut self, id: u64, lane: usize) {
+        let store = self.store_mut(id);
+        if store.logs[lane].writing.is_some() {
+            return;
+        }
+        let Some(batch) = gather_log(&mut store.logs[lane].waiting) else {
+            return;
+        };
+        let (sync, disk) = (batch.sync, store.disk);
+        store.logs[lane].writing = Some(batch);
+        let delay = if sync {
+            self.draw_time(disk.sync)
+        } else {
+            Duration::ZERO
+        };
+        self.schedule(id, delay, ProcessEvent::LogDone { lane });
+    }
+
+    pub(crate) fn on_log_done(&mut self, id: u64, lane: usize) {
+        let now = self.queue.now();
+        let lying = self.planted.disks_lie();
+        let store = self.store_mut(id);
+        let life = store.life;
+        let batch = store.logs[lane].writing.take();
+        let batch = batch.expect("a batch is being written");
+        let written = match lying {
+            true => write_unsynced(&store.engines.raft, batch),
+            false => write_log(&store.engines.raft, batch),
+        };
+        let LogWritten {
+            number,
+            synced,
+            messages,
+        } = match written {
+            Ok(written) => written,
+            Err(error) => return self.engine_failed(id, &error),
+        };
+        let place = [id, lane as u64, number, u64::from(synced)];
+        self.trace.note(now, "persisted", place);
+        for (to_store_id, messages) in messages {
+            self.send(id, to_store_id, messages);
+        }
+        // Sending may have ended the store.
+        if !self.is_live(id, life) {
+            return;
+        }
+        self.enqueue(
+            id,
+            StoreEvent::LogPersisted {
+                shard: lane,
+                number,
+            },
+        );
+        self.maybe_write_log(id, lane);
+    }
+
+    fn maybe_start_apply(&mut self, id: u64, lane: usize) {
+        let delay = self.draw_time(self.store(id).disk.apply);
+        let state = &mut self.store_mut(id).applies[lane];
+        if state.busy || state.waiting.is_empty() {
+            return;
+        }
+        state.busy = true;
+        self.schedule(id, delay, ProcessEvent::ApplyStart { lane });
+    }
+
+    pub(crate) fn on_apply_start(&mut self, id: u64, lane: usize) {
+        let now = self.queue.now();
+        let store = self
+            .stores
+            .get_mut(&id)
+            .unwrap_or_else(|| panic!("no store {id}"));
+        let life = store.life;
+        let mut work = store.applies[lane]
+            .waiting
+            .pop_front()
+            .expect("work is waiting");
+        let term_of = |region_id| store.entry(region_id).map(|entry| entry.view.term());
+        self.checker.on_apply((id, life), &work, term_of);
+        let skipped = self.planted.change_work(id, &mut work);
+        let entries = |task: &ApplyTask| match task {
+            ApplyTask::Entries(task) => task.entries.len(),
+            _ => 0,
+        };
+        let entries: usize = work.tasks.iter().map(entries).sum();
+        // In a node the shard's own task applies small work, unless an apply thread is busy for it.
+        let quick = self.rng.random_bool(0.5);
+        let event = match quick {
+            true => StoreEvent::ApplyQuick(work),
+            false => StoreEvent::Apply(work),
+        };
+        let stepped = self.step_core(id, |core, local| core.handle(local, event));
+        let Some(effects) = stepped else {
+            return;
+        };
+        self.trace.note(
+            now,
+            "apply",
+            [id, lane as u64, entries as u64, u64::from(skipped)],
+        );
+        self.carry_out(id, effects);
+        if quick {
+            self.write_at_once(id, life, lane);
+        }
+    }
+
+    /// Writes the batch of an apply shard at once if the engine can take it without waiting.
+    fn write_at_once(&mut self, id: u64, life: u64, lane: usize) {
+        if !self.is_live(id, life) {
+            return;
+        }
+        let store = self.store_mut(id);
+        let Some(write) = &store.applies[lane].write else {
+            return;
+        };
+        match write.write_at_once(&store.engines.kv) {
+            Ok(true) => self.data_written(id, lane),
+            // Its `ApplyWrite` event writes it, as a thread would.
+            Ok(false) => {}
+            Err(error) => self.engine_failed(id, &error),
+        }
+    }
+
+    pub(crate) fn on_apply_write(&mut self, id: u64, lane: usize) {
+        let planted = self.planted;
+        let store = self.store_mut(id);
+        let Some(write) = &store.applies[lane].write else {
+            // It was written at once.
+            return;
+        };
+        let durability = planted.durability(write);
+        if let Err(error) = store.engines.kv.write(write.batch(), durability) {
+            return self.engine_failed(id, &error);
+        }
+        self.data_written(id, lane);
+    }
+
+    fn data_written(&mut self, id: u64, lane: usize) {
+        let store = self.store_mut(id);
+        let write = store.applies[lane].write.take();
+        let write = write.expect("a batch is written");
+        // The rest of this work comes before other work.
+        store.applies[lane].busy = write.has_rest();
+        self.observe_apply(id, write.batch());
+        self.enqueue(id, StoreEvent::DataWritten(write));
+        self.maybe_start_apply(id, lane);
+    }
+
+    /// A write to an engine failed: the process ends (rule `failed-write-ends-the-process`).
+    pub(crate) fn engine_failed(&mut self, id: u64, error: &EngineError) {
+        assert!(
+            error.is_fatal(),
+            "store {id}: a write failed in an unknown way: {error}"
+        );
+        self.end_process(id, Crash::Power);
+    }
+
+    fn end_process(&mut self, id: u64, crash: Crash) {
+        let now = self.queue.now();
+        self.trace.note(now, "engine failed", [id, 0, 0, 0]);
+        self.crash_store(id, crash);
+        let delay = Duration::from_millis(self.rng.random_range(50..800));
+        self.schedule_restart(id, delay);
+    }
+
+    /// Crashes a store.
+    ///
+    /// # Panics
+    /// If the store is down.
+    pub fn crash_store(&mut self, id: u64, crash: Crash) {
+        let now = self.queue.now();
+        let mut store = self
+            .stores
+            .remove(&id)
+            .unwrap_or_else(|| panic!("no store {id}"));
+        assert!(store.is_up(), "store {id} crashes while it is down");
+        let mut shown = Vec::new();
+        if let Some(core) = &store.core {
+            let directory = core.directory().load();
+            self.checker.on_end(id, &directory, &store.engines);
+            self.counters.add_metrics(&core.metrics().snapshot());
+            let installing = directory.iter().any(|entry| entry.view.is_installing());
+            self.counters.crash_while_installing += u64::from(installing);
+            shown = applied_indexes(&directory);
+        }
+        // Batches that were being written are unsynced: a power cut may leave a part of them.
+        let writing = store.logs.iter_mut().filter_map(|lane| lane.writing.take());
+        for batch in writing {
+            // This fails if a failed write is the reason for the crash.
+            let _ = write_unsynced(&store.engines.raft, batch);
+        }
+        let engines = crate::world::disk::after_crash(
+            &store.engines,
+            crash,
+            self.planted.disks_lie(),
+            &mut self.rng,
+        );
+        let files = match crash {
+            Crash::Kill => store.files.kill(),
+            Crash::Power => store.files.crash(&mut self.rng),
+        };
+        // Requests still arrive and find the store down. All other held events are dropped with the process.
+        for event in std::mem::take(&mut store.held) {
+            if matches!(event, Event::Request { .. }) {
+                self.queue.push(Duration::ZERO, event);
+            }
+        }
+        store.stop();
+        store.engines = engines;
+        store.files = files;
+        self.observe_crash(id, &store.engines);
+        if crash == Crash::Power {
+            self.counters.add_crash(&store.engines, &shown);
+        }
+        self.trace
+            .note(now, "crash", [id, store.life, crash as u64, 0]);
+        self.stores.insert(id, store);
+        self.break_streams_of(id);
+        self.fail_calls_of(id);
+    }
+
+    /// Pauses a store's process for a time, as when its virtual machine is stopped.
+    pub fn pause_store(&mut self, id: u64, length: Duration) {
+        let until = self.queue.now() + length;
+        let store: &mut SimStore = self.store_mut(id);
+        if !store.is_up() {
+            return;
+        }
+        store.paused_until = store.paused_until.max(until);
+        let life = store.life;
+        self.last_pause_ends = self.last_pause_ends.max(until);
+        self.queue.push(length, Event::Resume { store: id, life });
+    }
+
+    /// Stalls a store's Raft shards for a time, while its other threads run.
+    pub fn stall_shards(&mut self, id: u64, length: Duration) {
+        let until = self.queue.now() + length;
+        let store = self.store_mut(id);
+        store.stalled_until = store.stalled_until.max(until);
+    }
+
+    /// Ends a pause: the process handles the events that were held back.
+    pub(crate) fn on_resume(&mut self, id: u64, life: u64) {
+        let now = self.queue.now();
+        let store = self.store_mut(id);
+        if store.life == life && store.paused_until <= now {
+            for event in std::mem::take(&mut store.held) {
+                self.queue.push(Duration::ZERO, event);
+            }
+        }
+    }
+
+    /// The store whose process handles an event, if one does.
+    fn handled_by(&self, event: &Event) -> Option<u64> {
+        match event {
+            Event::Deliver { to, .. } => Some(*to),
+            Event::Process { store, .. } => Some(*store),
+            Event::Request { call } => self.store_of_call(*call),
+            Event::SnapshotFrame { stream, .. } => self.stream_ends(*stream).map(|(_, to)| to),
+            Event::SnapshotReply { stream, .. } => self.stream_ends(*stream).map(|(from, _)| from),
+            Event::Answer { .. }
+            | Event::Client { .. }
+            | Event::AnswerTimeout { .. }
+            | Event::Cancel { .. }
+            | Event::Restart { .. }
+            | Event::Resume { .. }
+            | Event::Repair { .. }
+            | Event::PowerCut { .. }
+            | Event::StreamBroken { .. }
+            | Event::Strike { .. }
+            | Event::FaultStep { .. }
+            | Event::Scheduler
+            | Event::Faults { .. } => None,
+        }
+    }
+
+    /// Holds an event back if its process is paused; otherwise returns it.
+    pub(crate) fn hold_if_paused(&mut self, event: Event) -> Option<Event> {
+        let now = self.queue.now();
+        if self.last_pause_ends <= now {
+            return Some(event);
+        }
+        let Some(id) = self.handled_by(&event) else {
+            return Some(event);
+        };
+        match self.stores.get_mut(&id) {
+            Some(store) if store.paused_until > now => {
+                store.held.push(event);
+                None
+            }
+            _ => Some(event),
+        }
+    }
+}
+
+/// Writes a batch without a sync, as a disk does that lies about syncs.
+fn write_unsynced(raft: &MemEngine, batch: LogBatch) -> Result<LogWritten, EngineError> {
+    raft.write(&batch.batch, Durability::Unsynced)?;
+    Ok(LogWritten {
+        number: batch.number,
+        synced: batch.sync,
+        messages: batch.after_sync,
+    })
+}
+
+/// True if a store stopped because of an injected disk error. False if it takes the error for damaged
+/// data, which is a violation.
+pub(crate) fn was_injected(reason: &str) -> bool {
+    let wrong = ["corrupt", "damaged"];
+    reason.contains(INJECTED) && !wrong.iter().any(|word| reason.contains(word))
+}

@@ -1,0 +1,580 @@
+//! A whole cluster in one thread, driven by one seed.
+//!
+//! A discrete event simulation: one queue holds all future events, such as arriving messages, ticks,
+//! finished writes, requests and answers. The cluster takes the next event, lets its store or client
+//! handle it, and schedules the events that follow, each after a random delay. The stores run the
+//! production core ([`strata_raftstore::StoreCore`]); the cluster is their runtime.
+//!
+//! Elsewhere: effects of stores (`effects`), requests (`calls`), faults (`faults`), final checks
+//! (`checks`).
+//!
+//! Invariant: only the seed, the options and the calls of the test decide what happens.
+
+pub(crate) mod counters;
+pub(crate) mod effects;
+pub(crate) mod guard;
+pub(crate) mod options;
+pub(crate) mod scheduler;
+pub(crate) mod snapshots;
+pub(crate) mod store;
+pub(crate) mod system;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::SeedableRng;
+use rand_chacha::ChaCha8Rng;
+use strata_proto::metapb::Region;
+use strata_proto::raft_serverpb::RaftMessage;
+use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};
+use strata_raftstore::{
+    Answer, ClusterLevel, DirectoryEntry, Error, KNOWN_LEVEL, ReadTask, SYSTEM_REGION_ID,
+    StoreEvent, StoreOptions, SystemStateMachine,
+};
+use strata_storage::bootstrap::{ClusterSpec, FIRST_ALLOCATED_ID, write_bootstrap};
+use strata_storage::{Cf, EngineError, Engines, Fault, MemEngine, ReadView};
+
+use crate::checks::commits::Commits;
+use crate::checks::freshness::Freshness;
+use crate::checks::leases::LedTerms;
+use crate::checks::online::OnlineChecker;
+use crate::checks::promises::Promises;
+use crate::checks::replicas::replica_checksum;
+use crate::checks::violation::Violation;
+use crate::clients::calls::{Call, PendingWrite};
+use crate::clients::client::{Client, ClientId};
+use crate::cluster::counters::Counters;
+use crate::cluster::options::ClusterOptions;
+use crate::cluster::scheduler::Scheduler;
+use crate::cluster::snapshots::SnapshotStream;
+use crate::cluster::store::SimStore;
+use crate::cluster::system::SystemMachine;
+use crate::faults::combined::FaultStep;
+use crate::faults::kind::Strike;
+use crate::faults::{Armed, Repair};
+use crate::history::History;
+use crate::planted::Planted;
+use crate::world::clock::StoreClock;
+use crate::world::network::{Network, between};
+use crate::world::queue::EventQueue;
+use crate::world::trace::Trace;
+
+/// How often [`Cluster::run_until`] checks its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Ticks of all stores from one comparison of a region's replicas to the next: about three comparisons
+/// a second with five stores.
+const TICKS_BETWEEN_CHECKSUMS: u64 = 32;
+
+/// First id of regions and peers that are created during the run; higher than all of the layout.
+const FIRST_NEW_ID: u64 = 2_000_000;
+const _: () = assert!(FIRST_NEW_ID >= FIRST_ALLOCATED_ID);
+
+/// An event in the queue.
+pub(crate) enum Event {
+    /// Raft messages arrive.
+    Deliver { to: u64, messages: Vec<RaftMessage> },
+    /// A store's process continues its own work, unless it has ended.
+    Process {
+        store: u64,
+        life: u64,
+        event: ProcessEvent,
+    },
+    /// A request arrives at its store.
+    Request { call: u64 },
+    /// An answer arrives at its client.
+    Answer {
+        call: u64,
+        result: Box<Result<Answer, Error>>,
+    },
+    /// A client starts its next attempt.
+    Client { client: ClientId },
+    /// A client stops waiting for an answer.
+    AnswerTimeout { call: u64 },
+    /// A client cancels a request.
+    Cancel { call: u64 },
+    /// A store restarts, unless it already has.
+    Restart { store: u64, life: u64 },
+    /// A frame of a snapshot arrives at its receiver.
+    SnapshotFrame {
+        stream: u64,
+        frame: Box<SnapshotFrame>,
+    },
+    /// A receiver's answer arrives at its sender.
+    SnapshotReply {
+        stream: u64,
+        reply: Box<SnapshotReply>,
+    },
+    /// Both ends notice that a snapshot stream is broken.
+    StreamBroken { stream: u64 },
+    /// A paused process resumes.
+    Resume { store: u64, life: u64 },
+    /// A fault of a plan is repaired.
+    Repair { repair: Box<Repair> },
+    /// A store loses power, if it is still in that life.
+    PowerCut { store: u64, life: u64 },
+    /// A fault of a plan strikes.
+    Strike { strike: Strike },
+    /// One step of a combined fault.
+    FaultStep { step: FaultStep },
+    /// A random fault of [`Faults`](crate::Faults) strikes.
+    Faults { round: u64 },
+    /// All nodes do the scheduler's work.
+    Scheduler,
+}
+
+/// Work that a store's process has scheduled for itself. It is held back while the process is paused,
+/// and dropped when the process ends.
+pub(crate) enum ProcessEvent {
+    /// The tick interval has passed.
+    Tick,
+    /// The store drains its inbox.
+    Step,
+    /// The batch that a log lane writes is on disk.
+    LogDone { lane: usize },
+    /// An apply lane starts its next work.
+    ApplyStart { lane: usize },
+    /// An apply lane writes its batch to the kv engine.
+    ApplyWrite { lane: usize },
+    /// A reader serves a read.
+    Serve { task: Box<ReadTask> },
+    /// A reader reads log entries.
+    FetchLog {
+        fetch: Box<strata_storage::LogFetch>,
+    },
+    /// The region worker does a piece of work, if no later one was scheduled.
+    RegionWork { number: u64 },
+    /// The log gc worker does a piece of work.
+    LogGcWork { may_wait: bool },
+    /// A leader learns that the stream for its snapshot could not be opened.
+    SnapshotNotSent { region_id: u64, to_peer_id: u64 },
+}
+
+/// Results that stores have delivered and the cluster has not yet sent to clients, by call.
+pub(crate) type Mailbox = Arc<Mutex<Vec<(u64, Result<Answer, Error>)>>>;
+
+/// A simulated cluster.
+pub struct Cluster {
+    /// Its options. Faults change some of them during the run.
+    pub options: ClusterOptions,
+    /// The network between its stores.
+    pub network: Network,
+    /// Operations of its clients, with their outcomes.
+    pub history: History,
+    /// Checks the run, and collects violations.
+    pub checker: OnlineChecker,
+    pub(crate) promises: Promises,
+    pub(crate) commits: Commits,
+    /// By store and region: last synced index of a log that was lost with the store's folder.
+    pub(crate) lost_logs: BTreeMap<(u64, u64), u64>,
+    /// By call: writes that have arrived and were not proposed at the last check.
+    pub(crate) pending_writes: BTreeMap<u64, PendingWrite>,
+    pub(crate) led_terms: LedTerms,
+    pub(crate) freshness: Freshness,
+    /// During a store's step: regions whose data it had given up before the step, so that it must not
+    /// serve reads from them.
+    pub(crate) given_up: BTreeSet<u64>,
+    /// The events so far.
+    pub trace: Trace,
+    pub(crate) queue: EventQueue<Event>,
+    pub(crate) rng: ChaCha8Rng,
+    pub(crate) stores: BTreeMap<u64, SimStore>,
+    /// The regions at the start.
+    pub(crate) layout: Vec<Region>,
+    /// The regions with their present ranges. Their members are those at their creation.
+    pub(crate) regions: Vec<Region>,
+    /// The last key of every group of keys that clients use.
+    pub(crate) group_ends: BTreeSet<Bytes>,
+    /// Until when ranges are checked after a split.
+    pub(crate) check_ranges_until: Duration,
+    pub(crate) system: Arc<dyn SystemStateMachine>,
+    pub(crate) scheduler: Scheduler,
+    pub(crate) mailbox: Mailbox,
+    pub(crate) calls: BTreeMap<u64, Call>,
+    /// Calls that a running store has received and not answered, with that store.
+    pub(crate) unanswered: BTreeMap<u64, u64>,
+    pub(crate) next_call: u64,
+    /// Open snapshot streams.
+    pub(crate) streams: BTreeMap<u64, SnapshotStream>,
+    pub(crate) next_stream: u64,
+    /// Number of finished snapshot installs.
+    pub(crate) installed: u64,
+    /// Number of ticks of all stores.
+    ticks: u64,
+    /// Number of deletions of compacted entries.
+    pub(crate) compacted: u64,
+    pub(crate) clients: BTreeMap<ClientId, Client>,
+    /// All keys that clients write and the history records.
+    pub(crate) history_keys: BTreeSet<Bytes>,
+    pub(crate) faults: Option<crate::faults::Faults>,
+    /// True time at which the last pause of a process ends.
+    pub(crate) last_pause_ends: Duration,
+    /// True once faults are over: later faults and repairs of a plan are ignored.
+    pub(crate) healed: bool,
+    /// Faults that strike when a snapshot is sent or installed.
+    pub(crate) armed: Armed,
+    /// Counts the rare situations that the run has reached.
+    pub(crate) counters: Counters,
+    /// The next id of a region or peer. It rises, since of two peers of a region on one store the later
+    /// one must have the higher id.
+    pub(crate) next_id: u64,
+    /// Planted faults.
+    pub planted: Planted,
+}
+
+impl Cluster {
+    /// A cluster with new stores, all started and admitted.
+    ///
+    /// # Panics
+    /// If the numbers of stores, regions and replicas do not fit together.
+    #[must_use]
+    pub fn new(options: ClusterOptions) -> Self {
+        let stores: Vec<u64> = (1..=options.stores).collect();
+        let spec = options.spec();
+        let layout = spec.layout();
+        assert_eq!(
+            layout[0].id, SYSTEM_REGION_ID,
+            "the first region of the layout, and the system region"
+        );
+        let mut cluster = Cluster {
+            network: Network::new(options.weather),
+            history: History::new(),
+            checker: OnlineChecker::default(),
+            promises: Promises::default(),
+            commits: Commits::default(),
+            lost_logs: BTreeMap::new(),
+            pending_writes: BTreeMap::new(),
+            led_terms: LedTerms::default(),
+            freshness: Freshness::default(),
+            given_up: BTreeSet::new(),
+            trace: Trace::new(),
+            queue: EventQueue::new(),
+            rng: ChaCha8Rng::seed_from_u64(options.seed),
+            stores: BTreeMap::new(),
+            regions: layout.clone(),
+            group_ends: BTreeSet::new(),
+            check_ranges_until: Duration::ZERO,
+            system: Arc::new(SystemMachine::new(layout.clone())),
+            layout,
+            scheduler: Scheduler::default(),
+            mailbox: Mailbox::default(),
+            calls: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
+            next_call: 1,
+            streams: BTreeMap::new(),
+            next_stream: 1,
+            installed: 0,
+            ticks: 0,
+            compacted: 0,
+            clients: BTreeMap::new(),
+            history_keys: BTreeSet::new(),
+            faults: None,
+            last_pause_ends: Duration::ZERO,
+            healed: false,
+            armed: Armed::default(),
+            counters: Counters::default(),
+            next_id: FIRST_NEW_ID,
+            planted: Planted::default(),
+            options,
+        };
+        for id in stores {
+            cluster.add_store(&spec, id);
+            cluster.start_store(id);
+        }
+        if cluster.options.scheduler {
+            cluster.queue.push(Duration::ZERO, Event::Scheduler);
+        }
+        cluster
+    }
+
+    pub(crate) fn add_store(&mut self, spec: &ClusterSpec, id: u64) {
+        let engines = self.new_engines(spec, id, id);
+        let start = self.draw_time((Duration::from_secs(1), Duration::from_secs(9_000)));
+        let spread = self.options.wall_spread_ms;
+        let offset = rand::Rng::random_range(&mut self.rng, -spread / 2..=spread / 2);
+        let store_options = StoreOptions {
+            seed: self.options.seed.wrapping_mul(31).wrapping_add(id),
+            cluster_level: ClusterLevel::new(KNOWN_LEVEL),
+            ..self.options.store.clone()
+        };
+        let clock = StoreClock::new(start, offset);
+        let store = SimStore::new(store_options, engines, clock, self.options.disk);
+        self.stores.insert(id, store);
+    }
+
+    pub(crate) fn new_engines(
+        &self,
+        spec: &ClusterSpec,
+        id: u64,
+        incarnation: u64,
+    ) -> Engines<MemEngine> {
+        let engines = MemEngine::new_pair();
+        write_bootstrap(&engines, &spec.ident(id, incarnation), &self.layout)
+            .unwrap_or_else(|error| panic!("bootstrap of store {id}: {error}"));
+        engines
+    }
+
+    /// True time since the cluster was made.
+    #[must_use]
+    pub fn now(&self) -> Duration {
+        self.queue.now()
+    }
+
+    /// Ids of all stores.
+    #[must_use]
+    pub fn store_ids(&self) -> Vec<u64> {
+        self.stores.keys().copied().collect()
+    }
+
+    /// A store.
+    ///
+    /// # Panics
+    /// If there is no such store.
+    #[must_use]
+    pub fn store(&self, id: u64) -> &SimStore {
+        self.stores
+            .get(&id)
+            .unwrap_or_else(|| panic!("there is no store {id}"))
+    }
+
+    /// A store, to change its clock or disk.
+    ///
+    /// # Panics
+    /// If there is no such store.
+    pub fn store_mut(&mut self, id: u64) -> &mut SimStore {
+        self.stores
+            .get_mut(&id)
+            .unwrap_or_else(|| panic!("there is no store {id}"))
+    }
+
+    /// All regions, the system region first.
+    #[must_use]
+    pub fn regions(&self) -> &[Region] {
+        &self.regions
+    }
+
+    /// A region as its leader has it; without a leader, as it was at its creation.
+    #[must_use]
+    pub fn present_region(&self, region_id: u64) -> Arc<Region> {
+        match self.leader_entry(region_id) {
+            Some(entry) => entry.region.clone(),
+            None => {
+                let region = self.regions.iter().find(|region| region.id == region_id);
+                Arc::new(region.expect("a region that was shown").clone())
+            }
+        }
+    }
+
+    /// All regions as their leaders have them, without peers on wiped stores.
+    #[must_use]
+    pub fn present_regions(&self) -> Vec<Region> {
+        let present = |region: &Region| {
+            let mut region = (*self.present_region(region.id)).clone();
+            region.peers.retain(|peer| !self.store(peer.store_id).wiped);
+            region
+        };
+        self.regions.iter().map(present).collect()
+    }
+
+    /// The user region that holds a key.
+    ///
+    /// # Panics
+    /// If no region holds it.
+    #[must_use]
+    pub fn region_of(&self, key: &[u8]) -> &Region {
+        self.regions[1..]
+            .iter()
+            .find(|region| crate::clients::operation::region_holds(self.options.space, region, key))
+            .unwrap_or_else(|| panic!("no region holds {:?}", Bytes::copy_from_slice(key)))
+    }
+
+    /// Lets time pass.
+    pub fn run_for(&mut self, length: Duration) {
+        let until = self.queue.now() + length;
+        while let Some(event) = self.queue.pop_until(until) {
+            self.on_event(event);
+        }
+    }
+
+    /// Lets time pass until `condition` holds; false if it did not within `limit`.
+    pub fn run_until(
+        &mut self,
+        limit: Duration,
+        mut condition: impl FnMut(&Cluster) -> bool,
+    ) -> bool {
+        let end = self.queue.now() + limit;
+        while !condition(self) {
+            if self.queue.now() >= end {
+                return false;
+            }
+            self.run_for(POLL_INTERVAL);
+        }
+        true
+    }
+
+    /// The store whose peer claims to lead a region, in the highest term if there are several.
+    #[must_use]
+    pub fn leader_of(&self, region_id: u64) -> Option<u64> {
+        let leading = self.stores.iter().filter_map(|(id, store)| {
+            let entry = store.entry(region_id).filter(|entry| entry.leads())?;
+            Some((entry.view.term(), *id))
+        });
+        leading.max().map(|(_, id)| id)
+    }
+
+    /// The region's directory entry on the store that leads it.
+    pub(crate) fn leader_entry(&self, region_id: u64) -> Option<Arc<DirectoryEntry>> {
+        self.store(self.leader_of(region_id)?).entry(region_id)
+    }
+
+    /// Last index of a region's log on a store, 0 where the store is down.
+    #[must_use]
+    pub fn last_index(&self, store: u64, region_id: u64) -> u64 {
+        let entry = self.store(store).entry(region_id);
+        entry.map_or(0, |entry| entry.view.numbers().last)
+    }
+
+    fn on_event(&mut self, event: Event) {
+        let Some(event) = self.hold_if_paused(event) else {
+            return;
+        };
+        match event {
+            Event::Deliver { to, messages } => self.on_deliver(to, messages),
+            Event::Process { store, life, event } => {
+                if self.is_live(store, life) {
+                    self.on_process_event(store, event);
+                }
+            }
+            Event::Request { call } => self.on_request(call),
+            Event::Answer { call, result } => self.on_answer(call, *result),
+            Event::Client { client } => self.on_client(client),
+            Event::AnswerTimeout { call } => self.on_answer_timeout(call),
+            Event::Cancel { call } => self.on_cancel(call),
+            Event::Restart { store, life } => {
+                if self.store(store).life == life && !self.store(store).is_up() {
+                    self.start_store(store);
+                }
+            }
+            Event::SnapshotFrame { stream, frame } => self.on_snapshot_frame(stream, *frame),
+            Event::SnapshotReply { stream, reply } => self.on_snapshot_reply(stream, *reply),
+            Event::StreamBroken { stream } => self.break_stream(stream),
+            Event::Resume { store, life } => self.on_resume(store, life),
+            Event::PowerCut { store, life } => self.on_power_cut(store, life),
+            Event::Repair { repair } => self.on_repair(*repair),
+            Event::Strike { strike } => self.on_strike(strike),
+            Event::Faults { round } => self.on_faults(round),
+            Event::FaultStep { step } => self.on_fault_step(step),
+            Event::Scheduler => self.on_scheduler(),
+        }
+    }
+
+    fn on_process_event(&mut self, store: u64, event: ProcessEvent) {
+        match event {
+            ProcessEvent::Tick => self.on_tick(store),
+            ProcessEvent::Step => self.on_step(store),
+            ProcessEvent::LogDone { lane } => self.on_log_done(store, lane),
+            ProcessEvent::ApplyStart { lane } => self.on_apply_start(store, lane),
+            ProcessEvent::ApplyWrite { lane } => self.on_apply_write(store, lane),
+            ProcessEvent::Serve { mut task } => {
+                self.planted.change_read(&mut task);
+                self.enqueue(store, StoreEvent::Serve(*task));
+            }
+            ProcessEvent::FetchLog { fetch } => {
+                let log = fetch.run(&self.store(store).engines.raft);
+                self.enqueue(store, StoreEvent::LogFetched(Box::new(log)));
+            }
+            ProcessEvent::RegionWork { number } => self.on_region_work(store, number),
+            ProcessEvent::LogGcWork { may_wait } => self.on_log_gc_work(store, may_wait),
+            ProcessEvent::SnapshotNotSent {
+                region_id,
+                to_peer_id,
+            } => self.answer_snapshot(store, region_id, to_peer_id, false),
+        }
+    }
+
+    /// A random length of time within bounds, both inclusive.
+    pub(crate) fn draw_time(&mut self, bounds: (Duration, Duration)) -> Duration {
+        between(&mut self.rng, bounds)
+    }
+
+    /// Schedules work of a store's running process.
+    pub(crate) fn schedule(&mut self, store: u64, delay: Duration, event: ProcessEvent) {
+        let life = self.store(store).life;
+        assert!(
+            self.store(store).is_up(),
+            "store {store} schedules work in life {life}, when it is down"
+        );
+        let event = Event::Process { store, life, event };
+        self.queue.push(delay, event);
+    }
+
+    pub(crate) fn is_live(&self, store: u64, life: u64) -> bool {
+        let store = self.store(store);
+        store.life == life && store.is_up()
+    }
+
+    /// Delivers an old or forged message to a store.
+    pub fn inject(&mut self, to: u64, message: RaftMessage) {
+        let messages = vec![message];
+        self.queue
+            .push(Duration::ZERO, Event::Deliver { to, messages });
+    }
+
+    fn on_deliver(&mut self, to: u64, messages: Vec<RaftMessage>) {
+        // A forged message may have named a store that does not exist as its sender.
+        let Some(store) = self.stores.get_mut(&to) else {
+            return;
+        };
+        if store.is_up() {
+            let events = messages.into_iter().map(StoreEvent::Message);
+            store.inbox.extend(events);
+            self.schedule_step(to);
+        }
+    }
+
+    fn on_tick(&mut self, store: u64) {
+        // Missed ticks are dropped: one in the inbox is enough.
+        let waiting = self
+            .store(store)
+            .inbox
+            .iter()
+            .any(|e| matches!(e, StoreEvent::Tick));
+        if !waiting {
+            self.enqueue(store, StoreEvent::Tick);
+        }
+        self.schedule_tick(store);
+        self.ticks += 1;
+        if self.ticks.is_multiple_of(TICKS_BETWEEN_CHECKSUMS) {
+            self.compare_replicas();
+        }
+    }
+
+    /// Compares the checksums of one region's replicas, a different region each time.
+    fn compare_replicas(&mut self) {
+        let next = (self.ticks / TICKS_BETWEEN_CHECKSUMS) as usize % self.regions.len();
+        let region = &self.regions[next];
+        for (id, store) in &self.stores {
+            if let Err(EngineError::ReadFailed { .. }) = store.engines.kv.get(Cf::Raft, b"") {
+                // This read has met a fault that was meant for the store: set it again.
+                store.engines.kv.fail_next(Fault::Read);
+                continue;
+            }
+            match replica_checksum(region, &store.engines) {
+                Ok(Some((index, sum))) => self.checker.on_checksum(region.id, *id, index, sum),
+                Ok(None) => {}
+                Err(reason) => self.checker.report(Violation::StoreStopped {
+                    store_id: *id,
+                    reason,
+                }),
+            }
+        }
+    }
+
+    pub(crate) fn schedule_tick(&mut self, id: u64) {
+        let store = self.store(id);
+        let delay = store.clock.true_length(store.options.tick_interval);
+        self.schedule(id, delay, ProcessEvent::Tick);
+    }
+}

@@ -1,0 +1,347 @@
+//! The scheduler of a simulated cluster. The production code decides; this module is its runtime.
+//!
+//! Lead    A store that leads region 1 reads its records and keeps a [`Lead`] for the term.
+//! Report  Each store runs an [`Agent`], which reports to that leader and executes its steps.
+//! Write   Updates of the lead are replicated by writes to region 1. Their outcome may stay unknown.
+//! Check   At all times every key has a region in the directory. At the end the directory holds each region
+//!         as the region's leader has it.
+//!
+//! All nodes do this at regular intervals, and anything can happen in between. Reports need links that are
+//! not cut, and arrive at once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strata_proto::metapb::{Region, Store};
+use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::stratapb::{ClusterDecisions, RegionReports, RegionReportsReply, StoreCondition};
+use strata_raftstore::{Answer, KNOWN_LEVEL, RequestBody, SYSTEM_REGION_ID, StoreEvent};
+use strata_scheduler::{
+    Action, Agent, Directory, Lead, SystemState, Update, read_response, set_level,
+};
+
+use crate::checks::violation::Violation;
+use crate::clients::calls::{CallId, CallOptions};
+use crate::clients::client::AttemptResult;
+use crate::cluster::{Cluster, Event};
+use crate::faults::store_changes::StoreChange;
+
+/// Time from one round of this work to the next; nodes check as often who leads region 1.
+const INTERVAL: Duration = Duration::from_millis(50);
+/// The setting `scheduler.store-down-time`, in intervals between reports.
+const DOWN_REPORTS: u32 = 3;
+
+/// The scheduler's soft state on all nodes.
+#[derive(Default)]
+pub(crate) struct Scheduler {
+    leading: BTreeMap<u64, Leading>,
+    /// With the life of their store.
+    agents: BTreeMap<u64, (u64, Agent)>,
+    /// Requests that the scheduler has neither finished nor refused.
+    pub(crate) changes: Vec<StoreChange>,
+}
+
+/// A store that leads region 1.
+struct Leading {
+    life: u64,
+    term: u64,
+    /// `None` while the records are being read.
+    lead: Option<Lead>,
+    /// Pending calls to region 1: the first read, which has no update, and writes.
+    calls: Vec<(CallId, Option<Update>)>,
+}
+
+impl Cluster {
+    /// Keeps a store's reports for the scheduler.
+    pub(crate) fn keep_reports(&mut self, id: u64, reports: Vec<RegionHeartbeatRequest>) {
+        if !self.options.scheduler {
+            return;
+        }
+        self.agent_of(id).on_reports(reports);
+    }
+
+    fn agent_of(&mut self, id: u64) -> &mut Agent {
+        let life = self.store(id).life;
+        let (of_life, agent) = self.scheduler.agents.entry(id).or_default();
+        if std::mem::replace(of_life, life) != life {
+            *agent = Agent::default();
+        }
+        agent
+    }
+
+    /// The scheduler on the store that leads region 1, with that store's clock.
+    pub(crate) fn lead(&self) -> Option<(&Lead, Duration)> {
+        let id = self.leader_of(SYSTEM_REGION_ID)?;
+        let lead = self.scheduler.leading.get(&id)?.lead.as_ref()?;
+        Some((lead, self.store(id).clock.monotonic(self.queue.now())))
+    }
+
+    /// Calls the scheduler of a store, if it has one, and replicates the updates that the call returns.
+    pub(crate) fn with_lead<T>(
+        &mut self,
+        id: u64,
+        call: impl FnOnce(&mut Lead, Duration) -> (T, Vec<Update>),
+    ) -> Option<T> {
+        let local = self.store(id).clock.monotonic(self.queue.now());
+        let (result, updates) = call(self.scheduler.leading.get_mut(&id)?.lead.as_mut()?, local);
+        for update in updates {
+            let call = self.write_update(id, update);
+            self.scheduler.leading.get_mut(&id)?.calls.push(call);
+        }
+        Some(result)
+    }
+
+    fn tick_lead(&mut self, id: u64) {
+        let (Some(settings), Some(system)) = (
+            self.options.scheduling,
+            self.store(id).entry(SYSTEM_REGION_ID),
+        ) else {
+            return;
+        };
+        let bootstrap_stores = self.options.stores as usize;
+        let ended = self.with_lead(id, |lead, now| {
+            // The level rises only when every bootstrap store has a record.
+            let level = if lead.stores().len() >= bootstrap_stores {
+                KNOWN_LEVEL
+            } else {
+                0
+            };
+            (
+                lead.take_ended(),
+                lead.tick(now, &settings, (*system.region).clone(), level),
+            )
+        });
+        if let Some(ended) = ended {
+            self.counters.operators += ended
+                .iter()
+                .filter(|operator| operator.step == "done")
+                .count() as u64;
+            self.submit_store_changes(id, &settings);
+        }
+    }
+
+    /// One round of the scheduler's work on all nodes.
+    pub(crate) fn on_scheduler(&mut self) {
+        let now = self.queue.now();
+        let up = |cluster: &Cluster, id: &u64| {
+            let store = cluster.store(*id);
+            store.is_up() && store.paused_until <= now && !store.is_wiped()
+        };
+        for id in self.store_ids() {
+            if up(self, &id) {
+                self.follow_lead(id);
+                self.take_answers(id);
+                self.tick_lead(id);
+            }
+        }
+        for id in self.store_ids() {
+            if up(self, &id) {
+                self.send_reports(id, up);
+            }
+        }
+        self.queue.push(INTERVAL, Event::Scheduler);
+    }
+
+    /// Leader and term of region 1, as a store knows them.
+    fn system_leader(&self, id: u64) -> Option<(u64, u64)> {
+        let Some(entry) = self.store(id).entry(SYSTEM_REGION_ID) else {
+            // A store without a peer of region 1 asks the others.
+            let leader = self.leader_of(SYSTEM_REGION_ID)?;
+            return self.system_leader(leader);
+        };
+        let leader = entry.leader()?;
+        Some((leader.store_id, entry.view.term()))
+    }
+
+    /// Starts a [`Lead`] if the store leads region 1 in a new term, or ends the old one.
+    fn follow_lead(&mut self, id: u64) {
+        let life = self.store(id).life;
+        let term = self.system_leader(id).filter(|(leader, _)| *leader == id);
+        let Some((_, term)) = term else {
+            self.scheduler.leading.remove(&id);
+            return;
+        };
+        let held = self.scheduler.leading.get(&id);
+        if held.is_some_and(|held| (held.life, held.term) == (life, term)) {
+            return;
+        }
+        let calls = vec![(self.read_records(id), None)];
+        let leading = Leading {
+            life,
+            term,
+            lead: None,
+            calls,
+        };
+        self.scheduler.leading.insert(id, leading);
+    }
+
+    fn read_records(&mut self, id: u64) -> CallId {
+        let options = CallOptions::default();
+        self.call(id, SYSTEM_REGION_ID, RequestBody::SystemRead, &options)
+    }
+
+    /// Handles the answers to the calls of a lead.
+    fn take_answers(&mut self, id: u64) {
+        let Some(mut leading) = self.scheduler.leading.remove(&id) else {
+            return;
+        };
+        let local = self.store(id).clock.monotonic(self.queue.now());
+        let down_time = self.options.store.report_interval * DOWN_REPORTS;
+        for (call, update) in std::mem::take(&mut leading.calls) {
+            let Some(result) = self.take_result(call) else {
+                leading.calls.push((call, update));
+                continue;
+            };
+            match (update, result) {
+                (None, AttemptResult::Answered(Answer::System(view))) => {
+                    match SystemState::load(&*view, &self.layout) {
+                        Ok(state) => leading.lead = Some(Lead::new(id, local, down_time, state)),
+                        Err(error) => return self.store_failed(id, error.to_string()),
+                    }
+                }
+                (None, _) => leading.calls.push((self.read_records(id), None)),
+                (Some(update), result) => {
+                    let mut response = match result {
+                        AttemptResult::Answered(Answer::SystemWritten(response)) => {
+                            read_response(response).ok()
+                        }
+                        _ => None,
+                    };
+                    if let (Update::PeerIds(peers), Some(response)) = (&update, &mut response) {
+                        // Splits take their ids there, and later peers need higher ones.
+                        response.first_id = self.take_ids(peers.len() as u64).start;
+                    }
+                    let lead = leading.lead.as_mut();
+                    let next = lead.and_then(|lead| lead.on_response(update, response).next);
+                    leading
+                        .calls
+                        .extend(next.map(|next| self.write_update(id, next)));
+                }
+            }
+            self.check_holes(leading.lead.as_ref());
+        }
+        self.scheduler.leading.insert(id, leading);
+    }
+
+    fn check_holes(&mut self, lead: Option<&Lead>) {
+        if let Some(key) = lead.and_then(|lead| lead.directory().first_hole()) {
+            let key = key.escape_ascii();
+            let detail = format!("no region holds the key \"{key}\"");
+            self.checker.report(Violation::Directory(detail));
+        }
+    }
+
+    fn send_reports(&mut self, id: u64, up: impl Fn(&Cluster, &u64) -> bool) {
+        if id > self.options.stores && self.store_state(id).is_none() {
+            // It has not joined yet.
+            return;
+        }
+        // As a node does, a store asks the others if its own peer of region 1 is of no help.
+        let own = self
+            .system_leader(id)
+            .filter(|(leader, _)| up(self, leader) && self.scheduler.leading.contains_key(leader));
+        let Some((leader, term)) =
+            own.or_else(|| self.system_leader(self.leader_of(SYSTEM_REGION_ID)?))
+        else {
+            return;
+        };
+        if let Some(action) = self.agent_of(id).on_leader((leader, term)) {
+            return self.execute_action(id, action);
+        }
+        let local = self.store(id).clock.monotonic(self.queue.now());
+        let condition = StoreCondition {
+            incarnation: id,
+            spare_bytes: 1 << 40,
+            ..StoreCondition::default()
+        };
+        let Some(message) = self.agent_of(id).next_message(local, condition, false) else {
+            return;
+        };
+        let message = RegionReports {
+            store_id: id,
+            store: Some(Store {
+                start_timestamp: self.store(id).life as i64,
+                ..record(id)
+            }),
+            followed_level: KNOWN_LEVEL,
+            ..message
+        };
+        let members = self.store_ids();
+        let known = ClusterDecisions {
+            level: KNOWN_LEVEL,
+            in_use: KNOWN_LEVEL,
+            ..ClusterDecisions::default()
+        };
+        let report = |lead: &mut Lead, now| {
+            let outcome = lead.on_reports(now, message.clone(), members, &known);
+            (
+                RegionReportsReply {
+                    term,
+                    ..outcome.reply
+                },
+                outcome.updates,
+            )
+        };
+        let arrives = up(self, &leader) && !self.network.is_cut(id, leader);
+        let reply = arrives.then(|| self.with_lead(leader, report)).flatten();
+        let Some(reply) = reply.filter(|_| !self.network.is_cut(leader, id)) else {
+            return self.agent_of(id).on_failure(message);
+        };
+        let interval = self.options.store.report_interval;
+        for action in self.agent_of(id).on_reply(local, interval, reply) {
+            self.execute_action(id, action);
+        }
+    }
+
+    fn execute_action(&mut self, id: u64, action: Action) {
+        match action {
+            Action::ReportAll => self.enqueue(id, StoreEvent::ReportAll),
+            Action::Deliver(message) => self.inject(id, *message),
+            Action::Request {
+                region_id,
+                epoch,
+                body,
+            } => {
+                self.check_step(region_id, epoch, &body);
+                self.call_and_forget(id, region_id, Some(epoch), body);
+            }
+        }
+    }
+
+    fn write_update(&mut self, leader: u64, update: Update) -> (CallId, Option<Update>) {
+        let body = RequestBody::SystemWrite(update.command(KNOWN_LEVEL));
+        let call = self.call(leader, SYSTEM_REGION_ID, body, &CallOptions::default());
+        (call, Some(update))
+    }
+
+    /// How the scheduler's directory differs from the regions as their leaders have them.
+    pub(crate) fn directory_fault(&self) -> Option<String> {
+        let Some((lead, _)) = self.lead() else {
+            return Some("nobody leads the scheduler".to_owned());
+        };
+        let regions = self.regions.iter();
+        let mut regions = regions.filter(|region| region.id != SYSTEM_REGION_ID);
+        regions.find_map(|region| self.differs(lead.directory(), region.id))
+    }
+
+    fn differs(&self, directory: &Directory, region_id: u64) -> Option<String> {
+        let Some(entry) = self.leader_entry(region_id) else {
+            return Some(format!("region {region_id} has no leader"));
+        };
+        let (own, known): (&Region, _) = (&entry.region, directory.by_id(region_id));
+        let found = directory.find(&own.start_key);
+        (known != Some(own) || found != Some(own))
+            .then(|| format!("{known:?} is known, {found:?} is found, and the leader has {own:?}"))
+    }
+}
+
+/// A store as it reports itself.
+pub(crate) fn record(id: u64) -> Store {
+    let mut store = Store {
+        id,
+        address: format!("store-{id}:1"),
+        ..Store::default()
+    };
+    set_level(&mut store, KNOWN_LEVEL);
+    store
+}

@@ -1,0 +1,499 @@
+//! Random faults while clients work.
+//!
+//! Scenarios  At random intervals a fault of one of the chosen kinds strikes ([`Faults`]). Its effect
+//!            lasts until a later fault or [`Cluster::heal`] ends it.
+//! Plans      Every fault has its own time and seed ([`Strike`]), so that leaving one out does not
+//!            change the others. Its effect is repaired after some time.
+//!
+//! Crashed stores restart by themselves. [`Cluster::heal`] ends all faults; then the replicas must
+//! converge.
+//!
+//! Elsewhere: the kinds of fault (`fault_kind`), those that combine several (`combined_faults`).
+
+pub(crate) mod combined;
+pub(crate) mod kind;
+pub(crate) mod membership_churn;
+pub(crate) mod restarts;
+pub(crate) mod splits;
+pub(crate) mod store_changes;
+
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use strata_raftstore::RequestBody;
+use strata_storage::Fault;
+use strata_storage::snapshot::FileFault;
+
+use crate::cluster::{Cluster, Event, ProcessEvent};
+use crate::faults::kind::{FaultKind, Strike};
+use crate::world::clock::RATE_ONE;
+use crate::world::disk::{Crash, Disk};
+use crate::world::network::{Weather, between};
+
+/// Time until the effect of a plan's fault is repaired.
+const REPAIR_DELAY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(4));
+/// Downtime of a crashed store.
+const SHORT_OUTAGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(1_500));
+/// Downtime that is long enough for the others to elect leaders and continue.
+const LONG_OUTAGE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(8));
+/// Pause of a process.
+const SHORT_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+/// Pause of a whole virtual machine.
+const LONG_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Stall of the Raft shards.
+const STALL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
+/// Time from the start of an install to a power cut: many installs take as long.
+const INSTALL_TIME: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(6));
+/// Network delay of delayed requests.
+const HOLD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(6));
+
+/// Faults that strike when a snapshot is sent or installed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Armed {
+    /// Number of snapshot streams that will break.
+    pub streams: u32,
+    /// Number of installs during which the store will lose power.
+    pub installs: u32,
+}
+
+/// The part of the cluster that is repaired some time after a fault.
+#[derive(Clone, Debug)]
+pub(crate) enum Repair {
+    Links(Vec<(u64, u64)>),
+    Disk(u64),
+    Weather,
+    Requests,
+    Clock(u64),
+}
+
+/// Kinds of random faults, and their frequency.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Faults {
+    /// Kinds to choose from.
+    pub kinds: Vec<FaultKind>,
+    /// Shortest and longest time between two.
+    pub interval: (Duration, Duration),
+    round: u64,
+}
+
+impl Faults {
+    /// Faults of some kinds at intervals.
+    #[must_use]
+    pub fn new(kinds: &[FaultKind], interval: (Duration, Duration)) -> Self {
+        Faults {
+            kinds: kinds.to_vec(),
+            interval,
+            round: 0,
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts random faults.
+    pub fn start_faults(&mut self, faults: Faults) {
+        let delay = self.draw_time(faults.interval);
+        let round = faults.round;
+        self.faults = Some(faults);
+        self.queue.push(delay, Event::Faults { round });
+    }
+
+    /// Ends all faults: starts stopped stores, and heals links, disks and the rates of clocks.
+    pub fn heal(&mut self) {
+        self.faults = None;
+        self.armed = Armed::default();
+        self.healed = true;
+        self.options.held_requests = None;
+        self.options.short_deadlines = 0.0;
+        self.network.heal();
+        self.network.set_weather(Weather::fair());
+        self.options.client_loss = 0.0;
+        let now = self.queue.now();
+        for id in self.store_ids() {
+            let store = self.store_mut(id);
+            store.disk = Disk::good();
+            store.clock.set_rate(now, RATE_ONE);
+            store.stalled_until = now;
+            store.paused_until = store.paused_until.min(now);
+            store.engines.raft.forget_faults();
+            store.engines.kv.forget_faults();
+            store.files.forget_faults();
+            let life = store.life;
+            self.on_resume(id, life);
+            if self.store(id).is_up() {
+                self.schedule_step(id);
+                // A step that was scheduled during a stall of the shards would come too late.
+                self.schedule(id, Duration::ZERO, ProcessEvent::Step);
+            } else {
+                self.start_store(id);
+            }
+        }
+    }
+
+    pub(crate) fn on_faults(&mut self, round: u64) {
+        let Some(mut faults) = self.faults.take().filter(|faults| faults.round == round) else {
+            return;
+        };
+        let kind = faults.kinds[self.rng.random_range(0..faults.kinds.len())];
+        let now = self.queue.now();
+        self.trace.note(now, "fault", [kind as u64, round, 0, 0]);
+        self.strike(kind);
+        faults.round += 1;
+        let delay = self.draw_time(faults.interval);
+        self.queue.push(
+            delay,
+            Event::Faults {
+                round: faults.round,
+            },
+        );
+        self.faults = Some(faults);
+    }
+
+    /// Lets one random fault of a kind strike now. Its effect lasts until a later fault or
+    /// [`Cluster::heal`] ends it.
+    pub fn strike(&mut self, kind: FaultKind) {
+        let mut rng = ChaCha8Rng::seed_from_u64(self.rng.random());
+        self.apply_fault(kind, &mut rng);
+    }
+
+    /// Schedules the faults of a plan. Those after [`Cluster::heal`] are ignored.
+    pub fn plan_strikes(&mut self, strikes: &[Strike]) {
+        let now = self.queue.now();
+        self.healed = false;
+        for strike in strikes {
+            let delay = Duration::from_millis(strike.at_ms).saturating_sub(now);
+            self.queue.push(delay, Event::Strike { strike: *strike });
+        }
+    }
+
+    pub(crate) fn on_strike(&mut self, strike: Strike) {
+        if self.healed {
+            return;
+        }
+        let now = self.queue.now();
+        self.trace
+            .note(now, "fault", [strike.kind as u64, strike.salt, 0, 0]);
+        let mut rng = ChaCha8Rng::seed_from_u64(strike.salt);
+        if let Some(repair) = self.apply_fault(strike.kind, &mut rng) {
+            let delay = between(&mut rng, REPAIR_DELAY);
+            let repair = Box::new(repair);
+            self.queue.push(delay, Event::Repair { repair });
+        }
+    }
+
+    pub(crate) fn on_repair(&mut self, repair: Repair) {
+        if self.healed {
+            return;
+        }
+        match repair {
+            Repair::Links(links) => {
+                for (from, to) in links {
+                    self.network.heal_link(from, to);
+                }
+            }
+            Repair::Disk(id) => {
+                self.store_mut(id).disk = self.options.disk;
+            }
+            Repair::Weather => {
+                self.network.set_weather(Weather::fair());
+                self.options.client_loss = 0.0;
+            }
+            Repair::Requests => self.options.held_requests = None,
+            Repair::Clock(id) => {
+                let now = self.queue.now();
+                self.store_mut(id).clock.set_wall_offset(0);
+                self.trace.note(now, "clock set", [id, 0, 0, 0]);
+            }
+        }
+    }
+
+    fn apply_fault(&mut self, kind: FaultKind, rng: &mut ChaCha8Rng) -> Option<Repair> {
+        let stores = self.store_ids();
+        let one = stores[rng.random_range(0..stores.len())];
+        let has_effect = match kind {
+            FaultKind::PowerCut
+            | FaultKind::Kill
+            | FaultKind::LongOutage
+            | FaultKind::Pause
+            | FaultKind::LongPause
+            | FaultKind::StuckShards
+            | FaultKind::CrashLoop => self.store(one).is_up(),
+            // Commands of an operator are no faults.
+            FaultKind::Transfer
+            | FaultKind::MovePeers
+            | FaultKind::Split
+            | FaultKind::Join
+            | FaultKind::Drain => false,
+            FaultKind::Wipe => !self.stores.values().any(|store| store.wiped),
+            // Counted in `draw_weather`, unless the network becomes reliable.
+            FaultKind::Weather => false,
+            _ => true,
+        };
+        self.counters.faults += u64::from(has_effect);
+        match kind {
+            FaultKind::Partition
+            | FaultKind::OneWay
+            | FaultKind::CutLink
+            | FaultKind::IsolateLeader
+            | FaultKind::SlowLink => return self.strike_links(kind, one, rng),
+            FaultKind::PowerCut => self.draw_outage(one, Crash::Power, SHORT_OUTAGE, rng),
+            FaultKind::Kill => self.draw_outage(one, Crash::Kill, SHORT_OUTAGE, rng),
+            FaultKind::LongOutage => self.draw_outage(one, Crash::Power, LONG_OUTAGE, rng),
+            FaultKind::PowerCutEverywhere => {
+                for id in stores {
+                    self.draw_outage(id, Crash::Power, SHORT_OUTAGE, rng);
+                }
+            }
+            FaultKind::Pause => self.pause_store(one, between(rng, SHORT_PAUSE)),
+            FaultKind::LongPause => self.pause_store(one, between(rng, LONG_PAUSE)),
+            FaultKind::StuckShards => self.stall_shards(one, between(rng, STALL)),
+            FaultKind::WallStep => {
+                let by = rng.random_range(-2_000..2_000);
+                self.store_mut(one).clock.step_wall(by);
+            }
+            FaultKind::WallJump => {
+                let by = draw_jump(rng);
+                self.store_mut(one).clock.step_wall(by);
+                return rng.random_bool(0.5).then_some(Repair::Clock(one));
+            }
+            FaultKind::Drift => self.draw_drift(one, rng),
+            FaultKind::Transfer => self.draw_transfer(rng),
+            FaultKind::SlowDisk => {
+                let slow = rng.random();
+                let usual = self.options.disk;
+                self.store_mut(one).disk = if slow { Disk::slow() } else { usual };
+                return Some(Repair::Disk(one));
+            }
+            FaultKind::LateWorkers => {
+                self.store_mut(one).disk = Disk::late_workers();
+                return Some(Repair::Disk(one));
+            }
+            FaultKind::FailedSync
+            | FaultKind::FailedWrite
+            | FaultKind::FailedDataSync
+            | FaultKind::FailedRead
+            | FaultKind::FailedFile => self.fail_disk(kind, one, rng),
+            FaultKind::Weather => {
+                self.draw_weather(rng);
+                return Some(Repair::Weather);
+            }
+            FaultKind::HeldRequests => {
+                let share = rng.random_range(0.02..0.2);
+                self.options.held_requests = Some((share, HOLD));
+                return Some(Repair::Requests);
+            }
+            FaultKind::BrokenStreams => self.armed.streams += rng.random_range(5..=25),
+            FaultKind::CrashInstalling => self.armed.installs += rng.random_range(2..=6),
+            FaultKind::Wipe => self.draw_wipe(one, rng),
+            FaultKind::Join => self.draw_join(),
+            FaultKind::Drain => self.draw_drain(one, rng),
+            FaultKind::MovePeers => self.draw_membership_change(rng),
+            FaultKind::Split => self.draw_split(rng),
+            FaultKind::RegionTrouble => return self.begin_region_faults(rng),
+            FaultKind::CrashLoop => self.begin_crash_loop(one, rng),
+        }
+        None
+    }
+
+    /// Cuts links or slows them down, and returns them for their repair.
+    fn strike_links(&mut self, kind: FaultKind, one: u64, rng: &mut ChaCha8Rng) -> Option<Repair> {
+        let stores = self.store_ids();
+        let others: Vec<u64> = stores.iter().copied().filter(|id| *id != one).collect();
+        // A single store has no links.
+        let other = *others.choose(rng)?;
+        let links = match kind {
+            FaultKind::Partition => self.draw_partition(rng),
+            FaultKind::OneWay => vec![(one, other)],
+            FaultKind::CutLink => vec![(one, other), (other, one)],
+            FaultKind::SlowLink => {
+                let least = Duration::from_millis(rng.random_range(50..300));
+                self.network.slow_down(one, other, (least, least * 2));
+                return Some(Repair::Links(vec![(one, other)]));
+            }
+            _ => {
+                let region = rng.random_range(0..self.regions.len());
+                let leader = self.leader_of(self.regions[region].id)?;
+                self.network.heal();
+                let others = stores.iter().filter(|store| **store != leader);
+                others
+                    .flat_map(|other| [(leader, *other), (*other, leader)])
+                    .collect()
+            }
+        };
+        for (from, to) in &links {
+            self.network.cut(*from, *to);
+        }
+        Some(Repair::Links(links))
+    }
+
+    /// Sets a clock to a rate that the lease tolerates, often to the slowest: while the lease runs by a
+    /// leader's slow clock, no election timeout ends by a follower's fast one.
+    fn draw_drift(&mut self, id: u64, rng: &mut ChaCha8Rng) {
+        let percent = u64::from(self.options.store.max_clock_drift_percent);
+        let slowest = RATE_ONE * (100 - percent) / 100;
+        let rate = match rng.random_range(0..4) {
+            0 | 1 => slowest,
+            2 => RATE_ONE,
+            _ => rng.random_range(slowest..=RATE_ONE),
+        };
+        let now = self.queue.now();
+        self.store_mut(id).clock.set_rate(now, rate);
+    }
+
+    fn fail_disk(&mut self, kind: FaultKind, id: u64, rng: &mut ChaCha8Rng) {
+        let raft = rng.random::<bool>();
+        // If the store is down, the fault hits its next start.
+        let store = self.store(id);
+        if !store.is_up() && kind == FaultKind::FailedFile {
+            return;
+        }
+        let engine = if raft {
+            &store.engines.raft
+        } else {
+            &store.engines.kv
+        };
+        match kind {
+            FaultKind::FailedSync => store.engines.raft.fail_next(Fault::Sync),
+            FaultKind::FailedDataSync => store.engines.kv.fail_next(Fault::Sync),
+            FaultKind::FailedWrite => engine.fail_next(Fault::Write),
+            FaultKind::FailedRead => engine.fail_next(Fault::Read),
+            _ => {
+                let faults = [
+                    FileFault::DiskFull,
+                    FileFault::Sync,
+                    FileFault::Read,
+                    FileFault::Rename,
+                ];
+                store
+                    .files
+                    .fail_next(faults[rng.random_range(0..faults.len())]);
+            }
+        }
+    }
+
+    fn draw_weather(&mut self, rng: &mut ChaCha8Rng) {
+        let bad: bool = rng.random();
+        self.counters.faults += u64::from(bad);
+        // Clients have a network of their own.
+        self.options.client_loss = match bad {
+            true => rng.random_range(0.0..0.4),
+            false => 0.0,
+        };
+        self.network.set_weather(if !bad {
+            Weather::fair()
+        } else if rng.random() {
+            Weather::unreliable()
+        } else {
+            Weather {
+                delay: (
+                    Duration::from_micros(100),
+                    Duration::from_micros(rng.random_range(1_000..60_000)),
+                ),
+                lost: rng.random_range(0.0..0.3),
+                duplicated: rng.random_range(0.0..0.3),
+                reordered: rng.random_range(0.0..0.5),
+                reorder_delay_max: Duration::from_millis(rng.random_range(1..400)),
+            }
+        });
+    }
+
+    /// Heals all links, and returns those between two random groups of stores, or sometimes none.
+    fn draw_partition(&mut self, rng: &mut ChaCha8Rng) -> Vec<(u64, u64)> {
+        self.network.heal();
+        if rng.random_bool(0.2) {
+            return Vec::new();
+        }
+        let mut groups = [Vec::new(), Vec::new()];
+        for id in self.store_ids() {
+            groups[usize::from(rng.random::<bool>())].push(id);
+        }
+        let [ones, others] = &groups;
+        let pairs = ones
+            .iter()
+            .flat_map(|one| others.iter().map(|other| (*one, *other)));
+        pairs
+            .flat_map(|(one, other)| [(one, other), (other, one)])
+            .collect()
+    }
+
+    /// A store is about to install a snapshot.
+    pub(crate) fn on_install_job(&mut self, id: u64) {
+        if self.armed.installs == 0 {
+            return;
+        }
+        self.armed.installs -= 1;
+        let life = self.store(id).life;
+        let delay = self.draw_time(INSTALL_TIME);
+        self.queue.push(delay, Event::PowerCut { store: id, life });
+    }
+
+    /// Cuts the power of a store that installs a snapshot.
+    pub(crate) fn on_power_cut(&mut self, id: u64, life: u64) {
+        if self.is_live(id, life) && !self.healed {
+            let mut rng = ChaCha8Rng::seed_from_u64(self.rng.random());
+            self.draw_outage(id, Crash::Power, SHORT_OUTAGE, &mut rng);
+        }
+    }
+
+    /// True if the stream that has just delivered a chunk breaks.
+    pub(crate) fn breaks_stream(&mut self) -> bool {
+        let breaks = self.armed.streams > 0 && self.rng.random_bool(0.6);
+        self.armed.streams -= u32::from(breaks);
+        breaks
+    }
+
+    /// Crashes a store, if it is up, and restarts it after a random time.
+    fn draw_outage(
+        &mut self,
+        id: u64,
+        crash: Crash,
+        length: (Duration, Duration),
+        rng: &mut ChaCha8Rng,
+    ) {
+        if self.store(id).is_up() {
+            self.crash_and_restart(id, crash, between(rng, length));
+        }
+    }
+
+    /// Crashes a store, if it is up, and restarts it after `outage`.
+    pub(crate) fn crash_and_restart(&mut self, id: u64, crash: Crash, outage: Duration) {
+        if self.store(id).is_up() {
+            self.crash_store(id, crash);
+            self.schedule_restart(id, outage);
+        }
+    }
+
+    /// Wipes a store's folder, but only one in a run: with two, acknowledged entries could be lost.
+    fn draw_wipe(&mut self, id: u64, rng: &mut ChaCha8Rng) {
+        if self.stores.values().any(|store| store.wiped) {
+            return;
+        }
+        if self.store(id).is_up() {
+            self.crash_store(id, Crash::Power);
+        }
+        self.wipe_store(id);
+        let now = self.queue.now();
+        self.trace.note(now, "wipe", [id, 0, 0, 0]);
+        self.schedule_restart(id, between(rng, SHORT_OUTAGE));
+    }
+
+    fn draw_transfer(&mut self, rng: &mut ChaCha8Rng) {
+        let region_id = self.regions[rng.random_range(0..self.regions.len())].id;
+        let Some(leader) = self.leader_of(region_id) else {
+            return;
+        };
+        let region = self.present_region(region_id);
+        let to_store_id = region.peers[rng.random_range(0..region.peers.len())].store_id;
+        let body = RequestBody::TransferLeader { to_store_id };
+        self.call_and_forget(leader, region_id, None, body);
+    }
+}
+
+/// Error of a wall clock that is set wrong, in milliseconds.
+fn draw_jump(rng: &mut ChaCha8Rng) -> i64 {
+    const MINUTE_MS: i64 = 60_000;
+    let most = [5, 24 * 60, 366 * 24 * 60, 20 * 366 * 24 * 60][rng.random_range(0..4)];
+    let by = rng.random_range(MINUTE_MS..=most * MINUTE_MS);
+    if rng.random() { by } else { -by }
+}

@@ -1,0 +1,161 @@
+//! Splits of regions while clients work.
+//!
+//! Propose  A region's leader is asked to split it after one of the groups of keys that clients use. So
+//!          every operation still touches one region only.
+//! Learn    The first replica that applies a split reveals the new ranges. Clients use them at once, while
+//!          requests that were sent before meet a changed region.
+//! Check    For some time after each split, with every step of a store: none of its regions overlap, and no
+//!          two peers in the cluster can serve reads of the same key under leases of different regions.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+use strata_proto::metapb::Region;
+use strata_raftstore::{MAX_SPLIT_KEYS, RequestBody, SYSTEM_REGION_ID, SplitProposal, split_ids};
+use strata_storage::snapshot::overlaps;
+use strata_storage::{WriteBatch, keys};
+
+use crate::checks::observers::regions_written;
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+
+/// Suffix that sorts a key after its group and before the next one.
+const BEHIND_GROUP: u8 = 0xff;
+/// How long ranges are checked after a split.
+const RANGE_CHECK_TIME: Duration = Duration::from_secs(10);
+
+impl Cluster {
+    /// Asks the leader of a region that clients use to split it at random keys.
+    pub(crate) fn draw_split(&mut self, rng: &mut ChaCha8Rng) {
+        let ends: Vec<&Bytes> = self.group_ends.iter().collect();
+        if ends.is_empty() {
+            return;
+        }
+        let end = ends[rng.random_range(0..ends.len())].clone();
+        let mut cuts: Vec<Bytes> = (0..rng.random_range(1..=3))
+            .map(|_| {
+                [&end[..], &[BEHIND_GROUP, rng.random(), rng.random()]]
+                    .concat()
+                    .into()
+            })
+            .collect();
+        cuts.sort();
+        cuts.dedup();
+        let region_id = self.region_of(&end).id;
+        self.split_region(region_id, cuts);
+    }
+
+    /// Asks a region's leader, if there is one, to split it before each of these keys.
+    pub fn split_region(&mut self, region_id: u64, keys: Vec<Bytes>) {
+        assert!(keys.len() <= MAX_SPLIT_KEYS, "{} keys", keys.len());
+        let Some(leader) = self.leader_of(region_id) else {
+            return;
+        };
+        let region = self.present_region(region_id);
+        let space = self.options.space;
+        let boundary = |key: &Bytes| Bytes::from(keys::compared_form(space, key).into_owned());
+        let body = RequestBody::Split {
+            keys: keys.iter().map(boundary).collect(),
+            ids: self.take_ids(split_ids(&region, keys.len())),
+        };
+        self.call_and_forget(leader, region_id, region.region_epoch, body);
+    }
+
+    /// A store asks for a split, since one of its regions is too large.
+    pub(crate) fn on_split_request(&mut self, store: u64, request: SplitProposal) {
+        let region = self.present_region(request.region_id);
+        let body = RequestBody::Split {
+            ids: self.take_ids(split_ids(&region, request.keys.len())),
+            keys: request.keys,
+        };
+        self.call_and_forget(store, request.region_id, request.epoch, body);
+    }
+
+    /// Reserves ids for regions and peers.
+    pub fn take_ids(&mut self, count: u64) -> std::ops::Range<u64> {
+        let first = self.next_id;
+        self.next_id += count;
+        first..self.next_id
+    }
+
+    /// Learns the ranges of new and changed regions from a batch that is in a kv engine.
+    pub(crate) fn learn_regions(&mut self, batch: &WriteBatch) {
+        let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
+        for region in regions_written(batch) {
+            let known = self.regions.iter_mut().find(|known| known.id == region.id);
+            match known {
+                Some(known) if version(known) >= version(&region) => {}
+                Some(known) => {
+                    *known = region;
+                    self.counters.splits += 1;
+                    self.check_ranges_until = self.queue.now() + RANGE_CHECK_TIME;
+                }
+                None => self.regions.push(region),
+            }
+        }
+    }
+
+    /// Checks after a step of a store that regions do not overlap, if one was split lately.
+    pub(crate) fn check_ranges(&mut self, id: u64) {
+        if self.queue.now() >= self.check_ranges_until {
+            return;
+        }
+        let found = [self.shared_keys_of(id), self.keys_served_twice()];
+        self.checker.report_all(found.into_iter().flatten());
+    }
+
+    fn shared_keys_of(&self, store_id: u64) -> Option<Violation> {
+        let core = self.store(store_id).core.as_ref()?;
+        let directory = core.directory().load();
+        let regions: Vec<_> = directory.iter().map(|entry| entry.region.clone()).collect();
+        let (first, second) = first_overlap(&regions)?;
+        Some(Violation::RangesOverlap {
+            store_id,
+            first: regions[first].id,
+            second: regions[second].id,
+        })
+    }
+
+    fn keys_served_twice(&self) -> Option<Violation> {
+        let now = self.queue.now();
+        let mut serving = Vec::new();
+        for (id, store) in &self.stores {
+            let Some(core) = store.core.as_ref().filter(|_| store.paused_until <= now) else {
+                continue;
+            };
+            let local = store.clock.now(now).monotonic;
+            for entry in core.directory().load().iter() {
+                let view = &entry.view;
+                let serves =
+                    entry.leads() && view.holds_lease(local) && view.is_applied_to_commit();
+                let version = entry.region.region_epoch.unwrap_or_default().version;
+                if serves && view.range_version() == version {
+                    serving.push((*id, entry.region.clone()));
+                }
+            }
+        }
+        let regions: Vec<_> = serving.iter().map(|(_, region)| region.clone()).collect();
+        let (first, second) = first_overlap(&regions)?;
+        let named = |at: usize| (serving[at].0, serving[at].1.id);
+        Some(Violation::ServedTwice {
+            first: named(first),
+            second: named(second),
+        })
+    }
+}
+
+/// Positions of two different regions that share a key.
+fn first_overlap(regions: &[std::sync::Arc<Region>]) -> Option<(usize, usize)> {
+    let mut order: Vec<usize> = (0..regions.len())
+        .filter(|at| regions[*at].id != SYSTEM_REGION_ID)
+        .collect();
+    order.sort_by(|one, other| regions[*one].start_key.cmp(&regions[*other].start_key));
+    let pairs = order.windows(2).map(|pair| (pair[0], pair[1]));
+    let mut sharing = pairs.filter(|(one, other)| {
+        let (one, other) = (&regions[*one], &regions[*other]);
+        one.id != other.id && overlaps(one, other)
+    });
+    sharing.next()
+}

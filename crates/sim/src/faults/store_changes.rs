@@ -1,0 +1,227 @@
+//! Stores that join and leave, and the checks of what the scheduler does about them.
+//!
+//! Steps  No step promotes a learner that has no data, or leaves a region with too few voters.
+//! End    Scheduling comes to rest. Each region then has its voters on stores that stay, where there are enough
+//!        of them, and no store keeps a replica that its region has dropped.
+
+use std::time::Duration;
+
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+use strata_proto::metapb::{NodeState, PeerRole, Region, RegionEpoch};
+use strata_proto::stratapb::MovePeerRequest;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_raftstore::{PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
+use strata_scheduler::{ChangeRefused, Settings};
+use strata_storage::bootstrap::system_replicas;
+use strata_storage::read_raft_state;
+
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+use crate::cluster::scheduler::record;
+
+/// Most stores of a run.
+const STORES_MAX: usize = 10;
+/// Time in which the scheduler of a healed cluster must finish.
+const SCHEDULING_MAX: Duration = Duration::from_secs(180);
+/// It is at rest after so long without an operator.
+const REST: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(100);
+
+/// A user's request to the scheduler.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StoreChange {
+    Join(u64),
+    Cluster(Change),
+    Peer(MovePeerRequest),
+}
+
+impl Cluster {
+    /// Starts an empty store and has it join. Returns its id.
+    pub fn join_store(&mut self) -> u64 {
+        let id = self.stores.len() as u64 + 1;
+        self.add_store(&self.options.spec(), id);
+        self.start_store(id);
+        self.scheduler.changes.push(StoreChange::Join(id));
+        id
+    }
+
+    /// Repeats a request, after all earlier ones, until the scheduler has taken or refused it.
+    pub fn change_cluster(&mut self, change: Change) {
+        self.scheduler.changes.push(StoreChange::Cluster(change));
+    }
+
+    /// Repeats `strata region move-peer`, after all earlier requests, until it is done or refused.
+    pub fn move_peer(&mut self, region_id: u64, from: u64, to: u64) {
+        let request = MovePeerRequest {
+            region_id,
+            from_store_id: Some(from),
+            to_store_id: Some(to),
+        };
+        self.scheduler.changes.push(StoreChange::Peer(request));
+    }
+
+    /// The state of a store, if the scheduler has a leader that knows it.
+    #[must_use]
+    pub fn store_state(&self, id: u64) -> Option<NodeState> {
+        Some(self.lead()?.0.stores().get(&id)?.node_state())
+    }
+
+    pub(crate) fn draw_join(&mut self) {
+        if self.stores.len() < STORES_MAX {
+            self.join_store();
+        }
+    }
+
+    pub(crate) fn draw_drain(&mut self, id: u64, rng: &mut ChaCha8Rng) {
+        let is_cancelled = self.store_state(id) == Some(NodeState::Removing) && rng.random();
+        self.change_cluster(if is_cancelled {
+            Change::CancelDrain(id)
+        } else {
+            Change::Drain(id)
+        });
+    }
+
+    pub(crate) fn submit_store_changes(&mut self, leader: u64, settings: &Settings) {
+        let Some(&change) = self.scheduler.changes.first() else {
+            return;
+        };
+        let has_ended = self.with_lead(leader, |lead, now| {
+            let decided = match change {
+                StoreChange::Join(id) => lead.join(now, &record(id), id),
+                StoreChange::Cluster(change) => lead.change_cluster(now, change),
+                StoreChange::Peer(request) => match lead.move_peer(now, settings, request) {
+                    Ok(progress) => {
+                        return (
+                            progress.waits_for.is_empty(),
+                            Vec::from_iter(progress.update),
+                        );
+                    }
+                    Err(refused) => Err(refused),
+                },
+            };
+            match decided {
+                Ok(update) => (update.is_none(), Vec::from_iter(update)),
+                Err(refused) => (refused != ChangeRefused::Busy, Vec::new()),
+            }
+        });
+        if has_ended == Some(true) {
+            self.scheduler.changes.remove(0);
+        }
+    }
+
+    pub(crate) fn check_step(&mut self, region_id: u64, epoch: RegionEpoch, body: &RequestBody) {
+        let region = self.present_region(region_id);
+        let RequestBody::ChangePeers { changes } = body else {
+            return;
+        };
+        let has_data = |id: u64| {
+            let log = read_raft_state(&self.store(id).engines.raft.durable(), region_id);
+            self.store(id).is_wiped() || log.ok().flatten().is_some_and(|log| log.last_index > 0)
+        };
+        let (before, mut faults) = (voters(&region).count(), Vec::new());
+        let mut after = before;
+        for change in changes
+            .iter()
+            .filter(|_| region.region_epoch == Some(epoch))
+        {
+            let store = change.peer.store_id;
+            if change.kind != PeerChangeKind::AddVoter {
+                after -= usize::from(voters(&region).any(|voter| voter == store));
+                continue;
+            }
+            after += 1;
+            faults.extend(
+                (!has_data(store)).then(|| format!("promotes store {store}, which has no data")),
+            );
+        }
+        if after < before.min(self.options.replicas.min(3) as usize) {
+            faults.push(format!("leaves {after} of {before} voters"));
+        }
+        let faults = faults
+            .into_iter()
+            .map(|fault| Violation::Scheduling(format!("a step of region {region_id} {fault}")));
+        self.checker.report_all(faults);
+    }
+
+    /// Lets time pass until scheduling is at rest. Returns what is wrong if it does not get there.
+    pub fn finish_scheduling(&mut self) -> Option<String> {
+        self.options.scheduling?;
+        let (end, mut busy_at) = (self.now() + SCHEDULING_MAX, self.now());
+        while self.now() < busy_at + REST {
+            self.run_for(POLL);
+            match self.check_placement() {
+                Ok(()) => {}
+                Err(fault) if self.now() >= end => return Some(fault),
+                Err(_) => busy_at = self.now(),
+            }
+        }
+        None
+    }
+
+    fn check_placement(&self) -> Result<(), String> {
+        let status = self
+            .lead()
+            .zip(self.options.scheduling)
+            .and_then(|((lead, now), settings)| lead.scheduling(now, &settings));
+        let status = status.ok_or("nobody leads the scheduler")?;
+        let Some(list) = &status.stores else {
+            // Such a store blocks the level until a user forgets it.
+            let is_blocked = (1..=self.options.stores)
+                .any(|id| self.store(id).is_wiped() && self.store_state(id).is_none());
+            return is_blocked
+                .then_some(())
+                .ok_or_else(|| "there is no store list".to_owned());
+        };
+        if !status.operators.is_empty() || !self.scheduler.changes.is_empty() {
+            return Err(format!(
+                "unfinished: {:?}, {:?}",
+                status.operators, self.scheduler.changes
+            ));
+        }
+        let stays = |id: &u64| {
+            !self.store(*id).is_wiped() && self.store_state(*id) == Some(NodeState::Serving)
+        };
+        let staying = self.stores.keys().filter(|id| stays(id)).count();
+        for region in self
+            .regions
+            .iter()
+            .map(|region| self.present_region(region.id))
+        {
+            let wanted = match region.id {
+                SYSTEM_REGION_ID => system_replicas(staying.max(list.replicas.min(3) as usize)),
+                _ => list.replicas as usize,
+            };
+            if voters(&region).filter(stays).count() != wanted.min(staying)
+                || region.peers.len() > wanted
+            {
+                return Err(format!(
+                    "{region:?} should have {wanted} voters on {staying} stores: {status:?}"
+                ));
+            }
+            for (id, store) in self.stores.iter().filter(|(_, store)| !store.is_wiped()) {
+                let is_member = voters(&region).any(|voter| voter == *id);
+                let state = self.store_state(*id);
+                let is_due =
+                    state == Some(NodeState::Removing) && !status.replicas.contains_key(id);
+                if store.entry(region.id).is_some() != is_member
+                    || (is_member && state == Some(NodeState::Removed))
+                    || is_due
+                {
+                    return Err(format!(
+                        "store {id}, which is {state:?}, does not match {region:?}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn voters(region: &Region) -> impl Iterator<Item = u64> {
+    region
+        .peers
+        .iter()
+        .filter(|peer| peer.role() != PeerRole::Learner)
+        .map(|peer| peer.store_id)
+}

@@ -1,0 +1,7 @@
+//! The simulated environment: time, disks, the network, the event queue and its trace.
+
+pub(crate) mod clock;
+pub(crate) mod disk;
+pub(crate) mod network;
+pub(crate) mod queue;
+pub(crate) mod trace;
