@@ -1,6 +1,6 @@
-# Alerts of Prometheus for StrataKV: one for each kind of finding that `strata why` knows, in the same
-# words. Every node tells what it finds, so one that answers is enough; but a node that is cut off from the
-# others takes them for dead, so of majorities and leaders most must say the same.
+# Prometheus alerts for StrataKV: one for each kind of finding in `strata why`, with the same wording.
+# Every node reports its findings, so one responding node is enough. However, a partitioned node sees the
+# others as down, so the alerts for majorities and leaders require most nodes to agree.
 groups:
   - name: strata
     rules:
@@ -10,8 +10,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "node {{ $labels.instance }} does not answer Prometheus"
-          description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`; `strata why` says what it means for users"
+          summary: "node {{ $labels.instance }} cannot be scraped by Prometheus"
+          description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`; run `strata why` to see the impact"
       - alert: StrataNoMajority
         expr: avg by (job, kind) (strata_finding{kind="no-majority"}) > 0.5
         for: 0s
@@ -19,8 +19,8 @@ groups:
           kind: no-majority
           severity: critical
         annotations:
-          summary: "a part of the keys can be neither read nor written"
-          description: "start the nodes that do not answer, or look into their logs"
+          summary: "some keys cannot be read or written"
+          description: "start the unresponsive nodes, or check their logs"
       - alert: StrataNoLeader
         expr: avg by (job, kind) (strata_finding{kind="no-leader"}) > 0.5
         for: 0s
@@ -28,8 +28,8 @@ groups:
           kind: no-leader
           severity: critical
         annotations:
-          summary: "calls for a part of the keys wait"
-          description: "an election takes a second; if this stays, look for warnings in the nodes' logs"
+          summary: "requests for some keys are blocked"
+          description: "an election takes about a second; if this persists, check the node logs for warnings"
       - alert: StrataDiskHangs
         expr: max by (job, kind) (strata_finding{kind="disk-hangs"}) > 0
         for: 0s
@@ -37,8 +37,8 @@ groups:
           kind: disk-hangs
           severity: critical
         annotations:
-          summary: "writes wait"
-          description: "look at the disk and the system's log; other nodes lead the regions meanwhile"
+          summary: "writes are blocked"
+          description: "check the disk and the system log; other nodes lead the regions in the meantime"
       - alert: StrataDiskFull
         expr: max by (job, kind) (strata_finding{kind="disk-full"}) > 0
         for: 0s
@@ -46,8 +46,8 @@ groups:
           kind: disk-full
           severity: critical
         annotations:
-          summary: "writes are refused"
-          description: "make room on the disk or delete keys; store.reserve-space sets the reserve"
+          summary: "writes are rejected"
+          description: "free up disk space or delete keys; store.reserve-space sets the reserve"
       - alert: StrataCertificateUnusable
         expr: max by (job, kind) (strata_finding{kind="certificate-unusable"}) > 0
         for: 1m
@@ -64,8 +64,8 @@ groups:
           kind: node-silent
           severity: warning
         annotations:
-          summary: "nothing yet, but one failure less can be borne"
-          description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`"
+          summary: "fault tolerance is reduced"
+          description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`"
       - alert: StrataNodeUnready
         expr: max by (job, kind) (strata_finding{kind="node-unready"}) > 0
         for: 1m
@@ -73,8 +73,8 @@ groups:
           kind: node-unready
           severity: warning
         annotations:
-          summary: "clients that come to this node are sent to others"
-          description: "wait while it starts or stops; if this stays, look into its log"
+          summary: "clients of this node are redirected to other nodes"
+          description: "wait for it to finish starting or stopping; if this persists, check its log"
       - alert: StrataWritesStall
         expr: max by (job, kind) (strata_finding{kind="writes-stall"}) > 0
         for: 1m
@@ -82,8 +82,8 @@ groups:
           kind: writes-stall
           severity: warning
         annotations:
-          summary: "writes take long"
-          description: "the disk cannot keep pace: write less at once, or give the node a faster one"
+          summary: "writes are slow"
+          description: "the disk cannot keep up: reduce the write load or use a faster disk"
       - alert: StrataDiskSlow
         expr: max by (job, kind) (strata_finding{kind="disk-slow"}) > 0
         for: 1m
@@ -91,8 +91,8 @@ groups:
           kind: disk-slow
           severity: warning
         annotations:
-          summary: "writes take long"
-          description: "see what else uses the disk, or give the node a faster one"
+          summary: "writes are slow"
+          description: "check what else is using the disk, or use a faster one"
       - alert: StrataLeadersChange
         expr: max by (job, kind) (strata_finding{kind="leaders-change"}) > 0
         for: 1m
@@ -100,8 +100,8 @@ groups:
           kind: leaders-change
           severity: warning
         annotations:
-          summary: "calls wait now and then"
-          description: "look for slow disks, lost packets and machines that pause; strata_store_ticks_missed counts pauses"
+          summary: "requests are delayed intermittently"
+          description: "check for slow disks, packet loss and machine pauses; strata_store_ticks_missed counts pauses"
       - alert: StrataMemoryShort
         expr: max by (job, kind) (strata_finding{kind="memory-short"}) > 0
         for: 1m
@@ -109,7 +109,7 @@ groups:
           kind: memory-short
           severity: warning
         annotations:
-          summary: "the system may end the node"
+          summary: "the node may be killed for lack of memory"
           description: "give the node more memory, or lower storage.block-cache-size"
       - alert: StrataFilesShort
         expr: max by (job, kind) (strata_finding{kind="files-short"}) > 0
@@ -119,7 +119,7 @@ groups:
           severity: warning
         annotations:
           summary: "connections may be refused"
-          description: "raise the limit (ulimit -Hn, or LimitNOFILE of the service) and start the node again"
+          description: "raise the limit (ulimit -Hn, or the service's LimitNOFILE) and restart the node"
       - alert: StrataCertificateExpiring
         expr: max by (job, kind) (strata_finding{kind="certificate-expiring"}) > 0
         for: 1m
@@ -136,8 +136,8 @@ groups:
           kind: clock-off
           severity: warning
         annotations:
-          summary: "values with a time to live may live too long"
-          description: "set the clock right, and have a time service keep it so"
+          summary: "values with a TTL may expire late"
+          description: "correct the clock and keep it synchronized, for example with NTP"
       - alert: StrataReplicaLags
         expr: max by (job, kind) (strata_finding{kind="replica-lags"}) > 0
         for: 1m
@@ -145,8 +145,8 @@ groups:
           kind: replica-lags
           severity: warning
         annotations:
-          summary: "nothing yet, but a region has one copy less"
-          description: "`strata region show ID` says how far it is; if that stands still, look at the disk and the network of its node"
+          summary: "a region has one fewer up-to-date replica"
+          description: "check its progress with `strata region show ID`; if it is stuck, check the node's disk and network"
       - alert: StrataHotRange
         expr: max by (job, kind) (strata_finding{kind="hot-range"}) > 0
         for: 10m
@@ -154,8 +154,8 @@ groups:
           kind: hot-range
           severity: warning
         annotations:
-          summary: "calls may take longer than they have to: one node does most of the cluster's work"
-          description: "let other nodes share it: begin ascending keys with something that varies, and keep what is read all the time at the client"
+          summary: "requests may be slower because one node handles most of the load"
+          description: "spread the load: give sequential keys a varying prefix, and cache frequently read keys in the client"
       - alert: StrataBuildsDiffer
         expr: max by (job, kind) (strata_finding{kind="builds-differ"}) > 0
         for: 1m
@@ -163,5 +163,5 @@ groups:
           kind: builds-differ
           severity: warning
         annotations:
-          summary: "nothing, as during an upgrade"
-          description: "end the upgrade: start each node with the same program"
+          summary: "none; this is expected during an upgrade"
+          description: "finish the upgrade: run the same binary on every node"

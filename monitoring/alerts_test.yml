@@ -37,8 +37,8 @@ tests:
               kind: disk-full
               severity: critical
             exp_annotations:
-              summary: "writes are refused"
-              description: "make room on the disk or delete keys; store.reserve-space sets the reserve"
+              summary: "writes are rejected"
+              description: "free up disk space or delete keys; store.reserve-space sets the reserve"
       - eval_time: 20m
         alertname: StrataDiskFull
   - name: a dead node
@@ -57,8 +57,8 @@ tests:
               instance: a:2379
               severity: warning
             exp_annotations:
-              summary: "node a:2379 does not answer Prometheus"
-              description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`; `strata why` says what it means for users"
+              summary: "node a:2379 cannot be scraped by Prometheus"
+              description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`; run `strata why` to see the impact"
       - eval_time: 8m
         alertname: StrataNodeSilent
         exp_alerts:
@@ -67,8 +67,8 @@ tests:
               kind: node-silent
               severity: warning
             exp_annotations:
-              summary: "nothing yet, but one failure less can be borne"
-              description: "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`"
+              summary: "fault tolerance is reduced"
+              description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`"
   - name: an unusable certificate, until it is replaced
     interval: 1m
     input_series:

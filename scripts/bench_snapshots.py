@@ -106,9 +106,9 @@ def come_back(cluster, place, meanwhile=lambda: None):
 
 def snapshot_steps(cluster, place):
     """Seconds of each step of the last snapshot as the nodes log them; None for one that is not logged."""
-    return {"generate_seconds": cluster.logged_seconds(place["leader"], "a snapshot was made"),
-            "send_seconds": cluster.logged_seconds(place["leader"], "a snapshot was sent"),
-            "install_seconds": cluster.logged_seconds(place["follower"], "a snapshot was installed")}
+    return {"generate_seconds": cluster.logged_seconds(place["leader"], "generated a snapshot"),
+            "send_seconds": cluster.logged_seconds(place["leader"], "sent a snapshot"),
+            "install_seconds": cluster.logged_seconds(place["follower"], "installed a snapshot")}
 
 
 def beside_puts(cluster, keys, seconds, rounds):

@@ -93,14 +93,14 @@ async fn page_says_in_a_browser_how_the_cluster_is() {
         })
         .await;
     };
-    assert_shows("/", 1200, &[], "Everything is served").await;
-    assert_shows("/", 360, &["--force-dark-mode"], "Everything is served").await;
+    assert_shows("/", 1200, &[], "All keys are available").await;
+    assert_shows("/", 360, &["--force-dark-mode"], "All keys are available").await;
     assert_shows("/regions/2", 1200, &[], "The replica on this node").await;
     assert_shows("/nodes/3", 1200, &[], "Open files").await;
     cluster.kill(3);
     assert_shows("/", 1200, &[], "node 3 at").await;
     cluster.kill(2);
-    let outage = "A part of the keys can be neither read nor written.";
+    let outage = "Some keys cannot be read or written.";
     assert_shows("/", 1200, &[], outage).await;
     // It does not wait for other nodes.
     let begun = std::time::Instant::now();

@@ -64,7 +64,7 @@ impl Admin {
                     Ok(Err(status)) => {
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
-                    Err(_) => budget.note(format!("{address}: no status in {time:?}")),
+                    Err(_) => budget.note(format!("{address}: no status within {time:?}")),
                 }
             }
             budget.pause(Duration::ZERO).await;
@@ -109,7 +109,7 @@ impl Admin {
                     let mut client = self.client(&address)?;
                     let moving = client.transfer_leader(timed(request, time));
                     match tokio::time::timeout(time, moving).await {
-                        Err(_) => budget.note(format!("{address}: no answer in {time:?}")),
+                        Err(_) => budget.note(format!("{address}: no response within {time:?}")),
                         Ok(Ok(_)) => budget.note(format!(
                             "region {region_id} is still led by store {store_id}"
                         )),
@@ -170,7 +170,7 @@ impl Admin {
                     }
                     Err(_) => {
                         was_lost = true;
-                        budget.note(format!("{address}: no answer in {time:?}"));
+                        budget.note(format!("{address}: no response within {time:?}"));
                     }
                 }
             }
@@ -290,7 +290,7 @@ impl Admin {
                     Ok(Err(status)) => {
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
-                    Err(_) => budget.note(format!("{address}: no answer in {time:?}")),
+                    Err(_) => budget.note(format!("{address}: no response within {time:?}")),
                 }
             }
             budget.pause(Duration::ZERO).await;
@@ -314,7 +314,7 @@ impl Admin {
                     Ok(Err(status)) => {
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
-                    Err(_) => budget.note(format!("{address}: no stream in {time:?}")),
+                    Err(_) => budget.note(format!("{address}: no stream within {time:?}")),
                 }
             }
             budget.pause(Duration::ZERO).await;

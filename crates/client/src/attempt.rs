@@ -213,7 +213,7 @@ impl Core {
         let id = info.region.id;
         if !fits(&info.region) {
             budget.note(format!(
-                "the scheduler names region {id}, which is elsewhere"
+                "the scheduler returned region {id}, which covers another range"
             ));
             return None;
         }
@@ -224,7 +224,7 @@ impl Core {
         let region = info.region;
         let route = self.cache.insert(Route { region, leader });
         if !fits(&route.region) {
-            budget.note(format!("the scheduler knows an older range of region {id}"));
+            budget.note(format!("the scheduler has a stale range for region {id}"));
             return None;
         }
         Some(route)
@@ -330,7 +330,7 @@ impl Core {
             Failed::Status(status) => self.on_status(route, kind, budget, what, &status).await,
             Failed::Silence(time) => {
                 self.cache.forget(route);
-                on_lost(kind, budget, format!("{what}: no answer in {time:?}"))
+                on_lost(kind, budget, format!("{what}: no response within {time:?}"))
             }
         }
     }

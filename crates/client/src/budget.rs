@@ -43,7 +43,7 @@ impl Budget {
             pause_max: options.pause_max,
             attempts: 0,
             free_steps: 0,
-            last: "nothing was tried".into(),
+            last: "no attempt was made".into(),
             unknown: None,
             seed: options.seed,
             stream,

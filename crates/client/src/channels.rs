@@ -78,7 +78,7 @@ pub fn normalize(endpoint: &str) -> Result<String> {
         .unwrap_or(trimmed)
         .trim_end_matches('/');
     if address.contains("://") {
-        return Err(bad("only http:// or https:// may stand before it"));
+        return Err(bad("the scheme must be http:// or https://"));
     }
     let (host, port) = address
         .rsplit_once(':')
@@ -87,12 +87,12 @@ pub fn normalize(endpoint: &str) -> Result<String> {
         return Err(bad("the host is missing"));
     }
     if host.contains(':') && !host.starts_with('[') {
-        return Err(bad("an IPv6 address stands in brackets, as in [::1]:2379"));
+        return Err(bad("an IPv6 address must be in brackets, as in [::1]:2379"));
     }
     match port.parse::<u16>() {
         Ok(port) if port > 0 => match format!("http://{address}").parse::<Uri>() {
             Ok(uri) if uri.authority().is_some_and(|place| place == address) => Ok(address.into()),
-            _ => Err(bad("the host is none")),
+            _ => Err(bad("the host is invalid")),
         },
         _ => Err(bad("the port is not a number from 1 to 65535")),
     }

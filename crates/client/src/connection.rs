@@ -276,7 +276,7 @@ impl Shared {
                 if matches!(&*state, State::Connecting(attempt) if attempt.has_changed().is_err()) {
                     *state = State::Closed;
                 }
-                Err(ConnectError("the attempt to connect was given up".into()))
+                Err(ConnectError("the connection attempt was abandoned".into()))
             }
         }
     }
@@ -286,7 +286,7 @@ impl Shared {
         let waited = self.connect_timeout;
         let attempt = tokio::time::timeout(waited, self.handshake()).await;
         let attempt = attempt.unwrap_or_else(|_| {
-            let text = format!("no connection in {waited:?}");
+            let text = format!("no connection within {waited:?}");
             Err(io::Error::new(io::ErrorKind::TimedOut, text))
         });
         let attempt = attempt.map_err(Arc::new);

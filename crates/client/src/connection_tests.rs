@@ -188,7 +188,7 @@ async fn a_connection_that_takes_too_long_is_given_up() {
     let error = asked.expect("a connection was made").unwrap_err();
     assert!(is_never_sent(&error), "{error:?}");
     assert!(
-        error.to_string().contains("no connection in 50ms"),
+        error.to_string().contains("no connection within 50ms"),
         "{error}"
     );
 }

@@ -24,7 +24,7 @@ pub enum Error {
     /// The time budget ran out and no attempt was executed: a read has no answer, a write
     /// has changed nothing. Trying again later may succeed.
     #[error(
-        "no answer in {} ms after {attempts} attempts ({last}): see `strata status`, and try again",
+        "no response within {} ms after {attempts} attempts ({last}): see `strata status`, and try again",
         waited.as_millis()
     )]
     Exhausted {
@@ -38,7 +38,7 @@ pub enum Error {
     /// A write whose answer was lost: it may have been executed, may be executed late, or
     /// may never be. Reading the key tells which.
     #[error(
-        "outcome unknown, the write may or may not be there ({last}): read the key to find out"
+        "outcome unknown, the write may or may not have been applied ({last}): read the key to find out"
     )]
     Unknown {
         /// What the last attempt of unknown outcome met.
@@ -51,14 +51,14 @@ pub enum Error {
         message: String,
     },
     /// The command is larger than an entry of the log may be. Nothing was written.
-    #[error("{size} bytes are more than one entry may hold: make the value or the batch smaller")]
+    #[error("{size} bytes exceed the maximum entry size: use a smaller value or batch")]
     EntryTooLarge {
         /// Size of the entry in bytes.
         size: u64,
     },
     /// What was asked for is more than one answer may hold. Scans and batch gets ask for
     /// less by themselves; this is left where a single pair is too large.
-    #[error("the answer is larger than {limit} bytes: ask for fewer rows or keys at once")]
+    #[error("the response is larger than {limit} bytes: request fewer rows or keys at a time")]
     AnswerTooLarge {
         /// Most bytes of an answer.
         limit: u64,
@@ -75,7 +75,7 @@ pub enum Error {
     #[error("{0} does not exist")]
     NotFound(String),
     /// An answer that the protocol does not allow.
-    #[error("malformed answer: {0}")]
+    #[error("malformed response: {0}")]
     Malformed(String),
 }
 

@@ -62,7 +62,7 @@ fn lower_end(one: &Bytes, other: &Bytes) -> Bytes {
 fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
     if !end.is_empty() && end < start {
         return Err(Error::InvalidArgument(
-            "the end of the range lies before its start: swap them".into(),
+            "the end key precedes the start key: swap them".into(),
         ));
     }
     Ok(())
@@ -193,7 +193,7 @@ impl RawClient {
                 answer.kvs.len()
             ))),
             Some(answer) if !is_page(&answer.kvs, reverse, &range) => Err(Error::Malformed(
-                "pairs of a scan are outside of its range, or not in order".into(),
+                "scan results are out of range or out of order".into(),
             )),
             Some(answer) => Ok(Some(answer.kvs)),
             None => Ok(None),

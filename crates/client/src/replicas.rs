@@ -65,7 +65,7 @@ impl Admin {
         // The store may hang without closing its connection.
         let call = tokio::time::timeout(time, store.raw_checksum(timed(request, time))).await;
         let answer = call
-            .map_err(|_| silent(format!("{address}: no answer in {time:?}")))?
+            .map_err(|_| silent(format!("{address}: no response within {time:?}")))?
             .map_err(|status| silent(format!("{address}: {}", channels::describe(&status))))?
             .into_inner();
         if let Some(error) = answer.region_error {

@@ -188,7 +188,7 @@ impl Scheduler {
     fn check_cluster(&self, answer: &pdpb::GetMembersResponse) -> Result<()> {
         let named = answer.header.as_ref().map_or(0, |header| header.cluster_id);
         if named == 0 {
-            return Err(Error::Malformed("members of no cluster".into()));
+            return Err(Error::Malformed("the member list has no cluster ID".into()));
         }
         let (new, order) = (named, Ordering::Relaxed);
         match (self.shared.cluster_id).compare_exchange(0, new, order, order) {
@@ -290,7 +290,7 @@ impl Scheduler {
             .map(|found| {
                 let region = found
                     .region
-                    .ok_or_else(|| Error::Malformed("a region without its record".into()))?;
+                    .ok_or_else(|| Error::Malformed("a region without metadata".into()))?;
                 Ok(RegionInfo {
                     region,
                     leader: known_peer(found.leader),
@@ -443,7 +443,7 @@ impl Scheduler {
                         }
                     }
                 }
-                Err(_) => budget.note(format!("{address}: no answer in {time:?}")),
+                Err(_) => budget.note(format!("{address}: no response within {time:?}")),
             }
             self.prefer_next(place);
             failures += 1;

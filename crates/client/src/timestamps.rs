@@ -67,7 +67,7 @@ impl Timestamps {
                 }
                 Ok(Err(reason)) => self.give_up(&mut budget, reason).await,
                 Err(_) => {
-                    self.give_up(&mut budget, format!("no timestamp in {time:?}"))
+                    self.give_up(&mut budget, format!("no timestamp within {time:?}"))
                         .await;
                 }
             }
@@ -78,12 +78,12 @@ impl Timestamps {
     fn check(&self, count: u32, answer: &pdpb::TsoResponse) -> Result<Timestamp> {
         if answer.count != count {
             return Err(Error::Malformed(format!(
-                "{} timestamps for {count} asked",
+                "received {} timestamps, requested {count}",
                 answer.count
             )));
         }
         let Some(timestamp) = &answer.timestamp else {
-            return Err(Error::Malformed("an answer without a timestamp".into()));
+            return Err(Error::Malformed("a response without a timestamp".into()));
         };
         let timestamp = Timestamp {
             physical: timestamp.physical,
@@ -116,17 +116,17 @@ impl Timestamps {
                 .requests
                 .send(request)
                 .await
-                .map_err(|_| "the stream of timestamps ended".to_string())?;
+                .map_err(|_| "the timestamp stream ended".to_string())?;
         }
         let Some(stream) = &mut self.stream else {
-            return Err("no stream of timestamps".into());
+            return Err("no timestamp stream".into());
         };
         match stream.answers.message().await {
             Ok(Some(answer)) => match answer.header.as_ref().and_then(|head| head.error.as_ref()) {
                 None => Ok(answer),
                 Some(error) => Err(first_line(&error.message)),
             },
-            Ok(None) => Err("the stream of timestamps ended".into()),
+            Ok(None) => Err("the timestamp stream ended".into()),
             Err(status) => Err(channels::describe(&status)),
         }
     }
@@ -141,7 +141,7 @@ async fn open(
         .members()
         .await
         .map_err(|error| error.to_string())?;
-    let address = leader_address(&members).ok_or("no leader of the scheduler is known")?;
+    let address = leader_address(&members).ok_or("the scheduler's leader is unknown")?;
     let channel = scheduler
         .channels()
         .to(&address)
@@ -150,7 +150,7 @@ async fn open(
     requests
         .send(first)
         .await
-        .map_err(|_| "the stream of timestamps ended".to_string())?;
+        .map_err(|_| "the timestamp stream ended".to_string())?;
     let answers = PdClient::new(channel)
         .tso(ReceiverStream::new(queue))
         .await

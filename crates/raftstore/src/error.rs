@@ -17,7 +17,7 @@ impl std::fmt::Display for DiskShortage {
         let (free, reserve) = (self.free_bytes >> 20, self.reserve_bytes >> 20);
         write!(
             f,
-            "{free} MiB are free, store.reserve-space keeps {reserve} MiB"
+            "{free} MiB free, store.reserve-space reserves {reserve} MiB"
         )
     }
 }
@@ -95,7 +95,7 @@ pub enum Error {
     },
     /// The command alone is larger than an entry may be.
     #[error(
-        "region {region_id}: an entry of {entry_bytes} bytes is above the limit of {limit_bytes}"
+        "region {region_id}: an entry of {entry_bytes} bytes exceeds the limit of {limit_bytes}"
     )]
     RaftEntryTooLarge {
         /// Region that was addressed.
@@ -109,8 +109,8 @@ pub enum Error {
     /// protocol has no region error for this: on the wire it is RaftEntryTooLarge, which existing clients
     /// report without a retry.
     #[error(
-        "region {region_id}: the answer is larger than {limit_bytes} bytes \
-         (store.max-answer-size): ask for fewer rows or keys at once"
+        "region {region_id}: the response is larger than {limit_bytes} bytes \
+         (store.max-answer-size): request fewer rows or keys at a time"
     )]
     AnswerTooLarge {
         /// Region that was addressed.
@@ -126,8 +126,8 @@ pub enum Error {
     },
     /// The disk is nearly full; writes are refused, reads and deletes go on.
     #[error(
-        "the disk of store {store_id} is nearly full ({shortage}): deletes and reads go on, writes again \
-         when there is room"
+        "the disk of store {store_id} is nearly full ({shortage}): reads and deletes still work, \
+         and writes resume when space is available"
     )]
     DiskFull {
         /// This store.
@@ -155,7 +155,7 @@ pub enum Error {
     #[error("{0}")]
     Invalid(#[from] InvalidRequest),
     /// The store is stopping, or an engine failed.
-    #[error("the store stops: {0}")]
+    #[error("the store is stopping: {0}")]
     Stopping(String),
 }
 
@@ -166,7 +166,7 @@ pub enum InvalidRequest {
     #[error("the empty key can be written once every node runs this version: see `strata status`")]
     EmptyKey,
     /// The key is longer than the store allows.
-    #[error("a key of {bytes} bytes is above the limit of {limit_bytes}")]
+    #[error("a key of {bytes} bytes exceeds the limit of {limit_bytes}")]
     KeyTooLarge {
         /// Length of the key.
         bytes: usize,
@@ -174,25 +174,25 @@ pub enum InvalidRequest {
         limit_bytes: usize,
     },
     /// The end of a range lies before its start.
-    #[error("the end of the range lies before its start")]
+    #[error("the end key precedes the start key")]
     RangeInverted,
     /// A key of API v2 is shorter than mode and keyspace, or of another mode.
-    #[error("the key is not of the form that API v2 demands")]
+    #[error("the key is not a valid API v2 key")]
     NotAVersion2Key,
     /// A session's id is 20 bytes.
-    #[error("a session id of {bytes} bytes, it has 20")]
+    #[error("the session ID has {bytes} bytes, expected 20")]
     MalformedSession {
         /// Length of what was given.
         bytes: usize,
     },
     /// Sequence numbers begin with 1.
-    #[error("sequence number 0, they begin with 1")]
+    #[error("sequence numbers start at 1, not 0")]
     SequenceZero,
     /// A session cannot be opened within a session.
     #[error("the command cannot belong to a session")]
     NotForSessions,
     /// The time to live ends beyond all clocks.
-    #[error("a time to live of {seconds} s is above the limit of {limit_seconds} s")]
+    #[error("a TTL of {seconds} s exceeds the limit of {limit_seconds} s")]
     TtlTooLong {
         /// What was asked for.
         seconds: u64,
@@ -200,14 +200,14 @@ pub enum InvalidRequest {
         limit_seconds: u64,
     },
     /// A write without any command, or a command without a body.
-    #[error("the request holds no command")]
+    #[error("the request contains no command")]
     NoCommand,
     /// A command of the scheduler's state machine outside region 1, or a command of
     /// clients within it.
     #[error("the command does not belong to this region")]
     WrongKindOfRegion,
     /// The store that shall lead holds no voter of the region.
-    #[error("store {store_id} holds no voter of region {region_id}")]
+    #[error("store {store_id} has no voter of region {region_id}")]
     NoVoterOnStore {
         /// Region that was addressed.
         region_id: u64,
@@ -239,10 +239,10 @@ pub enum SplitFault {
     #[error("regions can be split once every node runs this version: see `strata status`")]
     NotYet,
     /// The request names no key.
-    #[error("no split key is named")]
+    #[error("no split key was specified")]
     NoKey,
     /// More keys than are taken at one time.
-    #[error("{keys} split keys are above the limit of {limit} at a time")]
+    #[error("{keys} split keys exceed the limit of {limit} per request")]
     TooMany {
         /// Keys named.
         keys: usize,
@@ -250,14 +250,14 @@ pub enum SplitFault {
         limit: usize,
     },
     /// A key is named twice, or out of order.
-    #[error("the split key \"{}\" is named twice or out of order", key.escape_ascii())]
+    #[error("the split key \"{}\" is duplicated or out of order", key.escape_ascii())]
     NotAscending {
         /// The key, as boundaries are.
         key: Bytes,
     },
     /// The key does not lie between the region's boundaries.
     #[error(
-        "the split key \"{}\" is not inside the region, or at its edge",
+        "the split key \"{}\" is not inside the region, or is on its boundary",
         key.escape_ascii()
     )]
     NotInside {
@@ -266,7 +266,7 @@ pub enum SplitFault {
     },
     /// Clients of API v2 read boundaries among their keys as encoded keys.
     #[error(
-        "the split key \"{}\" lies among the keys of API v2, where a boundary is an encoded key",
+        "the split key \"{}\" is in the API v2 key range, where a boundary must be an encoded key",
         key.escape_ascii()
     )]
     NotEncoded {
@@ -274,7 +274,7 @@ pub enum SplitFault {
         key: Bytes,
     },
     /// Clients of transactions read boundaries as encoded keys.
-    #[error("keys of API v1 are those of transactions here: a split key is an encoded key")]
+    #[error("API v1 keys are transactional in this cluster: a split key must be an encoded key")]
     Transactional,
     /// Region 1 has no range.
     #[error("it holds the scheduler's state and has no keys to split")]
@@ -283,7 +283,7 @@ pub enum SplitFault {
     #[error("the region is in a joint membership")]
     Joint,
     /// The ids for the new regions are missing, or do not fit the region's peers.
-    #[error("the ids of the new regions do not fit its peers; try again")]
+    #[error("the IDs for the new regions do not match its peers; try again")]
     Ids,
 }
 
@@ -291,10 +291,10 @@ pub enum SplitFault {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerChangeFault {
     /// The request names no change.
-    #[error("no change of peers is named")]
+    #[error("no peer change was specified")]
     NoChange,
     /// The request names more changes than are made at one time.
-    #[error("{changes} changes of peers are above the limit of {limit}")]
+    #[error("{changes} peer changes exceed the limit of {limit}")]
     TooMany {
         /// Changes named.
         changes: usize,
@@ -302,10 +302,10 @@ pub enum PeerChangeFault {
         limit: usize,
     },
     /// A peer without id or without store.
-    #[error("a change names no peer id or no store")]
+    #[error("a change has no peer ID or no store")]
     NoId,
     /// A peer, or a store, stands in two changes of one request.
-    #[error("peer {peer_id} or its store is named twice")]
+    #[error("peer {peer_id} or its store is specified twice")]
     NamedTwice {
         /// Peer of the second change.
         peer_id: u64,
@@ -314,7 +314,7 @@ pub enum PeerChangeFault {
     #[error("the region is in a joint membership")]
     AlreadyJoint,
     /// There is no joint membership to leave.
-    #[error("the region is in no joint membership")]
+    #[error("the region is not in a joint membership")]
     NotJoint,
     /// The store holds another peer of the region; it has to go first.
     #[error("store {store_id} holds peer {peer_id} of the region")]
@@ -339,7 +339,7 @@ pub enum PeerChangeFault {
         peer_id: u64,
     },
     /// The peer has the role already.
-    #[error("peer {peer_id} has this role already")]
+    #[error("peer {peer_id} already has this role")]
     NothingToDo {
         /// Peer named.
         peer_id: u64,
@@ -352,14 +352,14 @@ pub enum PeerChangeFault {
         peer_id: u64,
     },
     /// Several changes none of which concerns a voter; they are made one by one.
-    #[error("several changes of learners alone are made one at a time")]
+    #[error("changes that affect only learners must be made one at a time")]
     OnlyLearners,
     /// No voter would be left.
     #[error("no voter would be left")]
     NoVoterLeft,
     /// The leader itself would go in one step. It hands its leadership over first, or
     /// becomes a learner in a joint change.
-    #[error("peer {peer_id} leads; hand its leadership over first")]
+    #[error("peer {peer_id} is the leader; transfer its leadership first")]
     Leads {
         /// The leader.
         peer_id: u64,

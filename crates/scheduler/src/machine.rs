@@ -41,7 +41,7 @@ impl SchedulerMachine {
         };
         match request.body {
             None => Err(SystemViewError(
-                "a command needs a newer version of this program".to_owned(),
+                "a command needs a newer version of StrataKV".to_owned(),
             )),
             Some(Body::AllocateIds(command)) => allocate_ids(view, command.count, writes),
             Some(Body::ReserveTimestamps(command)) => reserve(view, command.until_ms, writes),

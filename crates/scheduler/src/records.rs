@@ -70,7 +70,7 @@ pub(crate) fn read_number(
     };
     let bytes: [u8; 8] = value[..].try_into().map_err(|_| {
         SystemViewError(format!(
-            "the record {} has {} bytes in place of 8",
+            "the record {} has {} bytes instead of 8",
             String::from_utf8_lossy(key),
             value.len()
         ))

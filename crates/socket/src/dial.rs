@@ -64,7 +64,7 @@ pub async fn dial(
     let late = |waited: Duration| {
         io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no connection in {waited:?}"),
+            format!("no connection within {waited:?}"),
         )
     };
     let addresses = timeout(patience, resolve(address)).await.map_err(|_| {

@@ -154,7 +154,7 @@ pub enum Direction {
 pub enum EngineError {
     /// A write or a sync failed. The state on disk is unknown: the process must end
     /// (rule `failed-write-ends-the-process`). The engine refuses all further writes.
-    #[error("{engine} engine: write failed, the process must end: {detail}")]
+    #[error("{engine} engine: write failed, the process must exit: {detail}")]
     WriteFailed {
         /// The engine.
         engine: EngineKind,
@@ -194,7 +194,7 @@ pub enum EngineError {
         cf: Cf,
     },
     /// A search for a key has given up: it met more deleted ones than it may skip.
-    #[error("{engine} engine: too many deleted keys lie in front of the next")]
+    #[error("{engine} engine: too many deleted keys precede the next key")]
     TooManyDeleted {
         /// The engine.
         engine: EngineKind,

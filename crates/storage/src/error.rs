@@ -73,7 +73,7 @@ pub enum StartFault {
         last: u64,
     },
     /// The log goes on behind the recorded last index.
-    #[error("entry {index} lies behind last index {last}")]
+    #[error("entry {index} is beyond last index {last}")]
     EntryBehindLast {
         /// Index found.
         index: u64,
@@ -81,7 +81,7 @@ pub enum StartFault {
         last: u64,
     },
     /// An entry has another term than is recorded beside it.
-    #[error("entry {index} has term {found}, recorded is {expected}")]
+    #[error("entry {index} has term {found}, expected {expected}")]
     TermMismatch {
         /// Index.
         index: u64,
@@ -113,7 +113,8 @@ pub enum IdentFault {
     },
     /// The engines come from different folders. Cluster id, store id, incarnation.
     #[error(
-        "the engines belong to different stores: kv {kv:?}, raft {raft:?} (cluster, store, incarnation); put this node's own kv and raft folders back together"
+        "the engines belong to different stores: kv {kv:?}, raft {raft:?} (cluster, store, \
+         incarnation); restore this node's original kv and raft directories"
     )]
     Differ {
         /// As found in the kv engine.
@@ -122,7 +123,7 @@ pub enum IdentFault {
         raft: (u64, u64, u64),
     },
     /// A bootstrap was asked for in a folder that has one.
-    #[error("the folder is already initialised")]
+    #[error("the data directory is already initialized")]
     NotNew,
 }
 

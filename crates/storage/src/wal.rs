@@ -28,16 +28,16 @@ static CRC32C: crc::Crc<u32, crc::Table<16>> =
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalFault {
     /// A type that this program never writes.
-    #[error("record of foreign type {0}")]
+    #[error("record of unexpected type {0}")]
     ForeignType(u8),
     /// A record does not check, ends too early, or was never written.
     #[error("damaged or missing record")]
     Record,
     /// A valid record that no raft engine writes.
-    #[error("record without a batch's number")]
+    #[error("record without a batch number")]
     Unnumbered,
     /// Batches are missing in front of a record.
-    #[error("batch {found} where {expected} must be")]
+    #[error("found batch {found}, expected {expected}")]
     Gap {
         /// Number that the batch must have.
         expected: u64,

@@ -46,7 +46,7 @@ pub fn certificates(global: &Global) -> Result<Option<CertificateFiles>, Failure
         })),
         [None, None, None] => Ok(None),
         _ => Err(Failure::CommandLine(
-            "--ca-path, --cert-path and --key-path belong together: give all three, or none".into(),
+            "--ca-path, --cert-path and --key-path must be used together: specify all three, or none".into(),
         )),
     }
 }
@@ -84,11 +84,11 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
     match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await {
         Ok(_) => Ok(RawClient::connect_with(&global.endpoints, options, security).await?),
         Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
-            "no node answers at {} ({last}): {}",
+            "no node responded at {} ({last}): {}",
             global.endpoints.join(","),
             advice(
                 security.as_deref(),
-                "start a cluster with `strata up`, or name its nodes with --endpoints"
+                "start a cluster with `strata up`, or specify its nodes with --endpoints"
             )
         ))),
         Err(error) => Err(error.into()),

@@ -54,7 +54,7 @@ pub fn tidy_endpoints(global: &mut Global) -> Outcome {
         return Ok(());
     }
     Err(Failure::CommandLine(
-        "--endpoints names no node: write HOST:PORT,...".into(),
+        "--endpoints is empty: expected HOST:PORT,...".into(),
     ))
 }
 

@@ -29,9 +29,9 @@ impl Failure {
 impl From<strata_client::Error> for Failure {
     fn from(error: strata_client::Error) -> Self {
         match error {
-            strata_client::Error::BadEndpoint { .. } => {
-                Failure::CommandLine(format!("{error}; give --endpoints as HOST:PORT,HOST:PORT"))
-            }
+            strata_client::Error::BadEndpoint { .. } => Failure::CommandLine(format!(
+                "{error}; specify --endpoints as HOST:PORT,HOST:PORT"
+            )),
             other => Failure::Error(other.to_string()),
         }
     }

@@ -20,9 +20,9 @@ pub async fn http_get(
     security: Option<&Security>,
 ) -> Result<(u16, String), String> {
     match tokio::time::timeout(time, exchange(address, path, time, security)).await {
-        Ok(Ok(answer)) => parse(&answer).ok_or_else(|| "the answer is no HTTP".to_string()),
+        Ok(Ok(answer)) => parse(&answer).ok_or_else(|| "the response is not HTTP".to_string()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {time:?}")),
+        Err(_) => Err(format!("no response within {time:?}")),
     }
 }
 

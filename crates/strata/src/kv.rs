@@ -117,7 +117,7 @@ async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {
             output::write_out(&line)?;
             if !std::io::stdout().is_terminal() && std::str::from_utf8(&value).is_err() {
                 output::note(
-                    "the value is no text, and a line end was added: --raw or --file gives its bytes",
+                    "the value is binary, and a newline was appended: use --raw or --file for the exact bytes",
                 );
             }
             Ok(())
@@ -130,7 +130,7 @@ async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {
 async fn get_bytes(global: &Global, key: &[u8], file: Option<&Path>, hex: bool) -> Outcome {
     if file.is_none() && global.format == Format::Json {
         return Err(Failure::CommandLine(
-            "--raw is the value alone: leave out --format json".into(),
+            "--raw prints only the value: omit --format json".into(),
         ));
     }
     let value = connect(global).await?.get(key).await?;
@@ -144,7 +144,7 @@ async fn get_bytes(global: &Global, key: &[u8], file: Option<&Path>, hex: bool) 
 }
 
 fn absent(key: &[u8], hex: bool) -> Failure {
-    Failure::No(format!("key {} is absent", text::show(key, hex)))
+    Failure::No(format!("key {} not found", text::show(key, hex)))
 }
 
 async fn print_scan(global: &Global, scan: Scan, hex: bool) -> Outcome {
@@ -188,8 +188,11 @@ async fn cas(global: &Global, key: &[u8], old: Option<Bytes>, new: Bytes, hex: b
         return Err(Failure::Silent(1));
     }
     Err(Failure::No(match previous {
-        Some(value) => format!("not written: the key holds {}", text::show(value, hex)),
-        None => "not written: the key is absent".into(),
+        Some(value) => format!(
+            "not written: the current value is {}",
+            text::show(value, hex)
+        ),
+        None => "not written: the key does not exist".into(),
     }))
 }
 
@@ -200,7 +203,7 @@ fn done(global: &Global) -> Outcome {
 fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
     if !end.is_empty() && end < start {
         return Err(Failure::error(
-            "END lies before START: swap them (with --reverse too, START is the lower one)",
+            "END precedes START: swap them (START is the lower bound, even with --reverse)",
         ));
     }
     Ok(())
@@ -210,9 +213,8 @@ fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
 /// decoded.
 fn read_value(word: Option<&str>, file: Option<&Path>, hex: bool) -> Result<Bytes, Failure> {
     if let Some(path) = file {
-        let value = std::fs::read(path).map_err(|error| {
-            Failure::error(format!("{} cannot be read: {error}", path.display()))
-        })?;
+        let value = std::fs::read(path)
+            .map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))?;
         return Ok(value.into());
     }
     match word {
@@ -220,7 +222,7 @@ fn read_value(word: Option<&str>, file: Option<&Path>, hex: bool) -> Result<Byte
             let mut value = Vec::new();
             std::io::stdin()
                 .read_to_end(&mut value)
-                .map_err(|error| Failure::error(format!("stdin cannot be read: {error}")))?;
+                .map_err(|error| Failure::error(format!("cannot read stdin: {error}")))?;
             Ok(value.into())
         }
         word => text::parse(word.unwrap_or_default(), hex),

@@ -86,6 +86,6 @@ fn block_on(command: impl Future<Output = Outcome>) -> Outcome {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("no runtime for the network: {error}")))?
+        .map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?
         .block_on(command)
 }

@@ -31,7 +31,7 @@ pub fn pages(global: &Global, dir: Option<&Path>) -> Outcome {
         std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
     written.map_err(|error| {
         Failure::error(format!(
-            "the pages cannot be written to {}: {error}; name a folder that can be written",
+            "cannot write the manual pages to {}: {error}; choose a writable directory",
             dir.display()
         ))
     })?;

@@ -17,7 +17,7 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
         .worker_threads(network_threads(&options.config))
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("no threads for the node: {error}")))?;
+        .map_err(|error| Failure::error(format!("cannot start the node's threads: {error}")))?;
     runtime.block_on(async {
         let mut stop = Stop::new(Hangup::StopsInTerminal)?;
         strata_server::node::run(options, async move { stop.wait().await })
@@ -38,7 +38,7 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
     for (id, address) in args.initial_cluster {
         if initial_cluster.insert(id, address).is_some() {
             return Err(Failure::CommandLine(format!(
-                "--initial-cluster names store {id} twice: give each id once"
+                "--initial-cluster lists store {id} twice: IDs must be unique"
             )));
         }
     }

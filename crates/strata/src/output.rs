@@ -26,7 +26,7 @@ pub fn write_out(bytes: &[u8]) -> Outcome {
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(Failure::Silent(0)),
-        Err(error) => Err(Failure::error(format!("stdout cannot be written: {error}"))),
+        Err(error) => Err(Failure::error(format!("cannot write to stdout: {error}"))),
     }
 }
 

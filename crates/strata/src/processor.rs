@@ -12,8 +12,8 @@ pub fn check() -> Result<(), Failure> {
     #[cfg(target_arch = "x86_64")]
     if !(is_x86_feature_detected!("sse4.2") && is_x86_feature_detected!("pclmulqdq")) {
         return Err(Failure::error(
-            "this processor has no SSE4.2 or no PCLMULQDQ, which those since 2010 have; \
-             use a newer one, or give the virtual machine a newer model of processor",
+            "this processor lacks SSE4.2 or PCLMULQDQ, which are standard since 2010; use a newer \
+             one, or select a newer CPU model for the virtual machine",
         ));
     }
     Ok(())

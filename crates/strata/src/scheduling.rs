@@ -64,7 +64,7 @@ fn list(global: &Global, scheduling: &SchedulingResponse) -> Outcome {
     let mut json = summary_json(scheduling);
     json["operators"] = scheduling.operators.iter().map(entry).collect();
     output::print(global.format, &json, || {
-        let summary = summary(scheduling).unwrap_or_else(|| "nothing is moving".to_owned());
+        let summary = summary(scheduling).unwrap_or_else(|| "no operators are running".to_owned());
         let rows: Vec<_> = scheduling.operators.iter().map(row).collect();
         let table = output::table(&["region", "reason", "from", "to", "step", "age"], &rows);
         if rows.is_empty() {

@@ -42,7 +42,7 @@ pub fn run(global: &Global, args: SimArgs) -> Outcome {
         );
     }
     if args.trace.is_some() {
-        let line = "--trace takes one seed, such as --seeds 17..18, or a plan";
+        let line = "--trace requires a single seed, such as --seeds 17..18, or a plan";
         return Err(Failure::CommandLine(line.into()));
     }
     run_many(global, &args)
@@ -168,7 +168,7 @@ fn print_failing_seed(
     output::print(global.format, &line, || {
         let first = violations.first().and_then(|text| text.lines().next());
         format!(
-            "seed {seed} failed: {}; again with: {again}",
+            "seed {seed} failed: {}; reproduce with: {again}",
             first.unwrap_or_default()
         )
     })
@@ -298,9 +298,8 @@ fn print_failure(global: &Global, failure: Box<swarm::Failure>) -> Outcome {
             .map(|strike| vec![strike.at_ms.to_string(), format!("{:?}", strike.kind)])
             .collect();
         format!(
-            "{small}\n\n{}\n\nThe plan, to be written into a file and played with \
-             `strata sim --plan FILE`:\n{}\n\nshrunk from {faults} faults to {} in {}, {} ms of \
-             work",
+            "{small}\n\n{}\n\nSave this plan to a file and run it with `strata sim --plan \
+             FILE`:\n{}\n\nshrunk from {faults} faults to {} in {}, {} ms of work",
             output::table(&["ms", "fault"], &strikes),
             small.plan.to_json(),
             small.plan.strikes.len(),

@@ -73,7 +73,7 @@ pub async fn run(global: &Global) -> Outcome {
         (None, false) => match tokio::time::timeout_at(end, asking).await {
             Ok(answer) => answer,
             Err(_) => Err(Failure::error(
-                "the scheduler does not answer: `strata why` names the cause",
+                "the scheduler is not responding: run `strata why` for the cause",
             )),
         },
     };
@@ -135,7 +135,7 @@ pub async fn run(global: &Global) -> Outcome {
     output::print(global.format, &json, || {
         let is_new = |worst: &&Finding| !found.iter().any(|finding| finding.kind == worst.kind);
         let worst = worst.filter(is_new).map_or(String::new(), |worst| {
-            format!("\n\n- {worst}\n\n`strata why` says more")
+            format!("\n\n- {worst}\n\nrun `strata why` for details")
         });
         let moving =
             scheduling::summary(&moves).map_or(String::new(), |line| format!("\n\n{line}"));
@@ -163,7 +163,7 @@ pub async fn run(global: &Global) -> Outcome {
 /// For removed stores whose replicas are not rebuilt yet.
 fn fewer_replicas(removed: &[u64]) -> String {
     match removed {
-        [id] => format!("store {id} was removed, and its regions have one replica less"),
+        [id] => format!("store {id} was removed, and its regions have one fewer replica"),
         ids => {
             let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
             let ids = ids.join(", ");
@@ -182,8 +182,8 @@ fn held_up(status: &StatusResponse) -> String {
         return String::new();
     };
     format!(
-        "\n\nan upgrade waits for store {id}: start it with the version of the others, or, if it is lost for \
-         good, `strata store forget {id}`"
+        "\n\nan upgrade is waiting for store {id}: start it with the same version as the others \
+         or, if it is permanently lost, run `strata store forget {id}`"
     )
 }
 
@@ -220,7 +220,7 @@ fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
         format!("{table}{}", findings_text(found))
     })?;
     Err(Failure::error(
-        "the cluster's scheduler does not answer: the list above names the cause and what helps",
+        "the cluster's scheduler is not responding: see above for the cause and the fix",
     ))
 }
 

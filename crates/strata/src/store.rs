@@ -54,7 +54,8 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
                 // The Go client refreshes its list of members once a minute.
                 (
                     "removed",
-                    "; if its node runs, stop and disable it in two minutes, when clients have learned the other addresses",
+                    "; if its node is running, stop and disable it in two minutes, once clients \
+                     have learned the other addresses",
                 )
             };
             let json = json!({ "store_id": id, "state": state });
@@ -69,7 +70,7 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             }
             let json = json!({ "store_id": id, "left_out": true });
             output::print(global.format, &json, || {
-                format!("store {id} is left out for good")
+                format!("store {id} is permanently removed")
             })
         }
     }

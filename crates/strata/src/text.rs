@@ -14,7 +14,7 @@ pub fn parse(word: &str, hex: bool) -> Result<Bytes, Failure> {
     }
     hex::decode(word).map(Bytes::from).map_err(|_| {
         Failure::CommandLine(format!(
-            "{word:?} is not hexadecimal: write two digits 0-9 a-f for each byte"
+            "{word:?} is not hexadecimal: expected two digits 0-9 a-f per byte"
         ))
     })
 }

@@ -77,7 +77,7 @@ async fn watch(
     loop {
         if children.running() == 0 {
             return Err(Failure::error(
-                "all nodes have ended: see the lines above and the logs beside their folders",
+                "all nodes have exited: see the lines above and the logs next to their data directories",
             ));
         }
         tokio::select! {
@@ -105,7 +105,7 @@ fn addresses(port: u16, nodes: u64) -> Result<Vec<String>, Failure> {
             let port = u64::from(port) + i;
             if port > u64::from(u16::MAX) {
                 return Err(Failure::CommandLine(format!(
-                    "there is no port {port} for node {}: choose a lower --port",
+                    "port {port} for node {} is out of range: choose a lower --port",
                     i + 1
                 )));
             }
@@ -117,9 +117,9 @@ fn addresses(port: u16, nodes: u64) -> Result<Vec<String>, Failure> {
 fn check_port(address: &str) -> Outcome {
     TcpListener::bind(address).map(drop).map_err(|error| {
         Failure::error(match error.kind() {
-            std::io::ErrorKind::AddrInUse => format!(
-                "{address} is taken by another process: stop that one, or choose another --port"
-            ),
+            std::io::ErrorKind::AddrInUse => {
+                format!("{address} is in use by another process: stop it or choose another --port")
+            }
             _ => format!("{address} cannot be used ({error}): choose another --port"),
         })
     })
@@ -146,7 +146,10 @@ mod tests {
         let Err(Failure::Error(line)) = check_port(&address) else {
             panic!("the taken port was not noticed");
         };
-        assert!(line.contains(&address) && line.contains("taken"), "{line}");
+        assert!(
+            line.contains(&address) && line.contains("in use by another process"),
+            "{line}"
+        );
         drop(listener);
         check_port(&address).unwrap();
     }

@@ -20,8 +20,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Longest wait for the scheduler.
 const SCHEDULER_TIME: Duration = Duration::from_secs(1);
 /// The list of checks that is printed when nothing is wrong.
-const LOOKED_AT: &str = "majorities and leaders of all regions, replicas that lag, disks, clocks, memory, \
-    open files, certificates, stalls, elections and load that no split helps";
+const LOOKED_AT: &str = "quorum and leader of every region, replica lag, disks, clocks, memory, open files, certificates, \
+                         write stalls, elections and hot ranges";
 
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     match &args.key {
@@ -36,7 +36,7 @@ async fn page(address: &str, path: &str, security: Option<&Security>) -> Result<
     match status {
         200 => serde_json::from_str(&body).map_err(|error| error.to_string()),
         410 => Err("its store was removed".to_owned()),
-        404 => Err("its version does not know the question".to_owned()),
+        404 => Err("its version does not support this request".to_owned()),
         _ => Err(format!("HTTP {status}")),
     }
 }
@@ -52,11 +52,11 @@ async fn cluster(global: &Global) -> Outcome {
         }
     }
     Err(Failure::error(format!(
-        "no node says what is wrong ({}): {}",
+        "no node returned a diagnosis ({}): {}",
         faults.join("; "),
         connect::advice(
             security.as_deref(),
-            "start a node, or name others with --endpoints"
+            "start a node, or specify others with --endpoints"
         )
     )))
 }
@@ -90,10 +90,10 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
     let text = match found.is_empty() {
         true if is_stuck => "a repair or drain is stuck".to_owned(),
         true if !is_known => {
-            "not known yet: the node has just started; ask again in some seconds".to_owned()
+            "not known yet: the node has just started; try again in a few seconds".to_owned()
         }
         true => format!(
-            "nothing is wrong: {} of {} nodes answer\nlooked at: {LOOKED_AT}",
+            "no problems found: {} of {} nodes are responding\nchecked: {LOOKED_AT}",
             why["answering"], why["nodes"]
         ),
         false => found.iter().map(shown).collect::<Vec<_>>().join("\n\n"),
@@ -112,7 +112,7 @@ fn shown(finding: &Value) -> String {
     let since = finding["since_ms"].as_u64();
     let since = since.map(|ms| format!("\n  since: {}", ago(ms)));
     format!(
-        "{}\n  users notice: {}\n  what helps: {}{}",
+        "{}\n  impact: {}\n  action: {}{}",
         text("cause"),
         text("notice"),
         text("help"),
@@ -135,7 +135,7 @@ async fn of_key(global: &Global, key: &[u8]) -> Outcome {
     let region = client.scheduler().region(key).await?;
     let Some(leader) = region.leader else {
         return Err(Failure::error(format!(
-            "region {} has no leader: `strata why` says what is wrong",
+            "region {} has no leader: run `strata why` for the cause",
             region.region.id
         )));
     };
@@ -184,7 +184,7 @@ async fn of_key(global: &Global, key: &[u8]) -> Outcome {
         );
         let head = match calls.is_empty() {
             true => {
-                format!("{head}\nno call was sampled lately: one call in 64 is, and all slow ones")
+                format!("{head}\nno recent requests were sampled (1 in 64 is, and all slow ones)")
             }
             false => format!("{head}\n\n{table}"),
         };
@@ -196,7 +196,7 @@ async fn of_key(global: &Global, key: &[u8]) -> Outcome {
             .map(|(name, ms)| vec![name.replace('_', " "), format!("{ms} ms")])
             .collect();
         format!(
-            "{head}\n\nwhere the time of {} writes went, the middle of each stage:\n\n{}",
+            "{head}\n\nmedian latency by stage, over {} writes:\n\n{}",
             samples.len(),
             output::table(&["stage", "time"], &rows)
         )

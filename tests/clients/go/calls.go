@@ -64,7 +64,7 @@ func limits(ctx context.Context, client *rawkv.Client) {
 	check(client.Delete(ctx, longest), "delete the longest key")
 
 	err = client.Put(ctx, append(longest, 'k'), []byte("v"))
-	expect(err != nil && strings.Contains(err.Error(), "above the limit"), "too long a key: %v", err)
+	expect(err != nil && strings.Contains(err.Error(), "exceeds the limit"), "too long a key: %v", err)
 	err = client.Put(ctx, []byte("k"), make([]byte, entryBytesMax+1))
 	expect(err != nil, "a value above the limit was taken")
 

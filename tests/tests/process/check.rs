@@ -294,7 +294,7 @@ fn bad_input_history_of_another_version_or_with_a_damaged_line() {
             "cut short behind 0 operations",
         ),
         (HEAD.to_owned(), "cut short behind 0 operations"),
-        (whole(""), "holds no operations"),
+        (whole(""), "contains no operations"),
         (
             text.replace("{\"operations\":1}", "{\"operations\":2}"),
             "holds 1 operations, and its closing line says 2",

@@ -169,8 +169,12 @@ async fn status_says_what_is_wrong_in_an_outage() {
     })
     .await;
     cluster.kill(3);
-    let silent = format!("node 3 at {} does not answer", cluster.address(3));
-    eventually_says(&[silent.as_str(), "stop if another node goes"], 0).await;
+    let silent = format!("node 3 at {} is not responding", cluster.address(3));
+    eventually_says(
+        &[silent.as_str(), "become unavailable if another node fails"],
+        0,
+    )
+    .await;
     cluster.kill(2);
     eventually_says(&["7 regions have no majority", "without node 2 or 3"], 3).await;
     eventually_sync("the same finding in JSON", || {
@@ -195,7 +199,7 @@ async fn status_says_what_is_wrong_in_an_outage() {
     })
     .await;
     let page = cluster.page(1, "/").unwrap().body;
-    let sentence = "A part of the keys can be neither read nor written.</h1>";
+    let sentence = "Some keys cannot be read or written.</h1>";
     assert!(page.contains(sentence), "{page}");
     let why = eventually_sync("`why` to name both nodes", || {
         let why = strata(&["--endpoints", &endpoints, "why"], b"");
@@ -207,7 +211,10 @@ async fn status_says_what_is_wrong_in_an_outage() {
         }
     });
     let why = why.await.expect(0).stdout;
-    assert!(why.contains("what helps: start the nodes"), "{why}");
+    assert!(
+        why.contains("action: start the unresponsive nodes"),
+        "{why}"
+    );
     for id in [2, 3] {
         cluster.start_node(id);
     }

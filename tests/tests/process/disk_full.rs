@@ -87,7 +87,7 @@ async fn last_words(cluster: &mut Cluster, id: u64) -> String {
     let output = cluster.output(id);
     let lines = output
         .lines()
-        .filter(|line| line.contains("the process ends"));
+        .filter(|line| line.contains("fatal store error, exiting"));
     let lines: Vec<_> = lines.collect();
     assert_eq!(lines.len(), 1, "{lines:#?}");
     println!("{}", lines[0]);
@@ -117,7 +117,7 @@ fn large_log_file() -> ClusterOptions {
 /// The victim's last line names the full disk, what to do, and the file.
 fn assert_names(line: &str, folder: &Path, ending: &str) {
     let folder = folder.to_str().expect("a folder in UTF-8");
-    for part in ["No space left", "make room", folder, ending] {
+    for part in ["No space left", "free up space", folder, ending] {
         assert!(line.contains(part), "{part} is missing in: {line}");
     }
 }
@@ -216,13 +216,13 @@ async fn bad_input_disk_full_snapshot_receive() {
         let output = cluster.output(VICTIM);
         let line = output
             .lines()
-            .find(|line| line.contains("a snapshot is refused"));
+            .find(|line| line.contains("rejected a snapshot"));
         line.map(str::to_string).ok_or("no line yet")
     })
     .await;
     println!("{line}");
     let folder = cluster.spec(VICTIM).folder.join("snapshots");
-    for part in ["disk full", "make room", folder.to_str().unwrap()] {
+    for part in ["disk full", "free up space", folder.to_str().unwrap()] {
         assert!(line.contains(part), "{part} is missing in: {line}");
     }
     eventually_sync("the sender to know why", || {
@@ -315,7 +315,7 @@ async fn assert_refused(cluster: &mut Cluster) {
     assert_eq!(status.code(), Some(3), "{output}");
     assert_eq!(output.trim_end().lines().count(), 1, "{output}");
     let folder = cluster.spec(1).folder.display().to_string();
-    for part in ["No space left", "make room", &folder] {
+    for part in ["No space left", "free up space", &folder] {
         assert!(output.contains(part), "{part} is missing in: {output}");
     }
 }

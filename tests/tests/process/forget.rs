@@ -49,7 +49,7 @@ async fn store_that_is_lost_is_left_out_and_refused_when_it_returns() {
     // Store 3 takes the others for lost. It is asked, too, and does not count.
     eventually_sync("a status without what store 3 says", || {
         let finished = strata(&["--endpoints", &endpoints, "status"], b"");
-        let words = "store 3 was removed, and its regions have one replica less";
+        let words = "store 3 was removed, and its regions have one fewer replica";
         let is_told = finished.code == 0 && finished.stdout.contains(words);
         is_told.then_some(()).ok_or(finished.stdout)
     })

@@ -105,7 +105,10 @@ async fn rows_are_imported_where_nothing_can_be_noted() {
     std::fs::write(&path, "b\t2\n").unwrap();
     std::fs::create_dir(format!("{file}.strata-import.tmp")).unwrap();
     let finished = strata(&words, b"").expect(0);
-    assert!(finished.stderr.contains("cannot be noted"), "{finished:?}");
+    assert!(
+        finished.stderr.contains("cannot save the import progress"),
+        "{finished:?}"
+    );
     let found = client.scan(Scan::default()).await.unwrap();
     let found: Vec<_> = found
         .iter()

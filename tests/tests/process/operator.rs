@@ -164,14 +164,14 @@ async fn bad_input_folder_that_a_node_cannot_use() {
     let address = cluster.address(1);
     let taken = TcpListener::bind(&address).unwrap();
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&address, "taken by another process"]);
+    assert_says(&line, &[&address, "in use by another process"]);
     let (_, port) = address.rsplit_once(':').unwrap();
     let data = tempfile::tempdir().unwrap();
     let made = data.path().join("up");
     let data = made.to_str().unwrap();
     let words = ["up", "--nodes", "1", "--port", port, "--data-dir", data];
     let up = strata(&words, b"").expect(3);
-    assert_says(&up.stderr, &[&address, "taken by another process"]);
+    assert_says(&up.stderr, &[&address, "in use by another process"]);
     assert!(!made.exists(), "a refused `up` left its folder behind");
     drop(taken);
 
@@ -383,7 +383,10 @@ async fn nodes_refuse_a_wrong_command_line_with_code_two() {
     let base = ["node", "--addr", "127.0.0.1:9", "--data-dir"];
     for (words, part) in [
         (&["--id", "1"][..], "--initial-cluster"),
-        (&["--id", "2", "--initial-cluster", "1=a:1"], "no store 2"),
+        (
+            &["--id", "2", "--initial-cluster", "1=a:1"],
+            "does not include store 2",
+        ),
         (&["--id", "0", "--initial-cluster", "1=a:1"], "--id"),
         (&["--id", "1", "--initial-cluster", "1=a"], "HOST:PORT"),
     ] {

@@ -64,7 +64,7 @@ async fn regions_leave_a_node_whose_disk_hangs() {
     .await;
     cluster.wait_finding(stuck % 3 + 1, "disk-hangs").await;
     let said = cluster.output(stuck);
-    assert!(said.contains("the disk hangs"), "{said}");
+    assert!(said.contains("the disk is unresponsive"), "{said}");
     std::fs::remove_file(&stall).unwrap();
     client.put(b"key", "later").await.unwrap();
     cluster.wait_no_finding(stuck % 3 + 1, "disk-hangs").await;

@@ -88,7 +88,7 @@ async fn fill_and_delete(settings: &[(&str, &str)]) {
         }
         assert!(count < 4_000, "the disk is not full");
     };
-    for words in ["nearly full", "MiB are free", "store.reserve-space"] {
+    for words in ["nearly full", "MiB free", "store.reserve-space"] {
         assert!(refused.contains(words), "{refused}");
     }
     eventually("the deletion", || client.delete_range(b"key-", b"key.")).await;

@@ -114,7 +114,7 @@ async fn snapshot_broken_connection_resumes_at_what_was_synced() {
     drop(stall);
     eventually_sync("the sender to see the end of its stream", || {
         let output = cluster.output(begun.sender);
-        let line = "a snapshot's stream ended, another follows";
+        let line = "snapshot stream interrupted, retrying";
         output.contains(line).then_some(()).ok_or("no line yet")
     })
     .await;

@@ -63,7 +63,7 @@ async fn split_region_by_command() {
     assert_no_hole(&cluster).await;
 
     let refused = [
-        (["split", &id, "--key", "kiwi"], "at its edge"),
+        (["split", &id, "--key", "kiwi"], "on its boundary"),
         (["split", &id, "--key", "apple"], "not inside the region"),
         (["split", "1", "--key", "kiwi"], "no keys to split"),
         (["split", "999", "--key", "kiwi"], "region list"),

@@ -92,8 +92,8 @@ async fn tls_a_running_cluster_changes_to_it_node_by_node() {
     // A connection without TLS gets an answer that names the reason.
     let page = http_get(&cluster.address(1), "/healthz").unwrap();
     assert_eq!(page.status, 403);
-    assert!(page.body.contains("with TLS alone"), "{page:?}");
-    assert!(!cluster.output(1).contains("a store refuses this one"));
+    assert!(page.body.contains("only TLS connections"), "{page:?}");
+    assert!(!cluster.output(1).contains("rejected by a remote store"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +137,7 @@ async fn tls_published_rust_client_and_command_line() {
     eventually_sync("the reason for the refusal", || {
         let refused = strata(&plain, b"").expect(3).stderr;
         refused
-            .contains("with TLS alone")
+            .contains("only TLS connections")
             .then_some(())
             .ok_or(refused)
     })

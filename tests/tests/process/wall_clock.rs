@@ -54,7 +54,7 @@ async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
     .await;
     eventually_sync("lines that speak of the clock", || {
         let output = cluster.output(leader);
-        let all = ["the wall clock was set", "is ahead of most stores"]
+        let all = ["the wall clock jumped", "is ahead of most stores"]
             .iter()
             .all(|words| output.contains(words));
         all.then_some(()).ok_or(output)

@@ -153,7 +153,7 @@ impl Sessions {
     /// If nothing was sent, or another operation was begun since.
     pub fn on_met(&mut self, met: Met) -> Course {
         let Some(sent_to) = self.sent_to.take() else {
-            panic!("{met:?} answers an operation that was not sent");
+            panic!("{met:?} is a response to an operation that was not sent");
         };
         // Its number would be given to the next operation, which would get its answer.
         assert!(

@@ -253,7 +253,7 @@ impl Clerk {
             // Nothing says whether it was executed.
             None => {
                 return Err(Error::Unknown {
-                    last: "the answer holds no outcome".into(),
+                    last: "the response contains no result".into(),
                 });
             }
         };
@@ -291,5 +291,5 @@ fn executed(answer: SessionAnswer) -> Result<()> {
 }
 
 fn unexpected(outcome: &Option<session_answer::Outcome>) -> Error {
-    Error::Malformed(format!("an answer of another operation: {outcome:?}"))
+    Error::Malformed(format!("response to a different operation: {outcome:?}"))
 }

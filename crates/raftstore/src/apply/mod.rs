@@ -91,7 +91,7 @@ pub enum ApplyFault {
         index: u64,
     },
     /// An entry asks for what this version does not know; a newer one wrote it.
-    #[error("region {region_id}: entry {index} needs a newer version of this program")]
+    #[error("region {region_id}: entry {index} needs a newer version of StrataKV")]
     UnknownEntry {
         /// The region.
         region_id: u64,

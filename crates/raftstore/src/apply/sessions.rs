@@ -372,7 +372,7 @@ impl Sessions {
                 .and_then(outcome_of)
                 .ok_or(ApplyFault::CorruptSession {
                     region_id: at.region_id,
-                    detail: "it holds no answer that this version knows",
+                    detail: "it contains no response that this version supports",
                 })?;
         if matches!(outcome, CommandOutcome::CompareAndSwap { .. }) && !is_compare_and_swap {
             return Ok(None);

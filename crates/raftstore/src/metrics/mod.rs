@@ -84,11 +84,11 @@ macro_rules! store_metrics {
 }
 
 store_metrics! {
-    /// Entries proposed by leaders of this store, empty ones not counted.
+    /// Non-empty entries proposed by leaders on this store.
     proposals,
-    /// Client commands in those entries.
+    /// Client commands in proposed entries.
     proposed_commands,
-    /// Entries proposed only to move a region's clock.
+    /// Entries proposed only to advance a region's clock.
     clock_proposals,
     /// Entries applied.
     applied_entries,
@@ -96,41 +96,41 @@ store_metrics! {
     sessions_opened,
     /// Client sessions that expired, on all replicas of this store.
     sessions_expired,
-    /// Client sessions that went before their time because a region had too many, or kept too much.
+    /// Client sessions evicted because a region exceeded its session count or size limit.
     sessions_evicted,
-    /// Operations of sessions that were answered from the table: repeated by a client.
+    /// Retried session operations served from the session table.
     session_repeats,
-    /// Batches written to the kv engine by apply.
+    /// Apply batches written to the data engine.
     apply_batches,
-    /// Those that the shards have not applied themselves, but their threads for it.
+    /// Apply batches handled by apply threads rather than inline.
     apply_batches_on_threads,
     /// Batches written to the raft engine.
     log_batches,
-    /// Batches of those that were synced.
+    /// Raft engine batches that were synced.
     log_syncs,
     /// Bytes of entries appended to logs.
     log_bytes,
     /// Raft messages handed to the transport.
     messages_sent,
-    /// Raft messages taken from the network.
+    /// Raft messages received from the network.
     messages_received,
     /// Raft messages dropped: the inbox was full.
     messages_dropped_full,
-    /// Raft messages dropped: no such region or peer here, or another store was meant.
+    /// Raft messages dropped: unknown region or peer, or addressed to another store.
     messages_dropped_unknown,
-    /// Raft messages dropped: refused by the Raft core as malformed or not fitting.
+    /// Raft messages dropped: rejected by the Raft core as malformed or inconsistent.
     messages_dropped_refused,
     /// Raft messages dropped: the store is not admitted.
     messages_dropped_not_admitted,
-    /// Raft messages dropped: their sender is no member any more. It is told so.
+    /// Raft messages dropped: the sender is no longer a member, and is notified.
     messages_dropped_removed,
     /// Raft messages held: a live region covers the range of the peer that they would create.
     messages_held,
-    /// Raft messages dropped: held for too long, or pushed out by later ones.
+    /// Raft messages dropped: held for too long, or evicted by newer ones.
     messages_dropped_held,
-    /// Changes of peers proposed by leaders of this store on request.
+    /// Requested membership changes proposed by leaders on this store.
     peer_change_proposals,
-    /// Changes of peers applied.
+    /// Membership changes applied.
     peer_changes,
     /// Splits proposed by leaders of this store.
     split_proposals,
@@ -138,62 +138,62 @@ store_metrics! {
     splits,
     /// Peers created by a message.
     peers_created,
-    /// Peers of this store whose destroy has begun.
+    /// Peers that this store has started to destroy.
     peers_destroyed,
-    /// Times a peer without a leader asked whether it is a member still.
+    /// Times a peer without a leader asked whether it is still a member.
     stale_checks,
     /// Reads served under a lease.
     reads_lease,
-    /// Point reads among those that missed the block cache and went to a reader thread.
+    /// Point reads under a lease that missed the block cache and went to a reader thread.
     reads_cache_miss_total,
     /// Reads served after a read index.
     reads_index,
-    /// Reads of those that a replica which does not lead served.
+    /// Read index reads served by a replica other than the leader.
     reads_replica,
     /// Read index rounds.
     read_index_rounds,
-    /// Requests parked for want of a leader or of room.
+    /// Requests that waited for a leader or for queue capacity.
     requests_parked,
-    /// Requests refused: busy.
+    /// Requests rejected as busy.
     requests_busy,
-    /// Writes refused: the disk is nearly full.
+    /// Writes rejected because the disk is nearly full.
     requests_disk_full,
-    /// Requests refused: deadline or cancellation.
+    /// Requests that exceeded their deadline or were cancelled.
     requests_dropped,
     /// Elections won by peers of this store.
     elections_won,
-    /// Requests for votes and pre-votes not heard, because a leader may hold a lease.
+    /// Vote and pre-vote requests ignored because a leader may hold a lease.
     votes_withheld,
     /// Appends that replaced entries of an earlier leader.
     log_conflicts,
-    /// Region heartbeats handed to the sink.
+    /// Region heartbeats reported.
     region_heartbeats,
     /// CompactLog entries proposed by leaders of this store.
     log_compactions_proposed,
-    /// Deletions of compacted entries, one a region.
+    /// Deletions of compacted entries, counted per region.
     logs_deleted,
     /// Reads of log entries that the entry cache had evicted, for a lagging follower or for apply.
     log_fetches_total,
     /// Compactions started to free the space of expired or deleted values.
     reclaim_compactions_total,
-    /// Snapshots made.
+    /// Snapshots generated.
     snapshots_generated,
-    /// Snapshots that could not be made.
+    /// Snapshots that could not be generated.
     snapshots_failed,
-    /// Milliseconds spent on making snapshots.
+    /// Milliseconds spent generating snapshots.
     snapshot_generate_ms,
-    /// Milliseconds spent on installing snapshots.
+    /// Milliseconds spent installing snapshots.
     snapshot_install_ms,
     /// Snapshots handed to the transport.
     snapshots_sent,
-    /// Snapshots refused after they had arrived whole.
+    /// Snapshots rejected after they were fully received.
     snapshots_refused,
-    /// Installs begun.
+    /// Snapshot installations started.
     snapshots_begun,
-    /// Installs ended.
+    /// Snapshot installations completed.
     snapshots_installed,
     /// Admin commands that changed nothing.
     admin_refused,
-    /// Ticks dropped because they came late.
+    /// Ticks dropped because they were late.
     ticks_missed,
 }

@@ -313,7 +313,7 @@ impl<E: Engine> Peer<E> {
         if self.parked.len() >= context.options.max_parked_requests {
             context.metrics.requests_busy.increment();
             let error = Error::ServerIsBusy {
-                reason: "too many requests wait for a leader",
+                reason: "too many requests are waiting for a leader",
                 backoff_ms: context.options.park_time.as_millis() as u64,
             };
             context.out.replies.push((pending.reply, Err(error)));

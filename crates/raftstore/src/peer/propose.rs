@@ -91,7 +91,7 @@ impl<E: Engine> Peer<E> {
         if wait > patience {
             context.metrics.requests_busy.increment();
             let error = Error::ServerIsBusy {
-                reason: "writes of the region come faster than they are executed",
+                reason: "the region receives writes faster than it can execute them",
                 backoff_ms: (wait - patience)
                     .min(context.options.max_write_wait)
                     .max(BACKOFF_MIN)
@@ -316,7 +316,7 @@ impl<E: Engine> Peer<E> {
 
 fn busy(context: &StepContext<'_>) -> Error {
     Error::ServerIsBusy {
-        reason: "too many writes of the region are not committed or applied yet",
+        reason: "the region has too many uncommitted or unapplied writes",
         backoff_ms: context.options.park_time.as_millis() as u64,
     }
 }

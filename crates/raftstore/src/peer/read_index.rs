@@ -108,7 +108,7 @@ impl<E: Engine> Peer<E> {
         if waiting >= context.options.max_parked_requests {
             context.metrics.requests_busy.increment();
             let error = Error::ServerIsBusy {
-                reason: "too many reads wait for their index",
+                reason: "too many reads are waiting for a read index",
                 backoff_ms: context.options.park_time.as_millis() as u64,
             };
             context.out.replies.push((pending.reply, Err(error)));

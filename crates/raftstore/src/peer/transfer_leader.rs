@@ -55,7 +55,7 @@ impl<E: Engine> Peer<E> {
             .into()),
             Some(to) if to == self.leader => Ok(Answer::Done),
             Some(_) if self.transfer.is_some() => Err(Error::ServerIsBusy {
-                reason: "the leadership is being handed over",
+                reason: "a leadership transfer is in progress",
                 backoff_ms: context.options.park_time.as_millis() as u64,
             }),
             Some(to) if self.lags(to) => Err(Error::ServerIsBusy {
@@ -109,7 +109,7 @@ impl<E: Engine> Peer<E> {
         let now = context.now.monotonic;
         let patience = context.options.election_timeout() * 2;
         let late = (transfer.pending.arrived + patience <= now).then_some(Error::ServerIsBusy {
-            reason: "the leadership was not taken over in time",
+            reason: "the leadership transfer timed out",
             backoff_ms: patience.as_millis() as u64,
         });
         if let Some(error) = transfer.pending.given_up(now).or(late)

@@ -100,7 +100,7 @@ pub(super) fn request_clock_entry(inbox: &Inbox, task: ReadTask) {
     let mail = ShardMail::NeedsClockEntry(Box::new(task));
     if let Err(ShardMail::NeedsClockEntry(task)) = inbox.offer(1, mail) {
         task.reply.deliver(Err(Error::ServerIsBusy {
-            reason: "the inbox of the shard is full",
+            reason: "the shard's inbox is full",
             backoff_ms: 100,
         }));
     }

@@ -139,7 +139,7 @@ impl<'a, E: Engine> FlushPace<'a, E> {
 fn replay_fault(error: EngineError) -> WorkerFault {
     WorkerFault {
         region_id: 0,
-        job: "flushing what a start would replay",
+        job: "flushing data to shorten log replay",
         error: strata_storage::Error::from(error).into(),
     }
 }

@@ -103,7 +103,7 @@ impl<E: Engine> Readers<E> {
         };
         if let Err((_, task)) = pool.push((snapshot, Box::new(task))) {
             task.reply.deliver(Err(Error::ServerIsBusy {
-                reason: "too many reads wait for a reader",
+                reason: "too many reads are waiting for a read thread",
                 backoff_ms: 100,
             }));
         }

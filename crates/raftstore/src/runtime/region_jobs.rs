@@ -134,7 +134,7 @@ impl Record<'_> {
         }) = done
         {
             // A job that fails at its first step is never the current one.
-            warn!(self.logger, "a snapshot could not be made, a later request tries again";
+            warn!(self.logger, "failed to generate a snapshot, will retry on the next request";
                 "region" => region_id, "reason" => %error);
         }
         let current = worker.current();
@@ -160,10 +160,10 @@ impl Record<'_> {
         match done {
             Some(JobDone::Generated {
                 result: Ok(meta), ..
-            }) => info!(self.logger, "a snapshot was made"; "region" => job.region_id,
+            }) => info!(self.logger, "generated a snapshot"; "region" => job.region_id,
                 "bytes" => total_bytes(meta), "seconds" => seconds),
             Some(JobDone::Installed { .. }) => {
-                info!(self.logger, "a snapshot was installed"; "region" => job.region_id,
+                info!(self.logger, "installed a snapshot"; "region" => job.region_id,
                     "seconds" => seconds);
             }
             _ => {}
@@ -176,7 +176,7 @@ impl Record<'_> {
             return;
         }
         if let (Some(reason), Some(job)) = (&reason, worker.current()) {
-            warn!(self.logger, "installing a snapshot waits and tries again";
+            warn!(self.logger, "snapshot installation is delayed, will retry";
                 "region" => job.region_id, "reason" => reason);
         }
         self.told = reason;
@@ -186,7 +186,7 @@ impl Record<'_> {
 fn begun(job: CurrentJob) -> &'static str {
     match job.install {
         true => "installing a snapshot",
-        false => "making a snapshot",
+        false => "generating a snapshot",
     }
 }
 

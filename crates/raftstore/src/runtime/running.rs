@@ -108,7 +108,7 @@ impl<E: SnapshotEngine> Running<E> {
             directory,
             held_logs,
         } = loaded;
-        info!(dependencies.logger, "regions are loaded";
+        info!(dependencies.logger, "loaded regions";
             "store" => store_id, "regions" => directory.load().iter().count());
         let gate = Gate::new(
             store_id,
@@ -368,7 +368,7 @@ impl<E: SnapshotEngine> Running<E> {
         if let Err(ShardMail::Request(pending)) = refused {
             self.metrics.requests_busy.increment();
             pending.reply.deliver(Err(Error::ServerIsBusy {
-                reason: "the inbox of the shard is full",
+                reason: "the shard's inbox is full",
                 backoff_ms: self.options.park_time.as_millis() as u64,
             }));
         }

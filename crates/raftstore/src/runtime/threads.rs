@@ -17,7 +17,7 @@ pub fn stop_process(logger: &Logger, why: &str) -> ! {
     // Later failures are consequences of the first, whose line must be complete before the abort.
     static FIRST: Mutex<()> = Mutex::new(());
     let _first = FIRST.lock();
-    crit!(logger, "the store cannot go on, the process ends"; "reason" => why);
+    crit!(logger, "fatal store error, exiting"; "reason" => why);
     std::process::abort()
 }
 

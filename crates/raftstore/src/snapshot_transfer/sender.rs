@@ -37,10 +37,10 @@ pub enum SendFault {
         reason: String,
     },
     /// The receiver's answer does not fit the state of the stream.
-    #[error("the receiver's answer does not fit: {0}")]
+    #[error("unexpected response from the receiver: {0}")]
     Unexpected(String),
     /// The receiver has not answered for too long.
-    #[error("the receiver has answered nothing for {silent_ms} ms")]
+    #[error("no response from the receiver for {silent_ms} ms")]
     Stalled {
         /// Milliseconds since its last answer.
         silent_ms: u64,
@@ -52,7 +52,7 @@ pub enum SendFault {
     #[error(transparent)]
     Files(#[from] SnapshotError),
     /// This store no longer has the files of the snapshot.
-    #[error("its files are gone")]
+    #[error("its files no longer exist")]
     Gone,
     /// This store no longer leads the region in the message's term, so the snapshot is of no use. Reported
     /// by the host.
@@ -355,10 +355,10 @@ fn refused(refusal: SnapshotRefusal) -> SendFault {
 
 fn name_of(reply: Option<&Reply>) -> &'static str {
     match reply {
-        None => "an empty answer",
-        Some(Reply::Hello(_)) => "an answer to a hello",
+        None => "an empty response",
+        Some(Reply::Hello(_)) => "a handshake response",
         Some(Reply::Progress(_)) => "progress",
-        Some(Reply::Taken(_)) => "a chunk's answer",
+        Some(Reply::Taken(_)) => "a chunk response",
         Some(Reply::Done(_)) => "done",
         Some(Reply::Refused(_)) => "a refusal",
     }

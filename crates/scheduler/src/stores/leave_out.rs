@@ -22,17 +22,17 @@ pub enum LeaveOutRefused {
     Unknown(u64),
     /// It has reported lately.
     #[error(
-        "store {0} was there a moment ago; only one that is lost for good can be left out, as it cannot \
-         come back"
+        "store {0} was active a moment ago; only a permanently lost store can be forgotten, \
+         because it cannot rejoin"
     )]
     Alive(u64),
     /// There are too many.
-    #[error("{LEFT_OUT_MAX} stores are left out already, which is the most")]
+    #[error("{LEFT_OUT_MAX} stores have already been removed, which is the limit")]
     TooMany,
     /// A region has no majority without it.
     #[error(
-        "region {region_id} could never be served again without store {store_id}: start the store, or one \
-         of the others that are left out"
+        "region {region_id} would be permanently unavailable without store {store_id}: start the \
+         store, or one of the other removed stores"
     )]
     Needed {
         /// The region.

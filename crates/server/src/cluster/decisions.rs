@@ -103,8 +103,8 @@ pub(crate) fn together(
 ) -> Result<ClusterDecisions, String> {
     if told.level > KNOWN_LEVEL {
         return Err(format!(
-            "the cluster is at level {}, of which this version knows {KNOWN_LEVEL}; start this node \
-             with the version of the others",
+            "the cluster is at level {}, but this version supports only up to {KNOWN_LEVEL}; run \
+             the same version as the other nodes",
             told.level
         ));
     }
@@ -113,7 +113,7 @@ pub(crate) fn together(
     left_out.sort_unstable();
     left_out.dedup();
     if left_out.len() > LEFT_OUT_MAX {
-        return Err(format!("more than {LEFT_OUT_MAX} stores are left out"));
+        return Err(format!("more than {LEFT_OUT_MAX} stores have been removed"));
     }
     Ok(ClusterDecisions {
         level,

@@ -69,8 +69,9 @@ impl Health {
         }
         // Read before the admission: once the store is admitted, no store is missing.
         let missing = self.admission.missing();
-        (!self.admission.is_admitted())
-            .then(|| format!("waiting for stores {missing:?} to record this store's folder"))
+        (!self.admission.is_admitted()).then(|| {
+            format!("waiting for stores {missing:?} to record this store's data directory")
+        })
     }
 }
 

@@ -140,7 +140,7 @@ impl Cluster {
                 ));
             }
             _ if contradict(&self.decisions.known(), told) => {
-                return Err("the store list is of another cluster".to_owned());
+                return Err("the store list belongs to another cluster".to_owned());
             }
             Standing::Unlisted | Standing::Listed => {}
         }
@@ -263,8 +263,8 @@ impl Cluster {
         }
         (level < known.level).then(|| {
             format!(
-                "the version of store {store_id} knows level {level}, and the cluster is at {}; start it \
-                 with the version of the other nodes",
+                "store {store_id} supports only cluster level {level}, but the cluster is at {}; \
+                 run the same version as the other nodes",
                 known.level
             )
         })

@@ -78,8 +78,8 @@ pub(crate) async fn transfer_leaders_to(
         }
     };
     match timeout_at(end, transfers).await {
-        Ok(()) => info!(logger, "handed over"; "regions" => moved, "of" => count),
-        Err(_) => info!(logger, "some regions are not handed over in time"; "of" => count),
+        Ok(()) => info!(logger, "transferred leadership"; "regions" => moved, "of" => count),
+        Err(_) => info!(logger, "timed out transferring leadership of some regions"; "of" => count),
     }
     new_leaders
 }
@@ -135,7 +135,7 @@ async fn transfer_leader(
         match call(store, request).await {
             Ok(_) => return Some(to_store_id),
             Err(error) => {
-                debug!(logger, "a region is not handed over"; "region" => region_id,
+                debug!(logger, "failed to transfer leadership of a region"; "region" => region_id,
                     "peer_store" => to_store_id, "reason" => %error);
             }
         }

@@ -94,7 +94,7 @@ impl WallClocks {
     fn show(&self, seen: &ClockCheck) {
         if let Some(by_ms) = seen.stepped_ms {
             self.metrics.wall_clock_steps.inc();
-            warn!(self.logger, "the wall clock was set, or the machine was paused";
+            warn!(self.logger, "the wall clock jumped, or the machine was paused";
                 "seconds" => by_ms / 1000);
         }
         self.metrics
@@ -103,12 +103,12 @@ impl WallClocks {
         let seconds = seen.ahead_ms.unwrap_or(0) / 1000;
         match seen.off_changed {
             Some(true) if seconds > 0 => warn!(self.logger,
-                "this machine's wall clock is ahead of most stores', whose time is used instead; \
-                 set it right"; "seconds" => seconds),
+                "this machine's wall clock is ahead of most stores, so their time is used \
+                 instead; synchronize the clock"; "seconds" => seconds),
             Some(true) => warn!(self.logger,
-                "this machine's wall clock is behind most stores'; values that expire may live longer; \
-                 set it right"; "seconds" => -seconds),
-            Some(false) => info!(self.logger, "this machine's wall clock is right again"),
+                "this machine's wall clock is behind most stores, so values may expire late; \
+                 synchronize the clock"; "seconds" => -seconds),
+            Some(false) => info!(self.logger, "this machine's wall clock is back in sync"),
             None => {}
         }
     }

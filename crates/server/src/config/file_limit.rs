@@ -68,7 +68,7 @@ fn fitted(limit: u64, connections: u64, kv_files: u64, log_files: u64) -> u64 {
 pub(crate) fn fit(config: &Config, logger: &Logger) -> u64 {
     let configured = config.server.max_connections;
     if let Err(error) = raise() {
-        warn!(logger, "cannot raise the limit of open files"; "reason" => %error);
+        warn!(logger, "cannot raise the open file limit"; "reason" => %error);
     }
     let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return configured;
@@ -77,8 +77,8 @@ pub(crate) fn fit(config: &Config, logger: &Logger) -> u64 {
     let log_files = log_files(limit, storage.log_file_size.0);
     let connections = fitted(limit, configured, storage.open_files_max, log_files);
     if connections < configured {
-        warn!(logger, "fewer connections are served than server.max-connections: too few files \
-            may be open; raise `ulimit -Hn`";
+        warn!(logger, "the open file limit allows fewer connections than server.max-connections; raise `ulimit \
+                       -Hn`";
             "connections" => connections, "open_files" => limit);
     }
     connections

@@ -122,276 +122,280 @@ fn read_bounded<T: Setting + PartialOrd>(
     let most_value = T::parse(most).map_err(SetError::BadValue)?;
     if value < least_value || value > most_value {
         return Err(SetError::BadValue(format!(
-            "`{text}` is outside {least} to {most}"
+            "`{text}` is outside the range {least} to {most}"
         )));
     }
     Ok(value)
 }
 
 settings! {
-    /// Consensus of each region.
+    /// Raft consensus settings for each region.
     raft RaftConfig {
-        /// How often time is counted. All other raft times are multiples of it. The same on all
-        /// nodes, see election-ticks.
+        /// Duration of one Raft tick, the unit of election and heartbeat timeouts. Must be the
+        /// same on all nodes; see election-ticks.
         tick_interval: Duration = "raft.tick-interval", "50ms", "1ms" ..= "10s";
-        /// Ticks without a leader after which a replica campaigns; the real time-out is
-        /// drawn between this and twice this. A leader reads under a lease for as long as the
-        /// others keep from voting, which is this time by their settings: nodes that differ in it
-        /// refuse each other. Change it while all are stopped.
+        /// Ticks without a leader before a replica starts an election. The actual timeout is
+        /// randomized between this value and twice this value. Leader leases rely on the other
+        /// nodes' election timeout, so nodes with different timeouts reject each other. Change it
+        /// only while all nodes are stopped.
         election_ticks: u64 = "raft.election-ticks", "8", "3" ..= "1000";
-        /// Ticks between two heartbeats of a leader; below a third of election-ticks.
+        /// Ticks between leader heartbeats; at most a third of election-ticks.
         heartbeat_ticks: u64 = "raft.heartbeat-ticks", "2", "1" ..= "300";
-        /// Largest entry of the raft log; a bigger write is refused as RaftEntryTooLarge.
+        /// Maximum size of a Raft log entry. Larger writes are rejected with RaftEntryTooLarge.
         max_entry_size: Size = "raft.max-entry-size", "8MiB", "64KiB" ..= "256MiB";
-        /// Most bytes of entries in one append message, unless a single entry is larger.
+        /// Maximum size of the entries in one append message, unless a single entry is larger.
         max_message_size: Size = "raft.max-message-size", "1MiB", "4KiB" ..= "64MiB";
-        /// Append messages that may be under way to one follower of one region.
+        /// Maximum number of append messages in flight to each follower of a region.
         max_inflight_messages: u64 = "raft.max-inflight-messages", "256", "1" ..= "65536";
-        /// Proposed but uncommitted bytes of one region; more is refused as busy.
+        /// Maximum size of a region's uncommitted proposals. Further writes are rejected as busy.
         max_uncommitted_size: Size = "raft.max-uncommitted-size", "16MiB", "1MiB" ..= "4GiB";
-        /// Part of the minimum election time-out by which clocks of two nodes may differ
-        /// in speed; a leader's lease is that much shorter.
+        /// Maximum difference in clock rate between two nodes, as a fraction. Leader leases are
+        /// shortened by this fraction of the minimum election timeout.
         max_clock_drift: f64 = "raft.max-clock-drift", "0.1", "0.01" ..= "0.5";
-        /// `lease`: a leader reads at once while a majority keeps from voting for another. `quorum`:
-        /// it asks a majority first, for reads of all kinds and for timestamps. Needed on virtual
-        /// machines that may be paused, saved or moved while they run: their clocks stand still
-        /// meanwhile, and the lease with them.
+        /// `lease`: a leader serves reads locally while it holds a lease. `quorum`: it confirms
+        /// every read and timestamp with a majority first. Use `quorum` on virtual machines that
+        /// may be paused, saved or live-migrated: their clocks stop, so a lease does not expire in
+        /// time.
         read_mode: ReadMode = "raft.read-mode", "lease", "lease" ..= "quorum";
-        /// A replica without a leader for so long asks the others whether it is a member
-        /// still, and destroys itself if it is not. It asks the scheduler after 30s.
+        /// A replica without a leader for this long asks its peers whether it is still a member,
+        /// and destroys itself if not. It asks the scheduler after 30s.
         peer_stale_time: Duration = "raft.peer-stale-time", "2h", "1m" ..= "24h";
-        /// Small writes waiting for one region share an entry up to this size.
+        /// Small writes queued for a region are batched into one entry of up to this size.
         shared_entry_size: Size = "raft.shared-entry-size", "256KiB", "0B" ..= "8MiB";
-        /// Most commands that share an entry.
+        /// Maximum number of commands batched into one entry.
         shared_entry_commands: u64 = "raft.shared-entry-commands", "1024", "1" ..= "65536";
-        /// Most appends and compare-and-swaps among them: their work may be far larger than
-        /// they are.
+        /// Maximum number of appends and compare-and-swaps in one entry. They can cost far more
+        /// than their size suggests.
         shared_entry_rewrites: u64 = "raft.shared-entry-rewrites", "32", "1" ..= "1024";
-        /// How often a leader asks whether its log shall be compacted.
+        /// How often a leader checks whether to compact its Raft log.
         log_gc_tick_interval: Duration = "raft.log-gc-tick-interval", "3s", "10ms" ..= "1h";
-        /// Entries of a log beyond which it is compacted though a silent follower lacks
-        /// some; a live one that lags holds twice as many.
+        /// Number of entries above which a log is compacted even if an unresponsive follower still
+        /// needs them. For a live follower that lags, twice as many are retained.
         log_gc_count_limit: u64 = "raft.log-gc-count-limit", "73728", "1" ..= "1073741824";
-        /// The same by size. A follower that comes back by a snapshot holds all of the log
-        /// behind that: as long as it gets on, and up to half of the free space above
-        /// store.reserve-space of each store, 4 GiB at most for all its regions.
+        /// The same limit, by size. While a follower makes progress recovering from a snapshot,
+        /// the log after that snapshot is retained, using up to half of each store's free space
+        /// above store.reserve-space, and at most 4 GiB across all its regions.
         log_gc_size_limit: Size = "raft.log-gc-size-limit", "72MiB", "1KiB" ..= "1024GiB";
-        /// Fewer entries than this are not worth a compaction within the limits.
+        /// Minimum number of entries worth compacting while the log is within its limits.
         log_gc_threshold: u64 = "raft.log-gc-threshold", "50", "0" ..= "1048576";
     }
     /// Threads and queues between the network and the regions.
     store StoreConfig {
-        /// Parts into which the regions are divided by their ids. Each is a task on the threads
-        /// of the network and has a thread that writes its log. 0: one for every four processors,
-        /// at least one: fewer write larger batches, for fewer syncs.
+        /// Number of shards that regions are divided into, by ID. Each shard runs as a task on the
+        /// network threads and has its own log writer thread. 0: one per four CPUs, at least one.
+        /// Fewer shards write larger batches and need fewer syncs.
         raft_shards: u64 = "store.raft-shards", "0", "0" ..= "64";
-        /// Threads that apply what consensus does not apply itself.
+        /// Number of threads that apply the entries that are not applied inline.
         apply_shards: u64 = "store.apply-shards", "1", "1" ..= "64";
-        /// A batch of applied entries takes no further one from this size on; values in the
-        /// answers count.
+        /// Size at which an apply batch stops accepting entries, including the values in
+        /// responses.
         apply_batch_size: Size = "store.apply-batch-size", "64MiB", "1KiB" ..= "1GiB";
-        /// Committed entries up to this size, of one round of all regions of a shard, are
-        /// applied by the network's thread that runs the shard; larger ones by the threads
-        /// for it.
+        /// Committed entries are applied inline on the shard's network thread if one round of all
+        /// its regions totals at most this size. Larger rounds go to the apply threads.
         inline_apply_size: Size = "store.inline-apply-size", "64KiB", "0B" ..= "1MiB";
-        /// Most threads that serve scans and checksums; as many serve large batch gets. Gets
-        /// have their own pool.
+        /// Maximum number of threads for scans and checksums. The same number serve large batch
+        /// gets. Gets have their own pool.
         read_threads: u64 = "store.read-threads", "4", "1" ..= "64";
-        /// Messages and requests that one shard's inbox holds; beyond it requests are
-        /// refused as busy and messages dropped.
+        /// Capacity of a shard's inbox, in messages and requests. When it is full, requests are
+        /// rejected as busy and messages are dropped.
         inbox_messages: u64 = "store.inbox-messages", "16384", "64" ..= "1048576";
-        /// Log batches of one shard that may be with its log writer.
+        /// Maximum number of batches in flight from a shard to its log writer.
         log_credits: u64 = "store.log-credits", "2", "1" ..= "64";
-        /// Batches of one shard that may be with one apply thread.
+        /// Maximum number of batches in flight from a shard to one apply thread.
         apply_credits: u64 = "store.apply-credits", "4", "1" ..= "64";
-        /// Committed entries of one region that wait to be applied; more are not taken.
+        /// Maximum size of a region's committed entries queued for apply.
         max_apply_backlog_size: Size = "store.max-apply-backlog-size", "16MiB", "1MiB" ..= "4GiB";
-        /// Requests of one region that may wait for a leader or for room.
+        /// Maximum number of requests per region that wait for a leader or for queue capacity.
         max_parked_requests: u64 = "store.max-parked-requests", "16384", "1" ..= "1048576";
-        /// Raft messages for regions that are not here which one thread may have in question,
-        /// and replicas that may wait for their first snapshot.
+        /// Maximum number of pending Raft messages per thread for regions not on this store, and
+        /// of replicas waiting for their first snapshot.
         max_pending_messages: u64 = "store.max-pending-messages", "1024", "16" ..= "65536";
-        /// Writes of one region that wait to be proposed; one always may. More are refused
-        /// as busy.
+        /// Maximum size of a region's writes waiting to be proposed; one write is always allowed.
+        /// Further writes are rejected as busy.
         max_queued_write_size: Size = "store.max-queued-write-size", "32MiB", "64KiB" ..= "4GiB";
-        /// Longest that a write should wait for those of its region before it, judged by how
-        /// fast they were executed lately; one that would wait longer, or longer than half of
-        /// its own time, is refused as busy at once. So many as 512 are always taken.
+        /// Maximum expected queueing time of a write, estimated from the region's recent
+        /// throughput. A write that would wait longer, or longer than half of its deadline, is
+        /// rejected as busy immediately. Up to 512 queued writes are always accepted.
         max_write_wait: Duration = "store.max-write-wait", "2s", "10ms" ..= "1m";
-        /// Keys and values in one answer of a scan, a batch scan or a batch get; one pair
-        /// always goes. A larger answer is refused, never shortened.
+        /// Maximum size of the keys and values in a scan, batch scan or batch get response; a
+        /// single pair is always allowed. Larger responses are rejected, never truncated.
         max_answer_size: Size = "store.max-answer-size", "256MiB", "64KiB" ..= "1GiB";
-        /// While less of the disk is free, writes are refused and deletes and reads go on;
-        /// they are taken again when a quarter more is. 0B: never.
+        /// Writes are rejected while free disk space is below this value; reads and deletes still
+        /// work. Writes resume at 1.25 times this value. 0B disables the reserve.
         reserve_space: Size = "store.reserve-space", "512MiB", "0B" ..= "1024GiB";
-        /// How often the free space is measured.
+        /// How often free disk space is measured.
         space_check_interval: Duration = "store.space-check-interval", "1s", "10ms" ..= "1h";
-        /// How often the node looks for expired and deleted data, and frees its space.
+        /// How often the node reclaims the space of expired and deleted data.
         expiry_interval: Duration = "store.expiry-interval", "10s", "1s" ..= "24h";
-        /// A region with more data on disk is split. 0B: none is.
+        /// A region is split when its size on disk exceeds this value. 0B disables size-based
+        /// splits.
         region_split_size: Size = "store.region-split-size", "256MiB", "0B" ..= "1024GiB";
-        /// A region is split that takes most of what clients read and write on its node, and more
-        /// than so many keys a second. 0: none is.
+        /// A region is split when it receives most of its node's reads and writes, and more than
+        /// this many keys per second. 0 disables load-based splits.
         region_split_load: u64 = "store.region-split-load", "3000", "0" ..= "1000000000";
-        /// Largest key, in the form that clients send.
+        /// Maximum size of a key as sent by clients.
         max_key_size: Size = "store.max-key-size", "8KiB", "16B" ..= "64KiB";
     }
-    /// Client sessions, within which a repeated write is executed once.
+    /// Client sessions, which execute a retried write exactly once.
     session SessionConfig {
-        /// A session that was not used for so long expires; the clock of its region counts,
-        /// which moves with the region's writes. Taken by sessions that are opened later.
+        /// Idle time after which a session expires, measured by its region's clock, which advances
+        /// with writes. A change applies only to new sessions.
         ttl: Duration = "session.ttl", "10m", "1s" ..= "720h";
-        /// Most sessions of one region; when one more is opened, the one that was not used for
-        /// the longest time goes.
+        /// Maximum number of sessions per region. Opening another evicts the least recently used
+        /// one.
         max_per_region: u64 = "session.max-per-region", "4096", "1" ..= "1048576";
     }
-    /// The port: requests, deadlines and connections between stores.
+    /// Network server: requests, deadlines and connections.
     server ServerConfig {
-        /// Threads of the network: connections, calls, streams between stores, consensus, small
-        /// batches of committed entries. 0: one for every two processors, at least one; the
-        /// others are for the store's threads.
+        /// Number of network threads, which handle connections, requests, streams between stores,
+        /// Raft and inline apply. 0: one per two CPUs, at least one, leaving the rest for the
+        /// store's threads.
         threads: u64 = "server.threads", "0", "0" ..= "256";
-        /// How long a request without a leader waits before it is refused; one without room waits
-        /// for store.max-write-wait if that is longer.
+        /// How long a request waits for a leader before it is rejected. A request that waits for
+        /// queue capacity uses store.max-write-wait if that is longer.
         park_time: Duration = "server.park-time", "300ms", "0ms" ..= "10s";
-        /// Deadline of a request that names none.
+        /// Deadline for requests that do not specify one.
         default_deadline: Duration = "server.default-deadline", "10m", "10ms" ..= "10m";
-        /// Taken off a request's deadline so that the answer arrives in time; at least
-        /// half of the deadline always stays.
+        /// Subtracted from a request's deadline so that the response arrives in time. At least
+        /// half of the deadline always remains.
         deadline_margin: Duration = "server.deadline-margin", "100ms", "0ms" ..= "10s";
-        /// Largest message that the port accepts, from clients and from stores. It should
-        /// leave room for several entries of raft.max-entry-size.
+        /// Maximum size of a message from a client or store. It should fit several entries of
+        /// raft.max-entry-size.
         max_message_size: Size = "server.max-message-size", "64MiB", "4MiB" ..= "1GiB";
-        /// Connections that are served at one time; further ones are closed at once. Each is
-        /// an open file: fewer are served where the system lets a process open too few.
+        /// Maximum number of concurrent connections; further ones are closed immediately. The
+        /// limit is lowered if the process's open file limit is too low.
         max_connections: u64 = "server.max-connections", "8192", "16" ..= "1048576";
-        /// Calls under way on one connection; further ones wait at the client. As many may have been
-        /// given up by it before they are looked at, or the connection is closed.
+        /// Maximum number of concurrent requests per connection; further ones wait in the client.
+        /// The connection is closed if the client cancels more than this many before the node
+        /// reads them.
         max_connection_streams: u64 = "server.max-connection-streams", "2048", "16" ..= "65536";
-        /// Time to hand over what the node leads and to finish calls under way when it stops.
+        /// Time allowed at shutdown to transfer leadership and complete in-flight requests.
         shutdown_time: Duration = "server.shutdown-time", "3s", "0ms" ..= "1m";
     }
     /// Connections between stores.
     transport TransportConfig {
-        /// Raft messages that wait for one other store; further ones are dropped.
+        /// Maximum number of Raft messages queued for each store; further ones are dropped.
         queue_messages: u64 = "transport.queue-messages", "16384", "16" ..= "1048576";
-        /// Bytes of raft messages that wait for one other store; further ones are dropped.
+        /// Maximum size of the Raft messages queued for each store; further ones are dropped.
         queue_size: Size = "transport.queue-size", "64MiB", "1MiB" ..= "4GiB";
-        /// A frame is closed when its messages have reached this size.
+        /// Size at which a frame stops accepting messages.
         frame_size: Size = "transport.frame-size", "1MiB", "1KiB" ..= "32MiB";
-        /// Pause before a connection is tried again; doubles up to the longest.
+        /// Initial delay before reconnecting; it doubles up to reconnect-max.
         reconnect_min: Duration = "transport.reconnect-min", "50ms", "1ms" ..= "10s";
-        /// Longest pause before a connection is tried again.
+        /// Maximum delay before reconnecting.
         reconnect_max: Duration = "transport.reconnect-max", "1s", "10ms" ..= "1m";
-        /// Time to connect and to get the answer to the greeting.
+        /// Timeout for connecting and completing the handshake.
         handshake_time: Duration = "transport.handshake-time", "2s", "100ms" ..= "1m";
-        /// Pause between two pings on a connection; as long without an answer closes it, and
-        /// five times as long without a ping.
+        /// Interval between pings. A connection is closed if a ping gets no response for this
+        /// long, or if no ping arrives for five times as long.
         keepalive: Duration = "transport.keepalive", "2s", "100ms" ..= "10m";
     }
-    /// TLS, for the port and between nodes, where all three files are named. They are read again
-    /// when they change.
+    /// TLS for client and peer connections, enabled when all three files are set. The files
+    /// are reloaded when they change.
     security SecurityConfig {
-        /// Certificates of the authority that signed those of all nodes and clients, as PEM.
+        /// Certificates of the CA that signed all node and client certificates (PEM).
         ca_path: String = "security.ca-path", "", "" ..= "\u{10ffff}";
-        /// The node's certificate, which names the host of its address, as PEM.
+        /// The node's certificate (PEM); must be valid for its advertised host.
         cert_path: String = "security.cert-path", "", "" ..= "\u{10ffff}";
-        /// The private key of that certificate, as PEM without a password.
+        /// Private key for the certificate (PEM), without a passphrase.
         key_path: String = "security.key-path", "", "" ..= "\u{10ffff}";
-        /// `on` while a cluster changes to TLS node by node: connections without are taken, too,
-        /// and nodes that do not speak it yet are connected to.
+        /// Set to `on` while enabling TLS node by node: the node also accepts plaintext
+        /// connections, and connects to nodes that do not use TLS yet.
         transition: Switch = "security.transition", "off", "off" ..= "on";
     }
-    /// Snapshots of regions: how they travel between stores.
+    /// Transfer of region snapshots between stores.
     snapshot SnapshotConfig {
-        /// Largest piece in which a snapshot's files travel.
+        /// Maximum size of a snapshot chunk.
         chunk_size: Size = "snapshot.chunk-size", "1MiB", "4KiB" ..= "1MiB";
-        /// Snapshots that this node sends at one time, and as many that it receives.
+        /// Maximum number of snapshots that this node sends concurrently. The same limit applies
+        /// to receiving.
         max_concurrent: u64 = "snapshot.max-concurrent", "8", "1" ..= "1024";
-        /// Bytes a second that all snapshots together are sent with; they are made at no more
-        /// than four times as many, unless other work waits for that. 0B is no limit.
+        /// Total bandwidth for sending snapshots, in bytes per second. Generation is limited to
+        /// four times this rate, unless other work is waiting for it. 0B means no limit.
         rate_limit: Size = "snapshot.rate-limit", "100MiB", "0B" ..= "1024GiB";
-        /// A snapshot of which nothing new arrives for so long is given up; its region
-        /// tries again when it still needs one.
+        /// A snapshot that makes no progress for this long is abandoned. Its region retries if it
+        /// still needs one.
         send_timeout: Duration = "snapshot.send-timeout", "1m", "1s" ..= "24h";
-        /// A side that hears nothing of the other for so long ends the stream; the next
-        /// one goes on where it ended.
+        /// A stream is closed if the other side sends nothing for this long. The next stream
+        /// resumes the transfer.
         stall_time: Duration = "snapshot.stall-time", "10s", "100ms" ..= "10m";
-        /// A snapshot that has not arrived after so long counts as failed; the next attempt
-        /// goes on where it stands.
+        /// A snapshot that has not arrived after this long is reported as failed. The next attempt
+        /// resumes the transfer.
         give_up_time: Duration = "snapshot.give-up-time", "10m", "1s" ..= "24h";
-        /// How long a snapshot that was made is sent to followers, and one that was received
+        /// How long a generated snapshot is offered to followers, and how long a received one
         /// waits to be installed; at least snapshot.give-up-time.
         keep_time: Duration = "snapshot.keep-time", "30m", "1s" ..= "24h";
-        /// How often snapshot files that nobody wants are removed.
+        /// How often unused snapshot files are removed.
         gc_interval: Duration = "snapshot.gc-interval", "1m", "100ms" ..= "1h";
-        /// Bytes that the files of all snapshots on this node may take together.
+        /// Maximum total size of the snapshot files on this node.
         max_total_size: Size = "snapshot.max-total-size", "64GiB", "1MiB" ..= "1048576GiB";
-        /// Snapshots that are being sent or wait for it; further ones fail at once.
+        /// Maximum number of snapshots being sent or queued; further ones fail immediately.
         max_waiting: u64 = "snapshot.max-waiting", "1024", "1" ..= "65536";
     }
-    /// The scheduler: look-ups, ids and timestamps.
+    /// The scheduler: region lookups, IDs and timestamps.
     scheduler SchedulerConfig {
-        /// How often a store repeats the reports of the regions that it leads.
+        /// How often a store reports the regions that it leads.
         report_interval: Duration = "scheduler.report-interval", "5s", "100ms" ..= "10m";
-        /// A store without a report for so long counts as down, and so do its leaders.
+        /// A store that has not reported for this long is considered down, as are its leaders.
         store_down_time: Duration = "scheduler.store-down-time", "15s", "200ms" ..= "1h";
-        /// The replicas of a store that is down for so long are rebuilt on other stores.
+        /// The replicas of a store that is down for this long are rebuilt on other stores.
         max_store_down_time: Duration = "scheduler.max-store-down-time", "10m", "1s" ..= "720h";
         /// How long a store must be healthy before balancing moves leaders or replicas to it.
         balance_delay: Duration = "scheduler.balance-delay", "10s", "100ms" ..= "720h";
-        /// How long a call waits for the scheduler's leader, and a look-up for the leader
-        /// of a region.
+        /// How long a request waits for the scheduler's leader, and a lookup for a region's
+        /// leader.
         forward_time: Duration = "scheduler.forward-time", "500ms", "10ms" ..= "10s";
         /// How far ahead of the clock timestamps are reserved.
         timestamp_window: Duration = "scheduler.timestamp-window", "3s", "100ms" ..= "1m";
-        /// Reports that one watcher of regions may lag behind before its stream ends.
+        /// Maximum number of reports that a region watcher may fall behind before its stream is
+        /// closed.
         watch_queue_messages: u64 = "scheduler.watch-queue-messages", "1024", "16" ..= "65536";
     }
-    /// The two engines on disk.
+    /// The data engine and the Raft engine.
     storage StorageConfig {
-        /// What keeps the regions' logs of a new data folder: `rocksdb`, or `log`, files of their
-        /// own, which take more writes a second. `strata debug convert` changes it later.
+        /// Raft log engine for a new data directory: `rocksdb`, or `log`, which uses dedicated
+        /// files and has higher write throughput. Use `strata debug convert` to change it later.
         raft_engine: RaftEngine = "storage.raft-engine", "rocksdb", "log" ..= "rocksdb";
-        /// `off`: what a crash takes of the data engine is replayed from the regions' logs, which
-        /// keep it until it is flushed. `on`: the data engine writes a log of its own, too, and
-        /// less is replayed.
+        /// Write-ahead log of the data engine. `off`: data lost in a crash is replayed from the
+        /// Raft logs, which retain it until it is flushed. `on`: the data engine also writes its
+        /// own log, so less is replayed.
         data_log: Switch = "storage.data-log", "off", "off" ..= "on";
-        /// Without a log of the data engine: longest time until it is flushed so that the regions'
-        /// logs may be cut.
+        /// With data-log off: maximum time between flushes of the data engine, which allow the
+        /// Raft logs to be truncated.
         flush_interval: Duration = "storage.flush-interval", "30s", "100ms" ..= "1h";
-        /// Bytes by which the regions' logs grow at most until then.
+        /// Maximum growth of the Raft logs between those flushes.
         flush_log_size: Size = "storage.flush-log-size", "96MiB", "1MiB" ..= "1024GiB";
-        /// Cache of data blocks of the data engine.
+        /// Size of the data engine's block cache.
         block_cache_size: Size = "storage.block-cache-size", "64MiB", "1MiB" ..= "1024GiB";
-        /// Memory for unflushed writes of one column family of the data engine.
+        /// Memtable size for each column family of the data engine.
         write_buffer_size: Size = "storage.write-buffer-size", "24MiB", "64KiB" ..= "4GiB";
-        /// Memory for unflushed writes of the data engine altogether.
+        /// Maximum total size of the data engine's memtables.
         write_buffers_size_max: Size = "storage.write-buffers-size-max", "128MiB", "1MiB" ..= "64GiB";
-        /// Memory for unflushed raft logs of the engine `rocksdb`, which may need three times as much.
+        /// Memtable size of the `rocksdb` Raft engine, which may use up to three times as much
+        /// memory.
         raft_write_buffer_size: Size = "storage.raft-write-buffer-size", "16MiB", "64KiB" ..= "4GiB";
-        /// Bytes of one file of the engine `log`, which has four of them before it uses one again.
-        /// All are open at a time: with small files less log is held for followers.
+        /// Size of each file of the `log` Raft engine, which creates four files before reusing
+        /// one. All files stay open, so smaller files retain less log for followers.
         log_file_size: Size = "storage.log-file-size", "8MiB", "64KiB" ..= "1GiB";
-        /// Files that the data engine keeps open.
+        /// Maximum number of files that the data engine keeps open.
         open_files_max: u64 = "storage.open-files-max", "1024", "64" ..= "1048576";
-        /// Flushes and compactions of the data engine at one time.
+        /// Maximum number of concurrent flushes and compactions in the data engine.
         background_threads: u64 = "storage.background-threads", "2", "1" ..= "64";
     }
     /// Which clients the cluster serves.
     api ApiConfig {
-        /// What keys of API v1 are. `auto`: whichever client needs it first decides, raw or
-        /// transactional. `raw`: raw keys alone. `mixed`: the same as `auto`. Looked at when a cluster is
-        /// made, and never again.
+        /// How API v1 keys are interpreted. `auto`: raw or transactional, decided by the first
+        /// client that needs it. `raw`: raw keys only. `mixed`: same as `auto`. Used only at
+        /// bootstrap.
         v1: ApiV1 = "api.v1", "auto", "auto" ..= "raw";
     }
-    /// Log lines, written to standard error.
+    /// Logging to standard error.
     log LogConfig {
-        /// The least important line that is written: error, warning, info or debug.
+        /// Minimum level to log: error, warning, info or debug.
         level: LogLevel = "log.level", "info", "error" ..= "debug";
-        /// `text` for people, `json` for programs.
+        /// Log format: `text` or `json`.
         format: LogFormat = "log.format", "text", "text" ..= "json";
-        /// Lines that wait for a slow reader of the log; further ones are dropped and
+        /// Maximum number of lines queued for a slow log reader; further ones are dropped and
         /// counted.
         queue_lines: u64 = "log.queue-lines", "4096", "64" ..= "1048576";
     }

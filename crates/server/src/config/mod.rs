@@ -55,7 +55,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// The file names a setting that does not exist.
-    #[error("{path} line {line}: unknown key {key}; the nearest known key is {nearest}")]
+    #[error("{path} line {line}: unknown key {key}; did you mean {nearest}?")]
     UnknownKey {
         /// The file.
         path: String,
@@ -67,7 +67,7 @@ pub enum ConfigError {
         nearest: &'static str,
     },
     /// A value does not fit its setting.
-    #[error("{place}: bad value of {key}: {reason}")]
+    #[error("{place}: invalid value for {key}: {reason}")]
     BadValue {
         /// File and line, or the environment variable.
         place: String,
@@ -77,7 +77,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// Two settings contradict each other.
-    #[error("bad configuration: {0}")]
+    #[error("invalid configuration: {0}")]
     Contradiction(String),
 }
 
@@ -188,7 +188,7 @@ impl Config {
                 .find(|key| environment_variable(key.name) == variable)
             else {
                 warnings.push(format!(
-                    "the environment variable {variable} names no setting and is ignored"
+                    "ignoring the environment variable {variable}, which matches no setting"
                 ));
                 continue;
             };
@@ -249,7 +249,7 @@ impl Config {
         if self.raft.max_entry_size.0.saturating_mul(rewrites) > REWRITES_MAX_BYTES {
             return refuse(format!(
                 "raft.shared-entry-rewrites ({rewrites}) times raft.max-entry-size ({}) must not \
-                 be above {}",
+                 exceed {}",
                 self.raft.max_entry_size.render(),
                 Size(REWRITES_MAX_BYTES).render()
             ));
@@ -287,13 +287,13 @@ impl Config {
         let named = files.iter().filter(|path| !path.is_empty()).count();
         if named % files.len() != 0 {
             return Some(
-                "security.ca-path, security.cert-path and security.key-path belong together: name \
-                 all three for TLS, or none"
+                "security.ca-path, security.cert-path and security.key-path must be set together: \
+                 set all three for TLS, or none"
                     .to_owned(),
             );
         }
         (named == 0 && security.transition == Switch::On).then(|| {
-            "security.transition is on without certificates: name them with security.ca-path, \
+            "security.transition is on without certificates: set security.ca-path, \
              security.cert-path and security.key-path"
                 .to_owned()
         })
@@ -316,9 +316,9 @@ impl Config {
             u128::from(snapshot.rate_limit.0) * snapshot.stall_time.as_millis() / 1000;
         if snapshot.rate_limit.0 > 0 && heard_bytes < 2 * round_bytes {
             return Some(format!(
-                "snapshot.rate-limit ({}) must send two chunks of each of snapshot.max-concurrent \
-                 ({}) snapshots within snapshot.stall-time ({}); smaller chunks or fewer \
-                 snapshots at a time allow a lower limit",
+                "snapshot.rate-limit ({}) must allow two chunks for each of \
+                 snapshot.max-concurrent ({}) snapshots within snapshot.stall-time ({}); raise \
+                 it, or use smaller chunks or fewer concurrent snapshots",
                 snapshot.rate_limit.render(),
                 snapshot.max_concurrent,
                 snapshot.stall_time.render()
@@ -330,10 +330,10 @@ impl Config {
     /// The documented file: every key with its meaning and default.
     pub fn documented() -> String {
         let mut text = String::from(
-            "# Settings of a StrataKV node, each with its default. Durations are written 200ms,\n\
-             # 1s or 5m, sizes 100B, 512KiB or 8MiB. Every key is also an environment variable:\n\
-             # raft.tick-interval is STRATA_RAFT_TICK_INTERVAL, which wins over this file.\n\
-             # What stands in a comment is not known to nodes of the first release.\n",
+            "# StrataKV node settings and their defaults. Write durations as 200ms, 1s or 5m, and\n\
+             # sizes as 100B, 512KiB or 8MiB. Environment variables override this file: for example,\n\
+             # STRATA_RAFT_TICK_INTERVAL sets raft.tick-interval. Settings that are commented out\n\
+             # are not supported by version 0.1.0, or not with these defaults.\n",
         );
         for (section, doc) in SECTIONS {
             text.push_str("\n#");
@@ -376,7 +376,7 @@ fn value_text(value: &DeValue<'_>) -> Result<String, String> {
         DeValue::Integer(number) => Ok(number.as_str().replace('_', "")),
         DeValue::Float(number) => Ok(number.as_str().replace('_', "")),
         DeValue::Boolean(truth) => Ok(truth.to_string()),
-        _ => Err("a single value is expected".to_owned()),
+        _ => Err("expected a single value".to_owned()),
     }
 }
 

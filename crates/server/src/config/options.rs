@@ -95,12 +95,12 @@ impl NodeOptions {
         }
         if self.join.is_empty() && !self.initial_cluster.contains_key(&self.id) {
             return refuse(format!(
-                "--initial-cluster names no store {}; add {}=HOST:PORT to it",
+                "--initial-cluster does not include store {}; add {}=HOST:PORT to it",
                 self.id, self.id
             ));
         }
         if self.initial_cluster.contains_key(&0) {
-            return refuse("--initial-cluster names store 0; ids start at 1".to_owned());
+            return refuse("--initial-cluster includes store 0; IDs start at 1".to_owned());
         }
         for (id, address) in &self.initial_cluster {
             check_address(&format!("--initial-cluster {id}="), address)?;
@@ -111,7 +111,7 @@ impl NodeOptions {
             && matches!(host, "0.0.0.0" | "[::]")
         {
             return refuse(format!(
-                "clients cannot reach {host}; name a reachable address with --advertise-addr"
+                "clients cannot reach {host}; specify a reachable address with --advertise-addr"
             ));
         }
         if let Some(regions) = self.regions
@@ -166,7 +166,7 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), NodeError> 
         && !(host.starts_with('[') && host.ends_with(']'))
     {
         return Err(NodeError::Usage(format!(
-            "{what}{address}: an IPv6 address stands in brackets, [{host}]:{port}"
+            "{what}{address}: an IPv6 address must be in brackets, [{host}]:{port}"
         )));
     }
     let valid = address.rsplit_once(':').is_some_and(|(host, port)| {
@@ -175,7 +175,9 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), NodeError> 
     if valid {
         Ok(())
     } else {
-        Err(NodeError::Usage(format!("{what}{address} is no HOST:PORT")))
+        Err(NodeError::Usage(format!(
+            "{what}{address} is not HOST:PORT"
+        )))
     }
 }
 
@@ -228,7 +230,7 @@ mod tests {
             change(&mut options);
             options.check().unwrap_err().to_string()
         };
-        assert!(wrong(&|o| o.id = 4).contains("names no store 4"));
+        assert!(wrong(&|o| o.id = 4).contains("does not include store 4"));
         assert!(wrong(&|o| o.regions = Some(5)).contains("6 to 10000"));
         assert!(wrong(&|o| o.regions = Some(10_001)).contains("6 to 10000"));
         assert!(wrong(&|o| o.addr = "localhost".to_owned()).contains("HOST:PORT"));

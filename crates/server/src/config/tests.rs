@@ -59,7 +59,7 @@ fn bad_input_unknown_configuration_key() {
     assert_eq!(
         error.to_string(),
         "strata.toml line 3: unknown key raft.tick-intervall; \
-         the nearest known key is raft.tick-interval"
+         did you mean raft.tick-interval?"
     );
     let error = read("tick = 3\n").unwrap_err();
     assert!(matches!(error, ConfigError::UnknownKey { line: 1, .. }));
@@ -74,10 +74,10 @@ fn a_bad_value_is_refused_with_its_line() {
     assert!(
         error
             .to_string()
-            .starts_with("strata.toml line 3: bad value of raft.tick-interval")
+            .starts_with("strata.toml line 3: invalid value for raft.tick-interval")
     );
     let error = read("[raft]\nelection-ticks = 1\n").unwrap_err();
-    assert!(error.to_string().contains("outside 3 to 1000"));
+    assert!(error.to_string().contains("outside the range 3 to 1000"));
     let error = read("[raft]\nelection-ticks = [1]\n").unwrap_err();
     assert!(error.to_string().contains("a single value"));
     let error = read("[raft\n").unwrap_err();
@@ -90,7 +90,7 @@ fn a_bad_value_is_refused_with_its_line() {
     assert!(
         error
             .to_string()
-            .starts_with("STRATA_API_V1: bad value of api.v1")
+            .starts_with("STRATA_API_V1: invalid value for api.v1")
     );
 }
 

@@ -36,7 +36,7 @@ fn number_and_unit(text: &str) -> Option<(u64, &str)> {
 
 impl Setting for Duration {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || format!("`{text}` is no duration; write for example 200ms, 1s or 5m");
+        let expected = || format!("`{text}` is not a duration such as 200ms, 1s or 5m");
         let (number, unit) = number_and_unit(text.trim()).ok_or_else(expected)?;
         let milliseconds = match unit {
             "ms" => Some(number),
@@ -63,7 +63,7 @@ impl Setting for Duration {
 
 impl Setting for Size {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || format!("`{text}` is no size; write for example 100B, 512KiB or 8MiB");
+        let expected = || format!("`{text}` is not a size such as 100B, 512KiB or 8MiB");
         let (number, unit) = number_and_unit(text.trim()).ok_or_else(expected)?;
         let factor = match unit {
             "B" => 1,
@@ -92,7 +92,7 @@ impl Setting for u64 {
     fn parse(text: &str) -> Result<Self, String> {
         text.trim()
             .parse()
-            .map_err(|_| format!("`{text}` is no whole number"))
+            .map_err(|_| format!("`{text}` is not a non-negative integer"))
     }
 
     fn render(&self) -> String {
@@ -116,7 +116,7 @@ impl Setting for String {
 
 impl Setting for f64 {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || format!("`{text}` is no number");
+        let expected = || format!("`{text}` is not a number");
         let number: f64 = text.trim().parse().map_err(|_| expected())?;
         number.is_finite().then_some(number).ok_or_else(expected)
     }
@@ -139,7 +139,7 @@ macro_rules! words {
             fn parse(text: &str) -> Result<Self, String> {
                 match text.trim().to_ascii_lowercase().as_str() {
                     $($word => Ok(Self::$variant),)+
-                    _ => Err(format!("`{text}` is none of {}", [$($word),+].join(", "))),
+                    _ => Err(format!("`{text}` is not one of {}", [$($word),+].join(", "))),
                 }
             }
 

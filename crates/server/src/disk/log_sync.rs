@@ -57,11 +57,11 @@ pub(crate) async fn watch_log_disk(
         let folder = disk.folder().display().to_string();
         match event {
             Some(SyncEvent::Slow(mean)) => warn!(logger,
-                "the disk is slow: writes wait for syncs of the raft log";
+                "the disk is slow: writes are waiting for Raft log syncs";
                 "sync_ms" => mean.as_millis() as u64, "folder" => folder),
-            Some(SyncEvent::Recovered) => info!(logger, "syncs of the raft log are quick again"),
+            Some(SyncEvent::Recovered) => info!(logger, "Raft log sync latency is back to normal"),
             Some(SyncEvent::Hangs) => {
-                warn!(logger, "the disk hangs: regions with writes are handed to other nodes";
+                warn!(logger, "the disk is unresponsive: transferring leadership of regions with writes to other nodes";
                     "sync_ms" => under_way.as_millis() as u64, "folder" => folder);
                 transfer_stuck_leaders(&cluster, &store, &logger).await;
             }

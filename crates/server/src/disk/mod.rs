@@ -87,7 +87,7 @@ pub(crate) async fn watch_space(
         }
         match available.and_then(|available| reserve.measured(available)) {
             Some(true) => {
-                warn!(logger, "the disk is nearly full: writes are refused, deletes and reads go on";
+                warn!(logger, "the disk is nearly full: rejecting writes; reads and deletes still work";
                     "free_bytes" => available, "reserve_bytes" => reserve.bytes,
                     "folder" => %disk.folder.display());
                 let shortage = DiskShortage {
@@ -98,7 +98,7 @@ pub(crate) async fn watch_space(
                 store.set_disk_nearly_full(Some(shortage));
             }
             Some(false) => {
-                info!(logger, "the disk has room again: writes go on";
+                info!(logger, "disk space is available again: accepting writes";
                     "free_bytes" => available, "folder" => %disk.folder.display());
                 disk.set_short(false);
                 store.set_disk_nearly_full(None);
@@ -127,16 +127,16 @@ fn compact(available: u64, store: &StoreHandle, logger: &Logger, compacting: Arc
     let (store, logger) = (store.clone(), logger.clone());
     let work = move || {
         match store.compact_deleted(available) {
-            Ok(true) => info!(logger, "tables with deleted values were compacted"),
+            Ok(true) => info!(logger, "compacted SST files with deleted values"),
             Ok(false) => {}
             // If a write failed, the next write ends the process.
-            Err(error) => warn!(logger, "deleted values cannot be compacted"; "reason" => %error),
+            Err(error) => warn!(logger, "failed to compact deleted values"; "reason" => %error),
         }
         compacting.store(false, Ordering::SeqCst);
     };
     let thread = std::thread::Builder::new().name("compact-deleted".to_owned());
     if let Err(error) = thread.spawn(work) {
-        warn!(failed.0, "no thread compacts deleted values"; "reason" => %error);
+        warn!(failed.0, "cannot start a thread to compact deleted values"; "reason" => %error);
         failed.1.store(false, Ordering::SeqCst);
     }
 }

@@ -93,75 +93,75 @@ impl Kind {
     pub fn words(self) -> (&'static str, &'static str) {
         match self {
             Kind::NoMajority => (
-                "a part of the keys can be neither read nor written",
-                "start the nodes that do not answer, or look into their logs",
+                "some keys cannot be read or written",
+                "start the unresponsive nodes, or check their logs",
             ),
             Kind::NoLeader => (
-                "calls for a part of the keys wait",
-                "an election takes a second; if this stays, look for warnings in the nodes' logs",
+                "requests for some keys are blocked",
+                "an election takes about a second; if this persists, check the node logs for warnings",
             ),
             Kind::DiskHangs => (
-                "writes wait",
-                "look at the disk and the system's log; other nodes lead the regions meanwhile",
+                "writes are blocked",
+                "check the disk and the system log; other nodes lead the regions in the meantime",
             ),
             Kind::DiskFull => (
-                "writes are refused",
-                "make room on the disk or delete keys; store.reserve-space sets the reserve",
+                "writes are rejected",
+                "free up disk space or delete keys; store.reserve-space sets the reserve",
             ),
             Kind::CertificateUnusable => (
                 "new TLS connections may fail, now or after the node restarts",
                 "replace the certificate files; the node logs the cause and reloads them without a restart",
             ),
             Kind::NodeSilent => (
-                "nothing yet, but one failure less can be borne",
-                "start the node, or look into its log; if it is lost, join a new one and run `strata store drain`",
+                "fault tolerance is reduced",
+                "start the node or check its log; if it is lost, add a new node and run `strata store drain`",
             ),
             Kind::NodeUnready => (
-                "clients that come to this node are sent to others",
-                "wait while it starts or stops; if this stays, look into its log",
+                "clients of this node are redirected to other nodes",
+                "wait for it to finish starting or stopping; if this persists, check its log",
             ),
             Kind::WritesStall => (
-                "writes take long",
-                "the disk cannot keep pace: write less at once, or give the node a faster one",
+                "writes are slow",
+                "the disk cannot keep up: reduce the write load or use a faster disk",
             ),
             Kind::DiskSlow => (
-                "writes take long",
-                "see what else uses the disk, or give the node a faster one",
+                "writes are slow",
+                "check what else is using the disk, or use a faster one",
             ),
             Kind::LeadersChange => (
-                "calls wait now and then",
-                "look for slow disks, lost packets and machines that pause; \
-                 strata_store_ticks_missed counts pauses",
+                "requests are delayed intermittently",
+                "check for slow disks, packet loss and machine pauses; strata_store_ticks_missed \
+                 counts pauses",
             ),
             Kind::MemoryShort => (
-                "the system may end the node",
+                "the node may be killed for lack of memory",
                 "give the node more memory, or lower storage.block-cache-size",
             ),
             Kind::FilesShort => (
                 "connections may be refused",
-                "raise the limit (ulimit -Hn, or LimitNOFILE of the service) and start the node again",
+                "raise the limit (ulimit -Hn, or the service's LimitNOFILE) and restart the node",
             ),
             Kind::CertificateExpiring => (
                 "new TLS connections fail once the certificate has expired",
                 "renew the certificate; the node reloads the files without a restart",
             ),
             Kind::ClockOff => (
-                "values with a time to live may live too long",
-                "set the clock right, and have a time service keep it so",
+                "values with a TTL may expire late",
+                "correct the clock and keep it synchronized, for example with NTP",
             ),
             Kind::ReplicaLags => (
-                "nothing yet, but a region has one copy less",
-                "`strata region show ID` says how far it is; if that stands still, look at the disk and \
-                 the network of its node",
+                "a region has one fewer up-to-date replica",
+                "check its progress with `strata region show ID`; if it is stuck, check the \
+                 node's disk and network",
             ),
             Kind::HotRange => (
-                "calls may take longer than they have to: one node does most of the cluster's work",
-                "let other nodes share it: begin ascending keys with something that varies, and keep \
-                 what is read all the time at the client",
+                "requests may be slower because one node handles most of the load",
+                "spread the load: give sequential keys a varying prefix, and cache frequently \
+                 read keys in the client",
             ),
             Kind::BuildsDiffer => (
-                "nothing, as during an upgrade",
-                "end the upgrade: start each node with the same program",
+                "none; this is expected during an upgrade",
+                "finish the upgrade: run the same binary on every node",
             ),
         }
     }

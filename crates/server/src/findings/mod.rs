@@ -177,13 +177,13 @@ fn finding(kind: Kind, store_id: Option<u64>, cause: String) -> Finding {
 fn silent(node: &NodeView, reason: &str, last_majority: u64) -> Finding {
     let more = match last_majority {
         0 => String::new(),
-        1 => "; 1 region stops if another node goes".to_owned(),
-        many => format!("; {many} regions stop if another node goes"),
+        1 => "; 1 region becomes unavailable if another node fails".to_owned(),
+        many => format!("; {many} regions become unavailable if another node fails"),
     };
     let NodeView {
         store_id, address, ..
     } = node;
-    let cause = format!("node {store_id} at {address} does not answer ({reason}){more}");
+    let cause = format!("node {store_id} at {address} is not responding ({reason}){more}");
     finding(Kind::NodeSilent, Some(*store_id), cause)
 }
 
@@ -298,7 +298,7 @@ fn of_regions(nodes: &[NodeView], told: Freshness, found: &mut Vec<Finding>) -> 
     }
     if leaderless.regions > 0 {
         let regions = have(leaderless.regions);
-        let cause = format!("{regions} no leader although a majority is there");
+        let cause = format!("{regions} no leader although a majority is available");
         found.push(Finding {
             regions: named(leaderless.named),
             ..finding(Kind::NoLeader, None, cause)
@@ -319,7 +319,7 @@ fn of_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
     let id = node.store_id;
     let mut add = |kind, cause| found.push(finding(kind, Some(id), cause));
     if !summary.fault.is_empty() {
-        let cause = format!("node {id} does not serve: {}", summary.fault);
+        let cause = format!("node {id} is not serving requests: {}", summary.fault);
         add(Kind::NodeUnready, cause);
     }
     let Some(figures) = &summary.figures else {
@@ -330,14 +330,15 @@ fn of_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
     if figures.stalled > STALLED_SHARE {
         let percent = figures.stalled * 100.0;
         let cause = format!(
-            "on node {id} writers waited for tables for {percent:.0} % of the last seconds"
+            "flushes or compactions recently stalled writes on node {id} for {percent:.0} % of \
+             the time"
         );
         add(Kind::WritesStall, cause);
     }
     let (memory, limit) = (figures.memory_bytes, figures.memory_limit_bytes);
     if limit > 0 && memory as f64 > limit as f64 * MEMORY_SHARE {
         let cause = format!(
-            "node {id} takes {} of {} of memory",
+            "node {id} is using {} of {} of memory",
             size(memory),
             size(limit)
         );
@@ -345,7 +346,7 @@ fn of_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
     }
     let (files, limit) = (figures.open_files, figures.open_files_max);
     if limit > 0 && files as f64 > limit as f64 * FILES_SHARE {
-        let cause = format!("node {id} has {files} files open, and {limit} are allowed");
+        let cause = format!("node {id} has {files} open files; the limit is {limit}");
         add(Kind::FilesShort, cause);
     }
     let ahead = figures.clock_ahead_seconds;
@@ -371,11 +372,11 @@ fn hot_range<'a>(told: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone) -> 
             percent(busy.busiest_share),
             shown(&busy.busiest_key)
         ),
-        false => "its busy keys change all the time, as ascending ones do".to_owned(),
+        false => "its hot keys keep changing, as sequential keys do".to_owned(),
     };
     let cause = format!(
-        "region {} takes {} of what clients read and write on node {id}, {:.0} keys a second, and no \
-         split helps: {why}",
+        "region {} receives {} of the reads and writes on node {id}, {:.0} keys per second, and \
+         splitting does not help: {why}",
         busy.region_id,
         percent(busy.share),
         busy.keys_per_second,
@@ -389,22 +390,20 @@ fn hot_range<'a>(told: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone) -> 
 fn of_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)) {
     let (free, reserve) = (figures.disk_free_bytes, figures.disk_reserve_bytes);
     if figures.disk_is_short || figures.disk_bytes > 0 && free < reserve {
+        let resume = size(reserve.saturating_add(reserve / 4));
         let (free, reserve) = (size(free), size(reserve));
         let cause = format!(
-            "the disk of node {id} has {free} free; the reserve is {reserve}, and writes go on once a quarter more is free"
+            "the disk of node {id} has {free} free; the reserve is {reserve}, and writes resume at {resume} free"
         );
         add(Kind::DiskFull, cause);
     }
     let (sync, measured) = (figures.sync_seconds, figures.measured_seconds_ago);
     if sync >= HANGING_SYNC_SECONDS || measured >= HANGING_MEASUREMENT_SECONDS {
         let seconds = sync.max(measured);
-        let cause = format!("the disk of node {id} has not answered for {seconds:.0} s");
+        let cause = format!("the disk of node {id} has been unresponsive for {seconds:.0} s");
         add(Kind::DiskHangs, cause);
     } else if sync >= SLOW_SYNC_SECONDS {
-        let cause = format!(
-            "syncs of the disk of node {id} take {:.0} ms",
-            sync * 1000.0
-        );
+        let cause = format!("disk syncs on node {id} take {:.0} ms", sync * 1000.0);
         add(Kind::DiskSlow, cause);
     }
 }
@@ -418,12 +417,12 @@ pub fn is_behind(lag: &LaggingReplica) -> bool {
 fn lags(lag: &LaggingReplica) -> Finding {
     let (region_id, store_id, snapshots) = (lag.region_id, lag.store_id, lag.snapshots_sent);
     let behind = format!(
-        "the replica of region {region_id} on node {store_id} lacks {} entries",
+        "the replica of region {region_id} on node {store_id} is {} entries behind",
         lag.entries
     );
     let cause = match lag.needs_snapshot {
         true if snapshots >= SNAPSHOTS_IN_VAIN => format!("{behind} after {snapshots} snapshots"),
-        true => format!("{behind} and waits for a snapshot"),
+        true => format!("{behind} and is waiting for a snapshot"),
         false => behind,
     };
     Finding {
@@ -476,7 +475,7 @@ fn of_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
             format!("{word} {}: {build}", listed(stores, "and"))
         });
         let each = each.collect::<Vec<_>>().join("; ");
-        let cause = format!("the nodes run different programs ({each})");
+        let cause = format!("the nodes run different builds ({each})");
         found.push(finding(Kind::BuildsDiffer, None, cause));
     }
 }

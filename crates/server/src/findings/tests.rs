@@ -67,9 +67,9 @@ fn one_node_that_is_away_leaves_majorities_of_two() {
     assert_eq!(
         said(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),
         [
-            "nothing yet, but one failure less can be borne: node 3 at host-3:2379 does not answer \
-             (no connection); 6 regions stop if another node goes; start the node, or look into its \
-             log; if it is lost, join a new one and run `strata store drain`"
+            "fault tolerance is reduced: node 3 at host-3:2379 is not responding (no connection); \
+             6 regions become unavailable if another node fails; start the node or check its \
+             log; if it is lost, add a new node and run `strata store drain`"
         ]
     );
 }
@@ -79,8 +79,8 @@ fn two_nodes_that_are_away_leave_no_majority() {
     let nodes = [node(1, Some(2)), silent(2), silent(3)];
     assert_eq!(
         said(&nodes)[0],
-        "a part of the keys can be neither read nor written: 6 regions have no majority without \
-         node 2 or 3; start the nodes that do not answer, or look into their logs"
+        "some keys cannot be read or written: 6 regions have no majority without \
+         node 2 or 3; start the unresponsive nodes, or check their logs"
     );
     let found = findings(&nodes, Freshness::Now);
     assert_eq!(found.len(), 3, "{found:?}");
@@ -176,7 +176,7 @@ fn each_figure_that_is_off_has_its_finding_and_its_limit() {
         ),
         (
             Kind::FilesShort,
-            "1000 files",
+            "1000 open files",
             |f| f.open_files = 1000,
             |f| f.open_files = 900,
         ),
@@ -234,7 +234,7 @@ fn replica_that_lags_builds_that_differ_and_a_node_that_does_not_serve_are_told(
     assert!(
         found[1]
             .cause
-            .ends_with("lacks 40 entries after 4 snapshots")
+            .ends_with("is 40 entries behind after 4 snapshots")
     );
     assert!(
         found[2]
@@ -313,11 +313,11 @@ fn busy_range_that_no_split_helps_is_named_with_the_cause() {
     };
     assert_eq!(
         said(0.97, "user:1", 50.0),
-        "region 7 takes 83 % of what clients read and write on node 2, 12000 keys a second, and no \
-         split helps: 97 % of that is for the key user:1"
+        "region 7 receives 83 % of the reads and writes on node 2, 12000 keys per second, and \
+         splitting does not help: 97 % of that is for the key user:1"
     );
     let ascending = said(0.01, "", 50.0);
-    assert!(ascending.ends_with("its busy keys change all the time, as ascending ones do"));
+    assert!(ascending.ends_with("its hot keys keep changing, as sequential keys do"));
     assert_eq!(said(0.97, "user:1", 1000.0), "", "others do as much");
 }
 

@@ -103,10 +103,10 @@ pub(crate) async fn unknown(request: axum::extract::Request) -> Response {
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
-        return tonic::Status::unimplemented("this version does not serve the method")
+        return tonic::Status::unimplemented("this version does not support the method")
             .into_http::<axum::body::Body>();
     }
-    refuse(StatusCode::NOT_FOUND, "there is no such page")
+    refuse(StatusCode::NOT_FOUND, "page not found")
 }
 
 fn answer(value: Value) -> Response {
@@ -222,7 +222,7 @@ async fn metrics(State(state): Shared) -> Response {
 
 async fn region_state(State(state): Shared, Path(id): Path<String>) -> Response {
     let Ok(region_id) = id.parse::<u64>() else {
-        return refuse(StatusCode::BAD_REQUEST, "the region id must be a number");
+        return refuse(StatusCode::BAD_REQUEST, "the region ID must be a number");
     };
     match state.store.region_state(region_id) {
         Some(region) => answer(json::region_state(

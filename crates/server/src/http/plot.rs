@@ -22,7 +22,7 @@ pub(super) fn plot(name: &str, unit: &str, span: &str, values: &[f32]) -> Markup
     let in_unit = |value: f32| format!("{} {unit}", short(value)).trim_end().to_owned();
     let now = last.map_or("unknown".to_owned(), |last| in_unit(*last));
     let range = match highest.is_nan() {
-        true => format!("{span}: nothing is known"),
+        true => format!("{span}: no data"),
         false => format!("{span}: at most {}", in_unit(highest)),
     };
     html! {
@@ -81,10 +81,7 @@ mod tests {
         assert_eq!(drawn.matches("<polyline").count(), 2, "{drawn}");
         assert!(drawn.contains("last hour: at most 4.00 ms"), "{drawn}");
         let none = plot("calls", "ms", "last hour", &[f32::NAN; 360]).into_string();
-        assert!(
-            none.contains("nothing is known") && !none.contains("NaN"),
-            "{none}"
-        );
+        assert!(none.contains("no data") && !none.contains("NaN"), "{none}");
         let long = plot("calls", "", "last day", &vec![1.0; 100_000]).into_string();
         assert!(long.len() < 2000, "{}", long.len());
     }

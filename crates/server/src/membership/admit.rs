@@ -100,14 +100,16 @@ pub(crate) fn name_old_store(store_id: u64, status: Status) -> Status {
 
 fn check(cluster: &Cluster, own: &StoreIdent, message: &JoinRequest) -> Result<Store, String> {
     if message.cluster_token_hash != own.cluster_token_hash {
-        return Err("wrong cluster token: give the --cluster-token of the other nodes".to_owned());
+        return Err(
+            "wrong cluster token: use the same --cluster-token as the other nodes".to_owned(),
+        );
     }
     let store = message.store.clone().unwrap_or_default();
     check_address("the advertised address ", &store.address).map_err(|error| error.to_string())?;
     let level = cluster.decisions().known().level;
     if level_of(&store) < level {
         return Err(format!(
-            "the new node does not know cluster level {level}: upgrade it"
+            "the new node does not support cluster level {level}: upgrade it"
         ));
     }
     check_election_timeout(cluster, "the new node", message.election_timeout_us)?;

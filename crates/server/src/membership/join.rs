@@ -95,7 +95,7 @@ impl Joiner {
         let others = dialer.addresses();
         if others.is_empty() && !is_optional {
             return Err(
-                "--join names only this node: give the address of a running one".to_owned(),
+                "--join lists only this node: specify the address of a running node".to_owned(),
             );
         }
         // A restart does not wait long, as the others may be starting, too.
@@ -136,7 +136,7 @@ impl Joiner {
                     Err(status) => {
                         let failure = format!("{address}: {}", root_cause(&status));
                         if failures.insert(number, failure.clone()).as_ref() != Some(&failure) {
-                            info!(self.logger, "a node of --join is not available"; "reason" => failure);
+                            info!(self.logger, "a node listed in --join is unavailable"; "reason" => failure);
                         }
                     }
                 }
@@ -218,10 +218,7 @@ async fn call(
     time: Duration,
 ) -> (u64, Result<JoinResponse, Status>) {
     let Some(channel) = dialer.channel(number) else {
-        return (
-            number,
-            Err(Status::invalid_argument("this is not an address")),
-        );
+        return (number, Err(Status::invalid_argument("invalid address")));
     };
     let response = match timeout(
         time,
@@ -270,14 +267,17 @@ fn accept(
         || contradict(known, &decisions)
     {
         return Err(Status::invalid_argument(
-            "it belongs to another cluster than this data directory: check --join and --data-dir; a new store needs an empty directory",
+            "it belongs to a different cluster than this data directory: check --join and \
+             --data-dir; a new store needs an empty directory",
         ));
     }
     if standing == Standing::Unlisted
         || ident.incarnation != incarnation
         || layout_of_ident(&ident).is_err()
     {
-        return Err(Status::unavailable("it has no store list with this store"));
+        return Err(Status::unavailable(
+            "its store list does not include this store",
+        ));
     }
     Ok(Joined { ident, decisions })
 }

@@ -25,9 +25,9 @@ pub(crate) fn check(data_dir: &Path) -> Result<(), NodeError> {
 
 fn refusal(data_dir: &Path) -> NodeError {
     NodeError::Refused(format!(
-        "{}: other stores know this store id with another data directory; mount the original one, or start \
-         the node on an empty one with --join and without --id. If those stores are of an abandoned \
-         cluster, stop them and delete the file {MARKER}",
+        "{}: other stores know this store ID with another data directory; mount the original one, \
+         or start the node on an empty one with --join and without --id. If those stores belong \
+         to an abandoned cluster, stop them and delete the file {MARKER}",
         data_dir.display()
     ))
 }

@@ -21,7 +21,7 @@ const SECONDS: &[f64] = &[
 const RELEASED_BOUNDS: usize = 14;
 const _: () = assert!(RELEASED_BOUNDS <= SECONDS.len());
 const RELEASED_NAME: &str = "strata_call_duration_seconds";
-const RELEASED_HELP: &str = "Time of each call until its answer, by method and result.";
+const RELEASED_HELP: &str = "Request latency, by method and result.";
 
 /// Outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,8 +89,8 @@ impl CallMetrics {
     pub(super) fn new() -> Self {
         let options = HistogramOpts::new(
             "strata_request_duration_seconds",
-            "Time of each call until its answer, by call and outcome. Many that are busy or failed: see \
-             `strata why`; some that are redirected are ordinary.",
+            "Request latency, by call and outcome. If many are busy or failed, run `strata why`; \
+             some redirects are normal.",
         );
         let calls = HistogramVec::new(options.buckets(SECONDS.to_vec()), &["call", "outcome"]);
         let labels = vec!["method".to_owned(), "result".to_owned()];

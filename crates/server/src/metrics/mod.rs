@@ -25,51 +25,56 @@ const NODE_GAUGES: [(&str, &str); 11] = [
     ("strata_regions", "Regions with a replica on this node."),
     (
         "strata_leaders",
-        "Regions that this node leads; 0 while others have many: it has just started, or its disk hangs.",
+        "Regions led by this node. If 0 while other nodes lead many, it has just started or its \
+         disk is unresponsive.",
     ),
     (
         "strata_regions_without_leader",
-        "Regions of this node of which it knows no leader; more than 0 for some seconds: calls wait.",
+        "Regions on this node with no known leader. Requests are blocked if this stays above 0 \
+         for several seconds.",
     ),
     (
         "strata_replicas_lagging",
-        "Replicas elsewhere that need a snapshot or lack 100,000 entries of regions led here; their regions have one copy less.",
+        "Followers of regions led by this node that need a snapshot or are 100,000 entries \
+         behind; they reduce fault tolerance.",
     ),
     (
         "strata_replica_lag_entries",
-        "Committed entries that the slowest replica lacks of a region led here; if it grows for minutes its node is too slow.",
+        "Largest follower lag, in committed entries, among regions led by this node. If it grows \
+         for minutes, the follower's node is too slow.",
     ),
-    ("strata_disk_bytes", "Size of the disk that holds the data."),
+    ("strata_disk_bytes", "Capacity of the data disk."),
     (
         "strata_disk_free_bytes",
-        "Bytes that are free on it; below strata_disk_reserve_bytes writes are refused.",
+        "Free space on the data disk. Writes are rejected below strata_disk_reserve_bytes.",
     ),
     (
         "strata_disk_reserve_bytes",
-        "What store.reserve-space keeps free.",
+        "Disk space reserved by store.reserve-space.",
     ),
     (
         "strata_memory_limit_bytes",
-        "Memory that the process may take; near it the system ends the process (process_resident_memory_bytes).",
+        "Memory limit of the process. It may be killed when process_resident_memory_bytes approaches this value.",
     ),
     (
         "strata_elections_lately",
-        "Elections won by replicas of this node in five minutes; more than six for each region: look for slow disks, lost packets and pauses.",
+        "Elections won by this node's replicas in the last five minutes. Above six per region, \
+         check for slow disks, packet loss and pauses.",
     ),
     (
         "strata_measured_seconds_ago",
-        "Age of the measurements of disk and process; from 10 on the disk hangs.",
+        "Age of the disk and process measurements. 10 or more means that the disk is unresponsive.",
     ),
 ];
 
 /// Gauges of each engine, each with its meaning.
 const ENGINE_GAUGES: [(&str, &str); 4] = [
-    ("strata_engine_flushes", "Flushes of memtables under way."),
-    ("strata_engine_compactions", "Compactions under way."),
+    ("strata_engine_flushes", "Memtable flushes in progress."),
+    ("strata_engine_compactions", "Compactions in progress."),
     ("strata_engine_memtable_bytes", "Bytes in memtables."),
     (
         "strata_engine_pending_compaction_bytes",
-        "Bytes that compactions have yet to rewrite, about; if it grows for an hour, more is written than the disk can keep.",
+        "Estimated bytes pending compaction. If it grows for an hour, the disk cannot keep up with writes.",
     ),
 ];
 
@@ -165,24 +170,24 @@ impl ServerMetrics {
         };
         let wall_clock_ahead = gauge(
             "strata_wall_clock_ahead_seconds",
-            "How far this machine's wall clock is ahead of most other stores' (below 0: behind); set it \
-             right from 60 on.",
+            "Offset of this machine's wall clock from most other stores (negative if behind). \
+             Synchronize the clock if it is off by 60 or more.",
         );
         let log_sync_seconds = gauge(
             "strata_log_sync_seconds",
-            "Mean time of the last syncs of the raft log, or of one that takes longer; writes wait for \
-             them, and the disk is slow from 0.1 on.",
+            "Mean duration of recent Raft log syncs, or of the current sync if longer. Writes \
+             wait for syncs; 0.1 or more indicates a slow disk.",
         );
         let disk_written = prometheus::Counter::new(
             "strata_disk_written_bytes_total",
-            "Bytes that this process has had written to disks.",
+            "Bytes written to disk by this process.",
         );
         let disk_written = disk_written.expect("the counter is well-formed");
         register(Box::new(disk_written.clone()));
         let stalled = Opts::new(
             "strata_engine_stalled_seconds_total",
-            "Time in which writers were held up or slowed down until tables were written; if it grows by \
-             more than 0.3 a second, the disk cannot keep pace.",
+            "Time that writes were stalled or throttled by flushes and compactions. Above 0.3 per \
+             second, the disk cannot keep up.",
         );
         let engine_stalled = CounterVec::new(stalled, &["engine"]);
         let engine_stalled = engine_stalled.expect("the counter is well-formed");
@@ -198,8 +203,8 @@ impl ServerMetrics {
         let engines = engines.collect();
         let findings = Opts::new(
             "strata_finding",
-            "1 while this node finds something of the kind wrong with the cluster; `strata why` says what \
-             it is and what helps.",
+            "1 while this node reports a finding of this kind. Run `strata why` for the cause and \
+             the fix.",
         );
         let findings = IntGaugeVec::new(findings, &["kind"]).expect("the gauge is well-formed");
         register(Box::new(findings.clone()));
@@ -221,39 +226,39 @@ impl ServerMetrics {
             ),
             transport_refused: counter(
                 "strata_transport_refused_total",
-                "Raft messages refused because they named other stores.",
+                "Raft messages rejected because they named the wrong store.",
             ),
             transport_frames: counter(
                 "strata_transport_frames_total",
-                "Frames of raft messages sent to other stores.",
+                "Raft message frames sent to other stores.",
             ),
             snapshots_sent: counter(
                 "strata_snapshots_sent_total",
-                "Snapshots that another store has whole.",
+                "Snapshots sent successfully.",
             ),
             snapshots_send_failed: counter(
                 "strata_snapshots_send_failed_total",
-                "Snapshots whose sending was given up.",
+                "Snapshots that could not be sent.",
             ),
             snapshot_chunks_sent: counter(
                 "strata_snapshot_chunks_sent_total",
-                "Chunks of snapshots sent, those of broken streams among them.",
+                "Snapshot chunks sent, including those on interrupted streams.",
             ),
             snapshot_streams_broken: counter(
                 "strata_snapshot_streams_broken_total",
-                "Streams of snapshots that ended early and had a successor.",
+                "Snapshot streams that were interrupted and retried.",
             ),
             snapshots_received: counter(
                 "strata_snapshots_received_total",
-                "Snapshots that are whole on this node.",
+                "Snapshots received successfully.",
             ),
             snapshots_refused: counter(
                 "strata_snapshots_refused_total",
-                "Streams of snapshots that this node ended with a refusal.",
+                "Snapshot streams rejected by this node.",
             ),
             connections_failed: counter(
                 "strata_connections_failed_total",
-                "Connections that broke off, or spoke neither HTTP nor as a store does.",
+                "Connections that failed or used neither HTTP nor the store protocol.",
             ),
             connections_refused: counter(
                 "strata_connections_refused_total",
@@ -261,8 +266,7 @@ impl ServerMetrics {
             ),
             wall_clock_steps: counter(
                 "strata_wall_clock_steps_total",
-                "Steps of this machine's wall clock by more than a minute, pauses of the machine among \
-                 them.",
+                "Wall clock jumps of more than a minute, including machine pauses.",
             ),
             wall_clock_ahead,
             log_sync_seconds,
@@ -342,7 +346,7 @@ impl ServerMetrics {
         families.extend(store::families(store));
         families.push(store::counter(
             "strata_log_lines_dropped",
-            "Log lines dropped because their reader is too slow.",
+            "Log lines dropped because the log reader is too slow.",
             self.log_lines_dropped.get(),
         ));
         let aliases: Vec<_> = families.iter().filter_map(total_alias).collect();
@@ -428,7 +432,7 @@ mod tests {
             "strata_call_duration_seconds_count{method=\"raw_get\",result=\"served\"} 1",
             "strata_request_duration_seconds_count{call=\"raw_get\",outcome=\"served\"} 1",
             "strata_request_duration_seconds_count{call=\"raw_put\",outcome=\"given_up\"} 1",
-            "# HELP strata_store_proposals Entries proposed by leaders of this store, empty ones not counted.",
+            "# HELP strata_store_proposals Non-empty entries proposed by leaders on this store.",
             "strata_transport_frames_total 3",
             "strata_store_proposals 7",
             "strata_store_proposals_total 7",

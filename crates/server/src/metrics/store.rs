@@ -53,8 +53,8 @@ fn stages(store: &StoreMetrics) -> MetricFamily {
     });
     family(
         "strata_store_write_stage_seconds",
-        "Time in each stage of writes that were executed; log_queue and log_write: of log batches. \
-         log_write is the disk: above 0.1 it is slow.",
+        "Latency of each stage of executed writes; log_queue and log_write are per log batch. \
+         log_write above 0.1 indicates a slow disk.",
         MetricType::HISTOGRAM,
         metrics.collect(),
     )

@@ -119,16 +119,15 @@ async fn open_and_serve(
         )
     })
     .await
-    .map_err(|error| NodeError::Refused(format!("opening the data folder failed: {error}")))?;
+    .map_err(|error| NodeError::Refused(format!("failed to open the data directory: {error}")))?;
     let opened = opened?;
     store_id.store(opened.ident.store_id, Ordering::Relaxed);
     if let Some(disk_bytes) = small_disk {
         let reserve_bytes = options.config.store.reserve_space.0;
-        info!(logger, "the disk is small: buffers, logs and the reserve are, too";
+        info!(logger, "the disk is small: using smaller buffers, logs and reserve";
             "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
         if reserve_bytes >= disk_bytes {
-            warn!(logger, "store.reserve-space is more than the disk has: all writes are refused; \
-                set it lower"; "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
+            warn!(logger, "store.reserve-space exceeds the disk capacity, so all writes are rejected; lower it"; "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
         }
     }
     let node = Node::start(&options, opened, security, metrics, logger).await?;
@@ -186,7 +185,7 @@ impl Node {
             "incarnation" => format!("{:016x}", ident.incarnation),
             "admitted" => ident.admitted, "raft_engine" => %raft_engine);
         if let Some(place) = truncated_at {
-            info!(logger, "a crash left an unfinished write at the end of the raft log; it was cut off";
+            info!(logger, "truncated an incomplete write that a crash left at the end of the Raft log";
                 "place" => %place);
         }
         let decisions = open::decisions_in(&engines.kv, &ident, bar_first_release)?;
@@ -303,7 +302,7 @@ impl Node {
             .start(sources, &node.stop.subscribe(), http::draw);
         let overview = overview.map_err(|error| {
             NodeError::Refused(format!(
-                "cannot start a thread: {error}; let the process have more"
+                "cannot start a thread: {error}; raise the process's thread limit"
             ))
         })?;
         node.tasks.extend(overview);
@@ -427,7 +426,7 @@ impl Node {
         if timeout_at(now + time, ended).await.is_err() {
             warn!(
                 self.logger,
-                "not everything has ended in time: a disk may hang"
+                "shutdown timed out: a disk may be unresponsive"
             );
         }
         // Calls that are still under way are cut when the process ends.
@@ -435,7 +434,7 @@ impl Node {
         let store = self.store;
         spawn_blocking(move || store.shutdown())
             .await
-            .map_err(|error| NodeError::Refused(format!("stopping the store failed: {error}")))?;
+            .map_err(|error| NodeError::Refused(format!("failed to stop the store: {error}")))?;
         info!(self.logger, "stopped");
         outcome
     }
@@ -472,7 +471,7 @@ async fn start_store<E: SnapshotEngine>(
 ) -> Result<Store, NodeError> {
     spawn_blocking(move || Store::start(store_id, settings, engines, snapshots, dependencies))
         .await
-        .map_err(|error| NodeError::Refused(format!("starting the store failed: {error}")))?
+        .map_err(|error| NodeError::Refused(format!("failed to start the store: {error}")))?
         .map_err(|error| NodeError::Refused(error.to_string()))
 }
 
@@ -508,8 +507,7 @@ async fn log_missing(
         if admission.is_admitted() {
             return;
         }
-        warn!(logger, "this store has a new folder and takes no part until these stores have \
-            recorded it"; "missing" => format!("{missing:?}"));
+        warn!(logger, "this store has a new data directory and does not join until these stores have recorded it"; "missing" => format!("{missing:?}"));
     }
 }
 

@@ -97,7 +97,7 @@ pub(crate) fn open(
     }
     let Some(mut ident) = folder.ident().cloned() else {
         return Err(NodeError::Refused(format!(
-            "{}: holds no identity after its bootstrap",
+            "{}: the store identity is missing after bootstrap",
             options.data_dir.display()
         )));
     };
@@ -234,8 +234,8 @@ fn read_decisions<E: Engine>(kv: &E) -> Result<ClusterDecisions, NodeError> {
     let found = found.unwrap_or_default();
     match found.level > KNOWN_LEVEL {
         true => Err(NodeError::Refused(format!(
-            "the cluster is at level {}, of which this version knows {KNOWN_LEVEL}; start the node \
-             with a newer version, as the others",
+            "the cluster is at level {}, but this version supports only up to {KNOWN_LEVEL}; \
+             start the node with a newer version, like the other nodes",
             found.level
         ))),
         false => Ok(found),

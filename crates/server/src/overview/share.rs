@@ -54,7 +54,7 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
         // A released version does not know the call.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
         Ok(Err(status)) => Err(root_cause(&status)),
-        Err(_) => Err(format!("no answer within {} s", SHARE_TIME.as_secs())),
+        Err(_) => Err(format!("no response within {} s", SHARE_TIME.as_secs())),
     };
     let (mut state, now) = overview.state();
     state.answered(now, store_id, answer);
@@ -89,11 +89,11 @@ pub(super) fn check(cluster: &Cluster, summary: &NodeSummary) -> Result<(), Stri
         ));
     }
     if id == cluster.store_id {
-        return Err(format!("store {id} is this one"));
+        return Err(format!("store {id} is the local store"));
     }
     match bytes > SUMMARY_BYTES_MAX {
         true => Err(format!(
-            "a summary of {bytes} bytes; {SUMMARY_BYTES_MAX} are allowed"
+            "a summary of {bytes} bytes exceeds the limit of {SUMMARY_BYTES_MAX}"
         )),
         false => Ok(()),
     }

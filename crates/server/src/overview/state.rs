@@ -184,9 +184,9 @@ impl State {
                 false => Err(match (&known.fault, known.last_sign()) {
                     (Some(fault), _) => fault.clone(),
                     (None, Some(at)) => {
-                        format!("nothing heard for {} s", now.saturating_sub(at).as_secs())
+                        format!("no report for {} s", now.saturating_sub(at).as_secs())
                     }
-                    (None, None) => "nothing heard since this node has started".to_owned(),
+                    (None, None) => "no report since this node started".to_owned(),
                 }),
             };
             NodeView {
@@ -220,7 +220,7 @@ impl State {
             if !since.is_told {
                 since.is_told = true;
                 cause.clone_from(&finding.cause);
-                note(&mut self.events, at_ms, format!("began: {cause}"));
+                note(&mut self.events, at_ms, format!("detected: {cause}"));
             }
             finding.since_ms = Some(since.at_ms);
             self.findings.push(finding);
@@ -229,7 +229,7 @@ impl State {
         self.since.retain(|_, (since, cause)| {
             let stays = now < since.seen + PAUSE_MAX;
             if !stays && since.is_told {
-                note(events, at_ms, format!("over: {cause}"));
+                note(events, at_ms, format!("resolved: {cause}"));
             }
             stays
         });
@@ -270,7 +270,7 @@ fn changes(before: Option<&NodeSummary>, now: &NodeSummary) -> Vec<String> {
         return Vec::new();
     };
     if before.started_ms != now.started_ms {
-        return vec![format!("node {id} has started")];
+        return vec![format!("node {id} started")];
     }
     let (Some(old), Some(new)) = (&before.figures, &now.figures) else {
         return Vec::new();
@@ -289,7 +289,7 @@ fn changes(before: Option<&NodeSummary>, now: &NodeSummary) -> Vec<String> {
     }
     if new.snapshots_installed > old.snapshots_installed {
         let more = regions(new.snapshots_installed - old.snapshots_installed);
-        texts.push(format!("node {id} got {more} by snapshot"));
+        texts.push(format!("node {id} received {more} by snapshot"));
     }
     texts
 }
@@ -360,8 +360,8 @@ mod tests {
         assert_eq!(found[0].since_ms, Some(61_000));
         run(&mut state, 100..120, |_, _| true);
         assert!(state.findings.is_empty());
-        let texts: Vec<_> = state.events.iter().map(|event| &event.text[..6]).collect();
-        assert_eq!(texts, ["began:", "over: "]);
+        let texts: Vec<_> = state.events.iter().map(|event| &event.text[..9]).collect();
+        assert_eq!(texts, ["detected:", "resolved:"]);
         // Its past is there, with a gap.
         let hour = state.nodes[&3].history.hour(seconds(119));
         assert!(hour.iter().filter(|moment| !moment[0].is_nan()).count() > 6);
@@ -418,7 +418,7 @@ mod tests {
         let began = state
             .events
             .iter()
-            .filter(|event| event.text.starts_with("began"));
+            .filter(|event| event.text.starts_with("detected"));
         assert_eq!(began.count(), 1, "{:?}", state.events);
     }
 }

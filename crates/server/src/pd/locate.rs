@@ -402,7 +402,7 @@ impl Locator {
                 self.leading.send_replace(Some(Arc::new(leadership)));
             }
             Err(error) => {
-                warn!(self.logger, "the scheduler's state cannot be read"; "reason" => %error);
+                warn!(self.logger, "cannot read the scheduler's state"; "reason" => %error);
             }
         }
     }
@@ -422,7 +422,8 @@ fn answers_the_call(code: Code) -> bool {
 pub(crate) fn not_leading(leader: Option<u64>) -> Status {
     let mut status = Status::unavailable(match leader {
         Some(leader) => format!("this node is not leader of the scheduler, store {leader} is"),
-        None => "this node is not leader of the scheduler and knows none; try again".to_owned(),
+        None => "this node is not leader of the scheduler, and the leader is unknown; try again"
+            .to_owned(),
     });
     if let Some(leader) = leader {
         status
@@ -451,7 +452,7 @@ pub(crate) async fn confirm(leader: u64, channel: Channel, time: Duration) -> Re
     let mut client = PdClient::new(channel);
     match timeout(time, client.get_store(forwarding(message, time))).await {
         Ok(answer) => answer.map(|_| ()),
-        Err(_) => Err(Status::unavailable("the store does not answer")),
+        Err(_) => Err(Status::unavailable("the store is not responding")),
     }
 }
 

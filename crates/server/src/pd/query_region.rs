@@ -88,7 +88,7 @@ async fn respond(
     let asked = keys + previous + request.ids.len();
     if asked > LOOK_UPS_MAX {
         return Err(Status::resource_exhausted(format!(
-            "{asked} regions are asked for at once; ask for {LOOK_UPS_MAX} at most"
+            "{asked} region lookups exceed the limit of {LOOK_UPS_MAX} per request"
         )));
     }
     let look_ups: Vec<_> = request

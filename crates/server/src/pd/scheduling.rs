@@ -53,7 +53,7 @@ impl Leadership {
     ) -> Result<(), Status> {
         self.change(deadline, |lead, now| lead.change_cluster(now, change))
             .await?;
-        info!(self.logger, "the cluster was changed"; "change" => ?change);
+        info!(self.logger, "cluster configuration changed"; "change" => ?change);
         Ok(())
     }
 
@@ -65,7 +65,7 @@ impl Leadership {
     ) -> Result<(), Status> {
         self.change(deadline, |lead, now| lead.join(now, store, incarnation))
             .await?;
-        info!(self.logger, "a store has joined"; "address" => &store.address);
+        info!(self.logger, "a store joined"; "address" => &store.address);
         Ok(())
     }
 

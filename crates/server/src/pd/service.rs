@@ -492,7 +492,7 @@ impl Pd for PdService {
             tokio::task::yield_now().await;
             if Instant::now() >= deadline {
                 return Err(Status::resource_exhausted(
-                    "the ranges hold more regions than can be found in time; ask for fewer ranges",
+                    "the ranges contain too many regions to look up in time; request fewer ranges",
                 ));
             }
             let mut scan = Request::new(ScanRegionsRequest {

@@ -328,7 +328,7 @@ impl RawCall for RawChecksumRequest {
         let space = convert::space(self.context.as_ref(), "")?;
         if self.algorithm != ChecksumAlgorithm::Crc64Xor as i32 {
             return Err(Refusal::text(format!(
-                "checksum algorithm {} is not served",
+                "checksum algorithm {} is not supported",
                 self.algorithm
             )));
         }

@@ -47,7 +47,7 @@ pub(crate) fn check_cluster(context: Option<&Context>, cluster_id: u64) -> Resul
         0 => Ok(()),
         asked if asked == cluster_id => Ok(()),
         asked => Err(Refusal::TextAlone(format!(
-            "the call is for cluster {asked}, this is a store of cluster {cluster_id}"
+            "the request is for cluster {asked}, but this store belongs to cluster {cluster_id}"
         ))),
     }
 }
@@ -62,7 +62,7 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
     // `lock` and `write` would reach transactional data.
     if !matches!(cf, "" | "default") {
         return Err(Refusal::text(format!(
-            "invalid cf name: {cf}; raw calls reach the column family default only"
+            "invalid cf name: {cf}; raw requests support only the default column family"
         )));
     }
     let version = context.map_or(0, |context| context.api_version);
@@ -70,7 +70,7 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
         Ok(ApiVersion::V1 | ApiVersion::V1ttl) => Ok(RawSpace::RawV1),
         Ok(ApiVersion::V2) => Ok(RawSpace::RawV2),
         _ => Err(Refusal::text(format!(
-            "API version {version} is not served; use V1 or V2"
+            "API version {version} is not supported; use V1 or V2"
         ))),
     }
 }
@@ -142,7 +142,7 @@ pub(crate) fn batch_put(
     };
     if ttls.len() > 1 && ttls.len() != pairs.len() {
         return Err(Refusal::text(format!(
-            "{} ttls for {} pairs; send none, one, or one for each",
+            "{} TTLs for {} pairs; send none, one, or one per pair",
             ttls.len(),
             pairs.len()
         )));
@@ -161,7 +161,7 @@ pub(crate) fn delete_range(
     end_key: Bytes,
 ) -> Result<DataCommand, Refusal> {
     if is_inverted(&start_key, &end_key, false) {
-        return Err(Refusal::text("the end of the range lies before its start"));
+        return Err(Refusal::text("the end key precedes the start key"));
     }
     Ok(command(Body::DeleteRange(DeleteRangeCommand {
         space: space.into(),

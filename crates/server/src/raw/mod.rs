@@ -117,7 +117,7 @@ fn to_response<C: RawCall>(
     if let Answer::Written(outcomes) = &answer {
         let refusal = match outcomes.first() {
             Some(outcome) => refuse_outcome(outcome.clone(), region_id),
-            None => Some(Refusal::text("the store answered without an outcome")),
+            None => Some(Refusal::text("the store returned no result")),
         };
         if let Some(refusal) = refusal {
             return Err(refusal);

@@ -248,15 +248,15 @@ pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<
                 end_key,
             });
         })),
-        CommandOutcome::Refused => {
-            Some(Refusal::text("the command was refused when it was applied"))
-        }
+        CommandOutcome::Refused => Some(Refusal::text(
+            "the command was rejected when it was applied",
+        )),
         CommandOutcome::ValueTooLarge { bytes, limit_bytes } => Some(Refusal::text(format!(
             "the value would grow to {bytes} bytes, above the limit of {limit_bytes}"
         ))),
         // Raw requests carry no session.
         CommandOutcome::SessionExpired | CommandOutcome::SequenceMismatch { .. } => {
-            Some(Refusal::text("the session does not take the command"))
+            Some(Refusal::text("the session rejected the command"))
         }
         CommandOutcome::Done
         | CommandOutcome::CompareAndSwap { .. }

@@ -51,7 +51,7 @@ impl ForwardedHosts {
             Some(channel) => Place::At(channel),
             // What TiKV answers where it cannot connect: the client looks for another way.
             None => Place::Nowhere(Status::unavailable(
-                "tikv-forwarded-host names no store of this cluster",
+                "tikv-forwarded-host is not a store of this cluster",
             )),
         }
     }

@@ -67,7 +67,7 @@ pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
     TcpListener::bind(address).await.map_err(|error| {
         NodeError::Refused(match error.kind() {
             std::io::ErrorKind::AddrInUse => format!(
-                "the address {address} is taken by another process; stop it or choose another \
+                "the address {address} is in use by another process; stop it or choose another \
                  --addr"
             ),
             _ => format!("cannot listen on {address}: {error}; choose another --addr"),
@@ -304,7 +304,7 @@ impl<T: Tikv> PortServer<T> {
             };
             if let Err(error) = ended {
                 metrics.connections_failed.inc();
-                debug!(logger, "a connection broke off"; "reason" => %error);
+                debug!(logger, "connection failed"; "reason" => %error);
             }
             drop(place);
         });

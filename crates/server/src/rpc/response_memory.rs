@@ -106,7 +106,7 @@ impl AnswerRoom {
                 _room: Arc::new(room),
             })),
             _ => Err(Error::ServerIsBusy {
-                reason: "the answers that clients have not read yet take all room",
+                reason: "memory limit for unread responses reached",
                 backoff_ms: BUSY_MS,
             }),
         }

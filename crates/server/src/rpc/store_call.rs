@@ -66,5 +66,5 @@ pub(crate) async fn write_system(
 
 /// The error for an answer of the wrong kind, which the store never gives.
 pub(crate) fn unexpected(answer: &Answer) -> Error {
-    Error::Stopping(format!("an answer of the wrong kind: {answer:?}"))
+    Error::Stopping(format!("unexpected response type: {answer:?}"))
 }

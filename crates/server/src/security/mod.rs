@@ -124,12 +124,11 @@ impl Access {
         match self {
             Access::All => None,
             Access::Pages => Some(
-                "without a certificate this node serves /healthz, /readyz and /metrics alone; \
-                 connect with one that the cluster's authority signed",
+                "without a client certificate, this node serves only /healthz, /readyz and \
+                 /metrics; connect with a certificate signed by the cluster's CA",
             ),
             Access::Nothing => Some(
-                "this node takes connections with TLS alone; connect with the cluster's \
-                 certificates",
+                "this node accepts only TLS connections; connect with the cluster's certificates",
             ),
         }
     }

@@ -111,7 +111,7 @@ impl Clerk for ClerkService {
             Some(command) if command.session.is_some() => {
                 self.execute_command(&metadata, context, command).await
             }
-            _ => Err(Refusal::text("the request names no session")),
+            _ => Err(Refusal::text("the request has no session")),
         };
         let result = outcome.and_then(|outcome| {
             outcome_message(outcome).map_err(|other| refuse_in(context, other))
@@ -137,7 +137,7 @@ impl Clerk for ClerkService {
 /// The refusal for an outcome that answers nothing.
 fn refuse_in(context: Option<&Context>, outcome: CommandOutcome) -> Refusal {
     let region_id = context.map_or(0, |context| context.region_id);
-    let text = format!("an outcome of the wrong kind: {outcome:?}");
+    let text = format!("unexpected result type: {outcome:?}");
     refuse_outcome(outcome, region_id).unwrap_or_else(|| Refusal::text(text))
 }
 

@@ -89,7 +89,7 @@ impl StoreTransport for TransportService {
                     let taken = leadership.on_reports(reports.clone());
                     async { Ok(taken) }
                 },
-                |_, _, _| async { Err(Status::internal("a report was passed on")) },
+                |_, _, _| async { Err(Status::internal("forwarded a report")) },
             )
             .await?;
         Ok(Response::new(reply))
@@ -296,7 +296,7 @@ impl Strata for ToolService {
         let message = request.into_inner();
         if message.region_id == SYSTEM_REGION_ID {
             return Err(Status::not_found(
-                "region 1 holds the scheduler and is not moved",
+                "region 1 holds the scheduler and cannot be moved",
             ));
         }
         let deadline = Instant::now() + time;
@@ -384,7 +384,7 @@ impl Strata for ToolService {
         let change = request
             .get_ref()
             .change
-            .ok_or_else(|| Status::invalid_argument("this version does not know the change"))?;
+            .ok_or_else(|| Status::invalid_argument("this version does not support the change"))?;
         self.at_scheduler(
             request,
             deadline,
@@ -458,7 +458,7 @@ async fn feed(
     known: Vec<RegionHeartbeatRequest>,
     mut news: broadcast::Receiver<Arc<Vec<RegionHeartbeatRequest>>>,
 ) -> Status {
-    let closed = || Status::cancelled("the watcher went away");
+    let closed = || Status::cancelled("the watcher disconnected");
     for batch in known.chunks(REPORTS_IN_MESSAGE) {
         if send(messages, batch).await.is_err() {
             return closed();

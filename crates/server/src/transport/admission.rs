@@ -76,7 +76,7 @@ impl Admission {
         }
         info!(
             self.logger,
-            "admitted: every initial store has recorded this folder"
+            "admitted: every initial store has recorded this data directory"
         );
         self.tell();
         Ok(())

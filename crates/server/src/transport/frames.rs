@@ -49,15 +49,15 @@ pub(crate) enum FrameError {
     Closed,
     #[error("{0}")]
     Failed(#[from] io::Error),
-    #[error("not the preface of a stream of raft messages that this version knows")]
+    #[error("unrecognized Raft stream preface")]
     Preface,
-    #[error("a frame of {bytes} bytes, {bytes_max} are allowed")]
+    #[error("a frame of {bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
-    #[error("nothing was said for {0:?}")]
+    #[error("no data received for {0:?}")]
     Silent(Duration),
     #[error("{0}")]
     Refused(String),
-    #[error("a frame is malformed: {0}")]
+    #[error("malformed frame: {0}")]
     Malformed(#[from] prost::DecodeError),
 }
 

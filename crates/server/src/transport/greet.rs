@@ -59,9 +59,9 @@ pub(super) async fn connect(
     let address = cluster.address(store_id).unwrap_or_default();
     timeout(config.handshake_time, cluster.connect(&address))
         .await
-        .map_err(|_| Lost::Broken("connecting took too long".to_owned()))?
+        .map_err(|_| Lost::Broken("connection timed out".to_owned()))?
         .map_err(|fault| match fault {
-            ConnectFault::NoAddress => Lost::Broken(format!("{address} is no address")),
+            ConnectFault::NoAddress => Lost::Broken(format!("{address} is not a valid address")),
             ConnectFault::Failed(error) => not_connected(&error),
         })
 }
@@ -92,7 +92,7 @@ pub(super) async fn accept_reply(
 ) -> Result<(), Lost> {
     if reply.store_id != store_id {
         return Err(Lost::Rejected(format!(
-            "store {} answers at the address of store {store_id}",
+            "store {} responded at the address of store {store_id}",
             reply.store_id
         )));
     }
@@ -111,7 +111,11 @@ pub(super) async fn accept_reply(
         admission.on_recorded_by(store_id).map_err(Lost::Broken)
     })
     .await
-    .unwrap_or_else(|_| Err(Lost::Broken("the answer could not be checked".to_owned())))
+    .unwrap_or_else(|_| {
+        Err(Lost::Broken(
+            "cannot verify the handshake response".to_owned(),
+        ))
+    })
 }
 
 /// Checks another store's incarnation, and takes what it knows. Blocks while either is synced.
@@ -147,7 +151,7 @@ fn meet(
     match cluster.is_member(store_id) {
         true => check(),
         false => Err(Lost::Unwanted(format!(
-            "store {store_id} is no other member of this cluster"
+            "store {store_id} is not a peer in this cluster"
         ))),
     }
 }
@@ -193,7 +197,7 @@ impl Greeter {
             Ok(()) => self.refusals.forget(hello.store_id),
             Err(status) => {
                 if self.refusals.is_new(hello.store_id, status.message()) {
-                    warn!(self.logger, "a store was refused";
+                    warn!(self.logger, "rejected a store";
                         "peer_store" => hello.store_id, "address" => &hello.address,
                         "reason" => status.message());
                 }
@@ -228,7 +232,7 @@ impl Greeter {
         };
         tokio::task::spawn_blocking(meet)
             .await
-            .map_err(|_| Status::internal("the greeting could not be checked"))?
+            .map_err(|_| Status::internal("cannot verify the handshake"))?
             .map_err(Status::failed_precondition)
     }
 }
@@ -264,14 +268,14 @@ impl Refusals {
 fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
     if hello.cluster_id != cluster.cluster_id {
         return Err(format!(
-            "store {} belongs to cluster {:016x}, this is store {} of cluster {:016x}; \
-             check --cluster-token and --initial-cluster",
+            "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}; check \
+             --cluster-token and --initial-cluster",
             hello.store_id, hello.cluster_id, cluster.store_id, cluster.cluster_id
         ));
     }
     if hello.to_store_id != cluster.store_id {
         return Err(format!(
-            "store {} looks for store {} at the address of store {}; check --initial-cluster",
+            "store {} expected store {} at the address of store {}; check --initial-cluster",
             hello.store_id, hello.to_store_id, cluster.store_id
         ));
     }
@@ -286,7 +290,7 @@ fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
     if hello.store_id == cluster.store_id || !(cluster.is_member(hello.store_id) || may_have_joined)
     {
         return Err(format!(
-            "store {} is no other member of this cluster",
+            "store {} is not a peer in this cluster",
             hello.store_id
         ));
     }
@@ -306,7 +310,7 @@ pub(crate) fn check_election_timeout(
     let own_us = cluster.election_timeout.as_micros() as u64;
     if timeout_us != own_us {
         return Err(format!(
-            "{who} has an election timeout of {} ms, store {} of {} ms; reads may be stale \
+            "{who} has an election timeout of {} ms, but store {} has {} ms; reads may be stale \
              unless raft.tick-interval times raft.election-ticks is the same on all nodes",
             timeout_us as f64 / 1000.0,
             cluster.store_id,
@@ -348,8 +352,8 @@ mod tests {
         };
         assert!(refused(&|h| h.cluster_id = 8).contains("--cluster-token"));
         assert!(refused(&|h| h.to_store_id = 3).contains("--initial-cluster"));
-        assert!(refused(&|h| h.store_id = 1).contains("no other member"));
-        assert!(refused(&|h| h.store_id = 5).contains("no other member"));
+        assert!(refused(&|h| h.store_id = 1).contains("not a peer"));
+        assert!(refused(&|h| h.store_id = 5).contains("not a peer"));
         let told = ClusterDecisions {
             level: KNOWN_LEVEL,
             left_out: vec![3],

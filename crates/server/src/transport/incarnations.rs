@@ -20,8 +20,9 @@ pub(crate) type Persist = Box<dyn Fn(&StoreIncarnation) -> Result<(), String> + 
 pub(crate) enum IncarnationError {
     /// Another folder is known under this id.
     #[error(
-        "store {store_id} lost its data folder: incarnation {found:016x} is not the {known:016x} \
-         that is known; start it on its own folder, or empty this one and start it with --join and without --id (docs/operating.md)"
+        "store {store_id} lost its data directory: found incarnation {found:016x}, expected \
+         {known:016x}; start it on its original directory, or empty this one and start it with \
+         --join and without --id (docs/operating.md)"
     )]
     Differs {
         store_id: u64,
@@ -104,7 +105,9 @@ mod tests {
         for (store, incarnation) in [(2, 8), (3, 7)] {
             let error = incarnations.meet(store, incarnation).unwrap_err();
             assert!(
-                error.to_string().contains("start it on its own folder"),
+                error
+                    .to_string()
+                    .contains("start it on its original directory"),
                 "{error}"
             );
         }

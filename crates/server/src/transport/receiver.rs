@@ -74,11 +74,11 @@ impl ExchangeServer {
         match ended {
             Ok(()) => {}
             Err(FrameError::Closed) => {
-                debug!(self.logger, "a stream from a store was closed");
+                debug!(self.logger, "inbound store stream closed");
             }
             Err(error) => {
                 self.metrics.connections_failed.inc();
-                debug!(self.logger, "a stream from a store broke off"; "reason" => %error);
+                debug!(self.logger, "inbound store stream failed"; "reason" => %error);
             }
         }
     }
@@ -91,7 +91,7 @@ impl ExchangeServer {
         let Some(greeted) = greeted else {
             return Ok(());
         };
-        info!(self.logger, "stream from a store stands"; "peer_store" => greeted.store_id);
+        info!(self.logger, "inbound store stream established"; "peer_store" => greeted.store_id);
         self.receive(greeted).await
     }
 

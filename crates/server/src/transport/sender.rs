@@ -78,13 +78,13 @@ fn log_lost(transport: &RaftTransport, store_id: u64, lost: &Lost) {
     let logger = &transport.logger;
     match lost {
         Lost::Rejected(reason) => {
-            warn!(logger, "a store refuses this one"; "peer_store" => store_id, "reason" => reason);
+            warn!(logger, "rejected by a remote store"; "peer_store" => store_id, "reason" => reason);
         }
         Lost::Unwanted(reason) => {
-            warn!(logger, "this store refuses another"; "peer_store" => store_id, "reason" => reason);
+            warn!(logger, "refusing to connect to a remote store"; "peer_store" => store_id, "reason" => reason);
         }
         Lost::Refused(reason) | Lost::Broken(reason) => {
-            info!(logger, "no stream to a store"; "peer_store" => store_id, "reason" => reason);
+            info!(logger, "no connection to a store"; "peer_store" => store_id, "reason" => reason);
         }
     }
 }
@@ -108,7 +108,7 @@ async fn stream(
     };
     *stood = true;
     transport.cluster.on_greeted(store_id, None);
-    info!(transport.logger, "stream to a store stands"; "peer_store" => store_id);
+    info!(transport.logger, "connected to a store"; "peer_store" => store_id);
     running.liveness.connected(store_id);
     let _attached = Attachment::new(queue, socket.clone());
     let pause = transport.config.keepalive;
@@ -134,7 +134,7 @@ async fn stream(
             pong = replies.next(0) => match pong {
                 Ok(_) => silent = false,
                 Err(FrameError::Closed) => {
-                    return Lost::Broken("the store ended the stream".to_owned());
+                    return Lost::Broken("the store closed the stream".to_owned());
                 }
                 Err(error) => return Lost::Broken(one_line(&error.to_string())),
             },
@@ -143,7 +143,7 @@ async fn stream(
                     return Lost::Unwanted(refusal);
                 }
                 if silent {
-                    return Lost::Broken(format!("no answer to a ping in {pause:?}"));
+                    return Lost::Broken(format!("no ping response within {pause:?}"));
                 }
                 silent = true;
                 let wall_ms = takes_wall_clock.then(wall_clock_ms);
@@ -208,8 +208,8 @@ async fn open(transport: &RaftTransport, running: &Running, store_id: u64) -> Re
     };
     let (reply, replies, socket) = timeout(patience, greet)
         .await
-        .map_err(|_| Lost::Broken("the greeting was not answered".to_owned()))?
-        .map_err(|error| Lost::Broken(format!("greeting: {}", one_line(&error.to_string()))))?;
+        .map_err(|_| Lost::Broken("no handshake response".to_owned()))?
+        .map_err(|error| Lost::Broken(format!("handshake: {}", one_line(&error.to_string()))))?;
     if !reply.refusal.is_empty() {
         return Err(Lost::Rejected(one_line(&reply.refusal)));
     }

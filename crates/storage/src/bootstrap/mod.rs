@@ -65,14 +65,15 @@ const FIXED_CUTS: [[u8; 4]; 5] = [
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     /// No store, store 0, or one twice.
-    #[error("the initial stores {0:?} must be different ids above 0, below 1000000")]
+    #[error("the initial stores {0:?} must be distinct IDs above 0 and below 1000000")]
     Stores(Vec<u64>),
     /// Too few or too many regions.
-    #[error("{0} regions asked for, possible are 6 to 10000")]
+    #[error("{0} regions requested; the number must be 6 to 10000")]
     Regions(u32),
     /// Not a possible number of replicas.
     #[error(
-        "{replicas} replicas asked for on {stores} stores, possible are 1, 3 or 5, at most one a store"
+        "{replicas} replicas requested on {stores} stores; the number must be 1, 3 or 5, with at \
+         most one per store"
     )]
     Replicas {
         /// Asked for.

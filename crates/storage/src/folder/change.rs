@@ -118,7 +118,7 @@ fn compare(from: &DiskEngine, to: &DiskEngine) -> Result<(), FolderError> {
     }
     Err(storage(EngineError::Corruption {
         engine: EngineKind::Raft,
-        detail: format!("of {keys} keys the copy has {copied}, or another value"),
+        detail: format!("the copy has {copied} of {keys} keys, or a value differs"),
     }))
 }
 

@@ -9,7 +9,7 @@ use crate::rocks::OpenError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FolderError {
     /// A newer version of the program made it.
-    #[error("{}: data format {found} is newer than {known}, which this version knows; use a newer version", folder.display())]
+    #[error("{}: data format {found} is newer than {known}, which this version supports; use a newer version", folder.display())]
     NewerFormat {
         /// The folder.
         folder: PathBuf,
@@ -19,7 +19,9 @@ pub enum FolderError {
         known: u32,
     },
     /// An earlier version of the program made it.
-    #[error("{}: data format {found} is of an earlier version, this one knows {known}; take the data out with that version (strata kv export) and into a new folder with this one (strata kv import)", folder.display())]
+    #[error("{}: data format {found} is from an earlier version, and this one supports {known}; export \
+             the data with that version (strata kv export) and import it into a new directory with this \
+             one (strata kv import)", folder.display())]
     OlderFormat {
         /// The folder.
         folder: PathBuf,
@@ -29,7 +31,7 @@ pub enum FolderError {
         known: u32,
     },
     /// `FORMAT` holds something else than a version.
-    #[error("{}: the file FORMAT holds {found:?}, not a version; is this a data folder?", folder.display())]
+    #[error("{}: the file FORMAT contains {found:?}, not a version; is this a data directory?", folder.display())]
     UnknownFormat {
         /// The folder.
         folder: PathBuf,
@@ -37,7 +39,7 @@ pub enum FolderError {
         found: String,
     },
     /// There are engines, but no `FORMAT`.
-    #[error("{}: holds {name} but no file FORMAT; is this a data folder?", folder.display())]
+    #[error("{}: contains {name} but no file FORMAT; is this a data directory?", folder.display())]
     FormatMissing {
         /// The folder.
         folder: PathBuf,
@@ -45,7 +47,7 @@ pub enum FolderError {
         name: String,
     },
     /// Another process has it open.
-    #[error("{}: in use by another process{}; stop that one, or choose another folder", folder.display(), process_id.map(|id| format!(" (pid {id})")).unwrap_or_default())]
+    #[error("{}: in use by another process{}; stop it or choose another directory", folder.display(), process_id.map(|id| format!(" (pid {id})")).unwrap_or_default())]
     InUse {
         /// The folder.
         folder: PathBuf,
@@ -53,7 +55,7 @@ pub enum FolderError {
         process_id: Option<u32>,
     },
     /// It cannot be written.
-    #[error("{}: read-only ({reason}); a node needs to write its folder: make it writable, or choose another", folder.display())]
+    #[error("{}: read-only ({reason}); make the data directory writable, or choose another", folder.display())]
     ReadOnly {
         /// The folder, or the first part of it that forbids writing.
         folder: PathBuf,
@@ -61,19 +63,20 @@ pub enum FolderError {
         reason: String,
     },
     /// The path is not a folder.
-    #[error("{}: not a folder; choose another path", folder.display())]
+    #[error("{}: not a directory; choose another path", folder.display())]
     NotAFolder {
         /// The path.
         folder: PathBuf,
     },
     /// There is no store's data, and the folder was to be read only.
-    #[error("{}: holds no store's data; name the --data-dir of a node that ran before", folder.display())]
+    #[error("{}: contains no store data; specify the --data-dir of a node that has run before", folder.display())]
     NoStore {
         /// The folder.
         folder: PathBuf,
     },
     /// The folder belongs to another store than the command line names.
-    #[error("{}: belongs to store {found}, not to store {asked}; give the folder of store {asked}, or the id {found}", folder.display())]
+    #[error("{}: belongs to store {found}, not to store {asked}; use the data directory of store {asked}, \
+             or the ID {found}", folder.display())]
     ForeignStore {
         /// The folder.
         folder: PathBuf,
@@ -83,7 +86,8 @@ pub enum FolderError {
         asked: u64,
     },
     /// The folder belongs to a cluster with another token.
-    #[error("{}: belongs to cluster {cluster_id}, which has another cluster token; give that token, or choose another folder", folder.display())]
+    #[error("{}: belongs to cluster {cluster_id}, which has a different cluster token; use that token, or \
+             choose another directory", folder.display())]
     ForeignCluster {
         /// The folder.
         folder: PathBuf,
@@ -91,7 +95,8 @@ pub enum FolderError {
         cluster_id: u64,
     },
     /// The folder belongs to a cluster of other initial stores.
-    #[error("{}: belongs to a cluster of the initial stores {found:?}, not {asked:?}; name those, or choose another folder", folder.display())]
+    #[error("{}: belongs to a cluster with the initial stores {found:?}, not {asked:?}; specify those, or \
+             choose another directory", folder.display())]
     ForeignStores {
         /// The folder.
         folder: PathBuf,
@@ -107,7 +112,7 @@ pub enum FolderError {
         folder: PathBuf,
     },
     /// The disk is full. What was made of a new folder is completed by the next start.
-    #[error("{}: cannot {action}: {detail}; make room on this disk and start the node again", path.display())]
+    #[error("{}: cannot {action}: {detail}; free up space on this disk and restart the node", path.display())]
     DiskFull {
         /// The file or folder.
         path: PathBuf,
@@ -117,7 +122,7 @@ pub enum FolderError {
         detail: String,
     },
     /// A file operation failed.
-    #[error("{}: cannot {action}: {detail}; mend or remove what is there, and start the node again", path.display())]
+    #[error("{}: cannot {action}: {detail}; repair or remove it and restart the node", path.display())]
     File {
         /// The file or folder.
         path: PathBuf,

@@ -158,7 +158,7 @@ pub(super) fn remove_engine(folder: &Path) -> Result<(), FolderError> {
     match remove() {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(
             folder,
-            "remove what an earlier raft engine left",
+            "remove the files of a previous Raft engine",
             &error,
         )),
         _ => {
@@ -193,7 +193,7 @@ pub(super) fn prepare(path: &Path) -> Result<(), FolderError> {
     for part in parts {
         check_writable(&part)?;
     }
-    make_durably(path).map_err(|error| file_error(path, "make the folder", &error))
+    make_durably(path).map_err(|error| file_error(path, "create the directory", &error))
 }
 
 /// Makes a folder and the parents it lacks, and syncs each new entry: a power cut must
@@ -225,7 +225,7 @@ pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), FolderError>
 }
 
 fn check_writable(folder: &Path) -> Result<(), FolderError> {
-    let found = fs::metadata(folder).map_err(|error| file_error(folder, "look at", &error))?;
+    let found = fs::metadata(folder).map_err(|error| file_error(folder, "inspect", &error))?;
     // A file system that does not tell counts as writable; the lock file will show.
     let read_only = statvfs(folder).is_ok_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY));
     match forbids_writing(found.permissions().mode(), read_only) {
@@ -313,7 +313,7 @@ fn read_text(file: &Path) -> Result<Option<String>, FolderError> {
 /// Refuses a path that is not a regular file before it is opened: a pipe would wait for its writer.
 fn check_is_file(path: &Path) -> io::Result<()> {
     match fs::metadata(path) {
-        Ok(found) if !found.is_file() => Err(io::Error::other("it is no file")),
+        Ok(found) if !found.is_file() => Err(io::Error::other("it is not a regular file")),
         _ => Ok(()),
     }
 }

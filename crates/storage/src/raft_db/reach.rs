@@ -148,8 +148,8 @@ impl Reach {
             return Ok(());
         }
         let detail = format!(
-            "RocksDB has found the batches up to {found}, and the logs reach to {}, of which {} \
-             were synced",
+            "RocksDB recovered batches up to {found}, but the logs extend to {}, of which {} were \
+             synced",
             self.last, self.synced
         );
         Err(OpenError::refused(folder, detail))

@@ -117,7 +117,7 @@ fn open_at(path: PathBuf, write: bool) -> io::Result<DiskFile> {
     let open = || {
         // A pipe would wait for its other end.
         if !std::fs::metadata(&path)?.is_file() {
-            return Err(io::Error::other("it is no file"));
+            return Err(io::Error::other("it is not a regular file"));
         }
         OpenOptions::new().read(true).write(write).open(&path)
     };
@@ -219,7 +219,7 @@ impl LogFile for DiskFile {
     fn sync(&self) -> io::Result<()> {
         let mut failed = self.sync_failed.lock();
         let synced = match *failed {
-            true => Err(io::Error::other("an earlier sync has failed")),
+            true => Err(io::Error::other("an earlier sync failed")),
             false => self.file.sync_data(),
         };
         *failed = synced.is_err();
@@ -253,7 +253,7 @@ impl DiskFile {
 fn named(path: &Path, error: &io::Error) -> io::Error {
     // The log keeps all its files open.
     let way_out = match error.raw_os_error() {
-        Some(nix::libc::EMFILE) => "; let the process open more files (`ulimit -Hn`)",
+        Some(nix::libc::EMFILE) => "; raise the open file limit (`ulimit -Hn`)",
         _ => "",
     };
     io::Error::new(
@@ -277,7 +277,7 @@ mod tests {
         file.file = tempfile::tempfile().unwrap();
         for _ in 0..2 {
             let later = file.sync().unwrap_err().to_string();
-            assert_eq!(later, "000001.log: an earlier sync has failed");
+            assert_eq!(later, "000001.log: an earlier sync failed");
         }
     }
 }

@@ -250,7 +250,7 @@ impl<D: LogFolder> Log<D> {
     fn fail(&self, error: &io::Error) -> EngineError {
         let detail = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                format!("{error}; make room on this disk and start the node again")
+                format!("{error}; free up space on this disk and restart the node")
             }
             _ => error.to_string(),
         };
@@ -394,7 +394,7 @@ fn check_value(value: &[u8], place: Place) -> Result<(), EngineError> {
     Err(EngineError::Corruption {
         engine: EngineKind::Raft,
         detail: format!(
-            "{} bytes at offset {} of file {:06}.log are not what was written",
+            "{} bytes at offset {} of file {:06}.log differ from what was written",
             place.length, place.offset, place.file
         ),
     })

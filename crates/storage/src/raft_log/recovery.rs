@@ -38,19 +38,19 @@ pub enum LogFault {
     #[error("damaged record at offset {0}")]
     Record(u64),
     /// The payload of a valid record does not parse: it is of another version.
-    #[error("record at offset {0} does not parse")]
+    #[error("cannot parse the record at offset {0}")]
     Form(u64),
     /// Two files have the same generation.
-    #[error("the file says that it is of generation {0}, as another does")]
+    #[error("another file also has generation {0}")]
     Twin(u64),
     /// A file is missing; the error names the next one.
-    #[error("the file of generation {0}, before this one, is missing")]
+    #[error("the preceding file, of generation {0}, is missing")]
     Missing(u64),
     /// The newest file is missing; the error names the marker.
     #[error("the log was synced in generation {0}, and the file of that generation is missing")]
     NewestMissing(u64),
     /// The marker fails its checksum.
-    #[error("damaged; it says how far the log must reach, and holds nothing else")]
+    #[error("damaged; it records only how far the log was synced")]
     SyncedMarker,
 }
 

@@ -53,10 +53,11 @@ pub enum OpenError {
         advice: &'static str,
     },
     /// There is no raft log, and there should be one.
-    #[error("raft engine: {} holds no log; restore the folder, or treat the node as lost (docs/operating.md)", .0.display())]
+    #[error("raft engine: {} contains no log; restore the directory, or treat the node as lost (docs/operating.md)", .0.display())]
     RaftLogMissing(PathBuf),
     /// The logs of a raft engine in RocksDB end before what was synced.
-    #[error("raft engine: the logs in {} end with batch {last}, and batch {synced} was synced: a file is missing or was cut; restore the folder, or treat the node as lost (docs/operating.md)", folder.display())]
+    #[error("raft engine: the logs in {} end with batch {last}, but batch {synced} was synced: a file is \
+             missing or truncated; restore the directory, or treat the node as lost (docs/operating.md)", folder.display())]
     RaftLogEnds {
         /// The engine's folder.
         folder: PathBuf,
@@ -68,14 +69,16 @@ pub enum OpenError {
     /// The raft engine in RocksDB was left by a crash in a state that only a start mends. All
     /// synced data is there.
     #[error(
-        "raft engine: the log ends in a write that was never finished ({0}); start the node once, which cuts that off"
+        "raft engine: the log ends in an incomplete write ({0}); start the node once to truncate it"
     )]
     UnfinishedRaftLog(WalDamage),
     /// The raft engine is a database, as versions before format 2 had it.
-    #[error("raft engine: {} holds a database of an earlier version; restore the folder, or treat the node as lost (docs/operating.md)", .0.display())]
+    #[error("raft engine: {} contains a database from an earlier version; restore the directory, or treat \
+             the node as lost (docs/operating.md)", .0.display())]
     ForeignRaftEngine(PathBuf),
     /// There are data files but no `CURRENT`. To open this as a new database would delete them.
-    #[error("{engine} engine: {} holds {data} but no file CURRENT; restore the folder, or treat the node as lost (docs/operating.md)", folder.display())]
+    #[error("{engine} engine: {} contains {data} but no file CURRENT; restore the directory, or treat the \
+             node as lost (docs/operating.md)", folder.display())]
     CurrentMissing {
         /// The engine.
         engine: EngineKind,
@@ -124,9 +127,9 @@ impl OpenError {
                 detail: error.to_string(),
                 advice: match error.kind() {
                     ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                        "make room on this disk and start the node again"
+                        "free up space on this disk and restart the node"
                     }
-                    _ => "mend what is there, and start the node again",
+                    _ => "correct the cause and restart the node",
                 },
             },
         }
@@ -154,7 +157,7 @@ pub(crate) fn check_current(kind: EngineKind, folder: &Path) -> Result<(), OpenE
         return Err(OpenError::Refused {
             engine: kind,
             folder: folder.to_owned(),
-            detail: advised(format!("{name} is no file")),
+            detail: advised(format!("{name} is not a regular file")),
         });
     }
     if folder.join("CURRENT").exists() {
@@ -213,8 +216,8 @@ pub(super) fn check_logs(folder: &Path) -> Result<(), OpenError> {
 pub(super) fn advised(detail: impl Into<String>) -> String {
     let detail = detail.into();
     if detail.contains("No space left") || detail.contains("quota exceeded") {
-        return format!("{detail}; make room on this disk and start the node again");
+        return format!("{detail}; free up space on this disk and restart the node");
     }
     let line = detail.replace(char::is_control, " ");
-    format!("{line}; correct the cause and start the node again")
+    format!("{line}; correct the cause and restart the node")
 }

@@ -41,7 +41,7 @@ impl DiskFiles {
             folder: folder.into(),
         };
         if !folder.is_dir() {
-            fs::create_dir_all(folder).map_err(|e| files.error("", "make the folder", &e))?;
+            fs::create_dir_all(folder).map_err(|e| files.error("", "create the directory", &e))?;
         }
         // Also where it is there already: the process that made it may have ended before
         // its name was synced.
@@ -148,7 +148,7 @@ impl FileStore for DiskFiles {
 
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError> {
         let file = self.open_to_write(name)?;
-        let found = file.metadata().map_err(|e| self.error(name, "look at", &e));
+        let found = file.metadata().map_err(|e| self.error(name, "inspect", &e));
         self.check_length(name, found?.len(), offset)?;
         file.write_all_at(data, offset).map_err(|error| {
             // A part may have been written; a retry expects the old end.
@@ -170,7 +170,7 @@ impl FileStore for DiskFiles {
     }
 
     fn stamp(&self, name: &str) -> Result<Option<FileStamp>, SnapshotError> {
-        let found = fs::metadata(self.path(name)).map_err(|e| self.error(name, "look at", &e))?;
+        let found = fs::metadata(self.path(name)).map_err(|e| self.error(name, "inspect", &e))?;
         Ok(Some(FileStamp {
             number: found.ino(),
             length: found.len(),
@@ -186,7 +186,7 @@ impl FileStore for DiskFiles {
         let file = opened.map_err(|e| self.error(name, "open", &e))?;
         let found = file
             .metadata()
-            .map_err(|e| self.error(name, "look at", &e))?;
+            .map_err(|e| self.error(name, "inspect", &e))?;
         if found.nlink() > 1 {
             // As in `create`: what is kept goes into a file of its own.
             self.create(name)?;
@@ -255,7 +255,7 @@ impl FileStore for DiskFiles {
         match fs::metadata(self.path(name)) {
             Ok(found) => Ok(Some(found.len())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(self.error(name, "look at", &error)),
+            Err(error) => Err(self.error(name, "inspect", &error)),
         }
     }
 

@@ -16,7 +16,7 @@ pub enum MetaFault {
     #[error("not a well-formed message")]
     Malformed,
     /// It names no region, or one without id, epoch or peers.
-    #[error("it names no complete region")]
+    #[error("the region metadata is incomplete")]
     Region,
     /// The range is empty or inverted.
     #[error("the region's range is empty")]
@@ -33,10 +33,10 @@ pub enum MetaFault {
     #[error("it differs from its raft message")]
     Message,
     /// The membership is not that of the region's peers.
-    #[error("the membership is not that of the region's peers")]
+    #[error("the membership does not match the region's peers")]
     ConfState,
     /// Files of a form that this node's engine does not take.
-    #[error("form {found} of files, this engine takes {expected}")]
+    #[error("file format {found}, but this engine requires {expected}")]
     Form {
         /// Number of the form.
         found: i32,
@@ -45,7 +45,7 @@ pub enum MetaFault {
     },
     /// A file of an unknown name, one that this region cannot have, one twice, or out of
     /// order.
-    #[error("file {0:?} does not belong into it")]
+    #[error("unexpected file {0:?}")]
     File(String),
     /// A file without bytes, or lengths whose sum is beyond all bounds.
     #[error("file {name:?} has length {length}")]
@@ -72,7 +72,7 @@ pub enum SnapshotError {
     #[error(transparent)]
     Storage(#[from] Error),
     /// The disk is full. What was accepted and synced before stays.
-    #[error("{path}: disk full: {detail}; make room on this disk")]
+    #[error("{path}: disk full: {detail}; free up space on this disk")]
     DiskFull {
         /// The file.
         path: String,
@@ -81,7 +81,7 @@ pub enum SnapshotError {
     },
     /// A sync failed: what is on disk is unknown, the process must end
     /// (rule `failed-write-ends-the-process`).
-    #[error("{path}: sync failed, the process must end: {detail}")]
+    #[error("{path}: sync failed, the process must exit: {detail}")]
     SyncFailed {
         /// The file or folder.
         path: String,
@@ -147,10 +147,10 @@ pub enum SnapshotError {
         applied: u64,
     },
     /// A description contradicts itself or its message.
-    #[error("bad snapshot description: {0}")]
+    #[error("invalid snapshot metadata: {0}")]
     BadMeta(#[from] MetaFault),
     /// The files of all snapshots would take more than the limit. Try again later.
-    #[error("{wanted} more bytes of snapshots, {used} of at most {bytes_max} in use")]
+    #[error("{wanted} more bytes needed for snapshots, with {used} of {bytes_max} in use")]
     TooMuch {
         /// Bytes in use or promised.
         used: u64,
@@ -160,19 +160,19 @@ pub enum SnapshotError {
         bytes_max: u64,
     },
     /// A snapshot of the region is being received already.
-    #[error("region {region_id}: a snapshot is being received already")]
+    #[error("region {region_id}: a snapshot is already being received")]
     Busy {
         /// The region.
         region_id: u64,
     },
     /// As many snapshots are being received as the limit allows. Try again later.
-    #[error("{slots} snapshots are being received already")]
+    #[error("{slots} snapshots are already being received")]
     TooMany {
         /// The limit.
         slots: usize,
     },
     /// A frame came where another one belongs.
-    #[error("{found} where {expected} belongs")]
+    #[error("received {found}, expected {expected}")]
     OutOfTurn {
         /// What belongs there.
         expected: &'static str,
@@ -180,13 +180,13 @@ pub enum SnapshotError {
         found: &'static str,
     },
     /// The sender has said nothing for too long. What is held stays, and can be resumed.
-    #[error("the sender has said nothing for {silent_ms} ms")]
+    #[error("no data from the sender for {silent_ms} ms")]
     Stalled {
         /// Milliseconds since its last frame.
         silent_ms: u64,
     },
     /// A raft message that carries no snapshot, or is not between these two stores.
-    #[error("region {region_id}: the offer is no snapshot from store {from} to store {to}")]
+    #[error("region {region_id}: the offer is not a snapshot from store {from} to store {to}")]
     NotForHere {
         /// The region that it names.
         region_id: u64,
@@ -234,7 +234,7 @@ pub enum SnapshotError {
         found: u64,
     },
     /// A chunk, or a place to read from, lies behind the end of its file.
-    #[error("file {file}: {end} is behind its end {length}")]
+    #[error("file {file}: offset {end} is beyond its length {length}")]
     BeyondEnd {
         /// Number of the file.
         file: u32,
@@ -264,7 +264,7 @@ pub enum SnapshotError {
         expected: u32,
     },
     /// The stream ended too early. What is held stays, and can be resumed.
-    #[error("file {file}: {held} of {length} bytes are here")]
+    #[error("file {file}: received {held} of {length} bytes")]
     Incomplete {
         /// Number of the file.
         file: u32,

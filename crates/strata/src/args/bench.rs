@@ -9,7 +9,7 @@ use std::path::PathBuf;
   strata bench get
   strata bench batch-put --clients 16 --batch 64
   strata bench put --rate 2000 --clients 256   a fixed rate, latency from the scheduled time
-  strata bench noop                            what this machine could do at best")]
+  strata bench noop                            this machine's upper bound")]
 pub struct BenchArgs {
     #[command(subcommand)]
     pub command: BenchCommand,
@@ -17,7 +17,7 @@ pub struct BenchArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Write random keys; a sample is read back and compared.
+    /// Write random keys, then read back and verify a sample.
     #[command(after_help = "Examples:
   strata bench put
   strata bench put --clients 64 --seconds 30 --value-size 1024
@@ -26,37 +26,36 @@ pub enum BenchCommand {
 
 The keys stay in the cluster; they contain `strata-bench-`.")]
     Put(LoadArgs),
-    /// Read random keys, which are written before the clock starts; every answer is compared.
+    /// Read random keys, written before the measurement starts, and verify every response.
     #[command(after_help = "Examples:
   strata bench get
   strata bench get --clients 1 --keys 1000
-  strata bench get --target etcd --endpoints 127.0.0.1:22379   the same load on an etcd")]
+  strata bench get --target etcd --endpoints 127.0.0.1:22379   run the same load against etcd")]
     Get(LoadArgs),
-    /// Write batches of random keys, each of one region; counted in keys. A sample is read
-    /// back and compared.
+    /// Write batches of random keys, each within one region, then verify a sample. Throughput is
+    /// counted in keys.
     #[command(after_help = "Examples:
   strata bench batch-put --clients 16
   strata bench batch-put --batch 256 --value-size 1024")]
     BatchPut(BatchArgs),
-    /// Read batches of random keys, each of one region; counted in keys. The keys are written
-    /// before the clock starts; every answer is compared.
+    /// Read batches of random keys, each within one region, and verify every response. The keys are
+    /// written before the measurement starts; throughput is counted in keys.
     #[command(after_help = "Examples:
   strata bench batch-get --clients 16
   strata bench batch-get --batch 256 --loaded")]
     BatchGet(BatchArgs),
-    /// Scan from random keys of a region; counted in keys. The keys are written before the
-    /// clock starts; every answer is compared.
+    /// Scan from random keys within a region, and verify every response. The keys are written
+    /// before the measurement starts; throughput is counted in keys.
     #[command(after_help = "Examples:
   strata bench scan --clients 16
   strata bench scan --limit 100 --single-region")]
     Scan(ScanArgs),
-    /// Iterate over the keys of a kv engine without any server, in one thread: what a scan
-    /// is measured against.
+    /// Iterate over a local data engine in one thread, without a server, as a baseline for scans.
     #[command(after_help = "Examples:
   strata bench iterator
   strata bench iterator --limit 100 --seconds 5 --dir /var/tmp")]
     Iterator(IteratorArgs),
-    /// Measure the ceiling: a server that answers from constants, on this machine.
+    /// Measure this machine's upper bound, using a server that returns constant responses.
     #[command(after_help = "Examples:
   strata bench noop --clients 256")]
     Noop(LoadArgs),
@@ -64,42 +63,41 @@ The keys stay in the cluster; they contain `strata-bench-`.")]
 
 #[derive(Debug, Clone, Args)]
 pub struct LoadArgs {
-    /// Requests under way at a time; with --rate at most so many.
+    /// Number of concurrent requests; with --rate, the maximum.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub clients: u64,
-    /// How long to measure.
+    /// Duration of the measurement, in seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: u64,
-    /// Bytes of each value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(0..=8_000_000))]
     pub value_size: u64,
-    /// Number of different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: u64,
-    /// All keys in one region instead of over all; etcd has no regions.
+    /// Keep all keys in one region instead of spreading them; etcd has no regions.
     #[arg(long)]
     pub single_region: bool,
-    /// Whose protocol the endpoints speak.
+    /// Protocol of the endpoints.
     #[arg(long, value_enum, default_value_t = Target::Strata)]
     pub target: Target,
-    /// Do not write the keys before reads: an earlier run of the same kind with the same
-    /// --keys, --value-size and --single-region did.
+    /// Skip loading: the keys were written by an earlier run of the same kind with the same --keys,
+    /// --value-size and --single-region.
     #[arg(long)]
     pub loaded: bool,
     /// Connections to each node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1024))]
     pub connections: u64,
-    /// Threads of the load generator; 0: one for two processors, as many as a node has for its
-    /// network.
+    /// Load generator threads; 0 means one per two CPUs, like a node's network threads.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=1024))]
     pub threads: u64,
-    /// Requests a second, sent by a schedule over all clients, whether or not earlier ones are
-    /// answered. Latency counts from the scheduled time; what no client was free to send by
-    /// the end is counted as unsent. Left out: each client sends when it has its answer.
+    /// Total requests per second, sent on a fixed schedule regardless of earlier responses. Latency
+    /// is measured from the scheduled time; requests that no client was free to send are counted as
+    /// unsent. By default, each client sends its next request when it gets a response.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub rate: Option<u64>,
-    /// The servers' processes on this machine: reports their CPU time for each operation,
-    /// their memory, and what they wrote to disk.
+    /// IDs of local server processes; reports their CPU time per operation, memory usage and disk
+    /// writes.
     #[arg(long, value_name = "PID,...", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
 }
@@ -124,20 +122,20 @@ pub struct ScanArgs {
 
 #[derive(Debug, Clone, Args)]
 pub struct IteratorArgs {
-    /// Keys that are visited from each start.
+    /// Keys to read from each start position.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub limit: u64,
-    /// How long to measure.
+    /// Duration of the measurement, in seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: u64,
-    /// Bytes of each value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(0..=8_000_000))]
     pub value_size: u64,
-    /// Number of different keys; at least --limit.
+    /// Number of distinct keys; at least --limit.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: u64,
-    /// Where the engine's folder is made, and removed at the end; the system's folder for
-    /// temporary files unless given.
+    /// Where to create the engine's temporary directory (default: the system's temporary
+    /// directory).
     #[arg(long)]
     pub dir: Option<PathBuf>,
 }

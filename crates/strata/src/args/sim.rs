@@ -40,13 +40,13 @@ pub struct SimArgs {
 }
 
 fn seeds(word: &str) -> Result<Range<u64>, String> {
-    const FORM: &str = "write A..B with whole numbers, such as 0..200";
+    const FORM: &str = "expected a range of integers A..B, such as 0..200";
     let (first, end) = word.split_once("..").ok_or(FORM)?;
     let number = |text: &str| text.parse::<u64>().map_err(|_| FORM.to_owned());
     let (first, end) = (number(first)?, number(end)?);
     if first >= end {
         return Err(format!(
-            "{first}..{end} holds no seed: the end must be above {first}"
+            "{first}..{end} is empty: the end must be greater than {first}"
         ));
     }
     if end - first > SEEDS_MAX {
@@ -63,10 +63,13 @@ mod tests {
     fn bad_input_seed_ranges_are_refused() {
         assert_eq!(seeds("3..5"), Ok(3..5));
         for word in ["", "3", "3..", "..3", "a..b", "3..=5", "-1..5", "3,5"] {
-            assert!(seeds(word).unwrap_err().contains("write A..B"), "{word}");
+            assert!(
+                seeds(word).unwrap_err().contains("range of integers A..B"),
+                "{word}"
+            );
         }
-        assert!(seeds("5..5").unwrap_err().contains("holds no seed"));
-        assert!(seeds("9..5").unwrap_err().contains("holds no seed"));
+        assert!(seeds("5..5").unwrap_err().contains("is empty"));
+        assert!(seeds("9..5").unwrap_err().contains("is empty"));
         assert!(seeds("0..18446744073709551615").is_err());
     }
 }

@@ -124,7 +124,7 @@ impl EtcdClient {
             let last = match tokio::time::timeout(self.options.attempt_timeout, attempt).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => status.message().to_string(),
-                Err(_) => format!("no answer in {:?}", self.options.attempt_timeout),
+                Err(_) => format!("no response within {:?}", self.options.attempt_timeout),
             };
             if Instant::now() + pause >= until {
                 return Err(last);

@@ -51,7 +51,7 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
     crate::processor::check()?;
     if args.keys < args.limit {
         return Err(Failure::CommandLine(format!(
-            "--keys {} is less than --limit {}: give at least as many",
+            "--keys {} is less than --limit {}: raise --keys",
             args.keys, args.limit
         )));
     }
@@ -59,7 +59,7 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
     let folder = Folder(parent.join(format!("strata-bench-{}", std::process::id())));
     std::fs::create_dir_all(&folder.0).map_err(|error| {
         Failure::error(format!(
-            "{} cannot be made: {error}; name another with --dir",
+            "cannot create {}: {error}; choose another --dir",
             folder.0.display()
         ))
     })?;
@@ -75,7 +75,7 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
     print(global, args, &visited, seconds)?;
     if visited.wrong > 0 {
         return Err(Failure::No(format!(
-            "{} scans were not what was written",
+            "{} scans did not return the data written",
             visited.wrong
         )));
     }

@@ -72,7 +72,7 @@ impl Kind {
         match (self, target) {
             (Kind::Put | Kind::Get, _) | (_, Target::Strata) => Ok(()),
             (_, Target::Etcd) => Err(Failure::CommandLine(format!(
-                "`bench {}` speaks StrataKV's protocol only: leave out --target",
+                "`bench {}` supports only StrataKV's protocol: omit --target",
                 self.name()
             ))),
         }

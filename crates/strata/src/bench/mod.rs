@@ -55,7 +55,11 @@ fn runtime(args: &LoadArgs) -> Result<tokio::runtime::Runtime, Failure> {
         .worker_threads(threads(args))
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("no threads for the load: {error}")))
+        .map_err(|error| {
+            Failure::error(format!(
+                "cannot start the load generator's threads: {error}"
+            ))
+        })
 }
 
 /// Runs one benchmark.
@@ -76,7 +80,7 @@ pub fn run(global: &Global, command: BenchCommand) -> Outcome {
 fn run_noop(global: &Global, mut args: LoadArgs) -> Outcome {
     if args.target != Target::Strata {
         return Err(Failure::CommandLine(
-            "`bench noop` speaks StrataKV's protocol only: leave out --target".into(),
+            "`bench noop` supports only StrataKV's protocol: omit --target".into(),
         ));
     }
     let child = noop::Child::start(args.value_size)?;
@@ -162,18 +166,20 @@ fn finish(global: &Global, report: &Report) -> Outcome {
     let seen = &report.seen;
     if seen.wrong > 0 {
         let help = match report.args.loaded {
-            true => "with --loaded give the sizes of the run that wrote the keys",
-            false => "`strata check` examines the cluster",
+            true => "with --loaded, use the same sizes as the run that wrote the keys",
+            false => "run `strata check` to verify the cluster",
         };
         return Err(Failure::No(format!(
-            "{} answers differ from the values written: {help}",
+            "{} responses differ from the values written: {help}",
             seen.wrong
         )));
     }
     if seen.operations == 0 {
         return Err(Failure::error(format!(
             "no operation succeeded ({}): see `strata status`",
-            seen.first_error.as_deref().unwrap_or("no error was seen")
+            seen.first_error
+                .as_deref()
+                .unwrap_or("no error was reported")
         )));
     }
     Ok(())

@@ -56,7 +56,7 @@ impl Child {
         };
         if child.address.is_empty() {
             return Err(Failure::error(
-                "the no-op server did not start: the reason is in the line above",
+                "the no-op server failed to start: see the previous line",
             ));
         }
         Ok(child)

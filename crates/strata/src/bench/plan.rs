@@ -87,8 +87,8 @@ impl Plan {
         // No place has fewer keys than the last.
         if self.keys_of(self.places() - 1) < keys_per_call && keys_per_call > 1 {
             return Err(Failure::CommandLine(format!(
-                "{} keys over {} regions are too few for calls on {keys_per_call} keys of one: give \
-                 --keys {} or more, or --single-region",
+                "{} keys over {} regions are too few for requests of {keys_per_call} keys in one \
+                 region: use --keys {} or more, or --single-region",
                 self.keys(),
                 self.places(),
                 keys_per_call * self.places()
@@ -175,14 +175,16 @@ fn keys_in(
 ) -> Result<Vec<Bytes>, Failure> {
     if regions.is_empty() {
         return Err(Failure::error(
-            "the cluster has no region for keys: see `strata status`",
+            "the cluster has no data regions: see `strata status`",
         ));
     }
     (0..count)
         .map(|index| {
             let info = &regions[(index % regions.len() as u64) as usize];
             spread::key_in(&info.region, &name(index)).ok_or_else(|| {
-                Failure::error("a region is too narrow for keys: see `strata region list`")
+                Failure::error(
+                    "a region is too narrow for the benchmark keys: see `strata region list`",
+                )
             })
         })
         .collect()

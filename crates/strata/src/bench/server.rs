@@ -98,7 +98,7 @@ impl Server {
     fn raw(&self) -> Result<&RawClient, String> {
         match self {
             Server::Strata(client) => Ok(client),
-            Server::Etcd(_) => Err("etcd is sent single keys only".into()),
+            Server::Etcd(_) => Err("only single-key requests are supported for etcd".into()),
         }
     }
 

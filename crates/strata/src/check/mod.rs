@@ -55,7 +55,7 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
         .worker_threads(2)
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("no runtime for the network: {error}")))?;
+        .map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?;
     let run = runtime.block_on(Run::begin(global, &args))?;
     let (history, length, leaders) = runtime.block_on(run.load());
     if let (Some(mut file), Some(path)) = (file, &args.history) {
@@ -152,12 +152,14 @@ fn read(file: &Path) -> Result<History, Failure> {
             .iter()
             .filter(|byte| **byte == b'\n')
             .count();
-        Failure::error(format!("{place}: line {line} is damaged: it is no UTF-8"))
+        Failure::error(format!(
+            "{place}: line {line} is damaged: it is not valid UTF-8"
+        ))
     })?;
     let history = History::from_text(&text);
     let history = history.map_err(|error| Failure::error(format!("{place}: {error}")))?;
     if history.is_empty() {
-        let line = format!("{place}: the history holds no operations: there is nothing to judge");
+        let line = format!("{place}: the history contains no operations to verify");
         return Err(Failure::error(line));
     }
     Ok(history)

@@ -92,7 +92,7 @@ impl Compared {
             Look::Different(what) => self.violations.push(different(&what)),
             // The check's own writes have ended by now, and no other client has these keys.
             Look::Changing => {
-                let what = "they still change, with nobody writing to them";
+                let what = "they keep changing although no client is writing";
                 self.not_compared.push(format!("region {region}: {what}"));
             }
             Look::Silent(why) => self.not_compared.push(format!("region {region}: {why}")),
@@ -129,9 +129,7 @@ async fn ask_until_equal(admin: &Admin, group: &Group, parts: &[Part], began: In
         let left = COMPARE_MAX.saturating_sub(began.elapsed());
         let look = tokio::time::timeout(left, look(admin, group, parts)).await;
         let look = look.unwrap_or_else(|_| {
-            Look::Silent(format!(
-                "the replicas did not all answer in {COMPARE_MAX:?}"
-            ))
+            Look::Silent(format!("not all replicas responded within {COMPARE_MAX:?}"))
         });
         same = if look == last { same + 1 } else { 1 };
         let patience = match &look {
@@ -188,7 +186,7 @@ async fn sums_of(
     parts: &[Part],
 ) -> Result<Vec<Checksum>, String> {
     let peer = region.peers.iter().find(|peer| peer.store_id == store_id);
-    let peer = *peer.ok_or("it has no replica any more")?;
+    let peer = *peer.ok_or("it no longer has a replica")?;
     let store = admin.scheduler().store(store_id).await;
     let address = store.map_err(|error| error.to_string())?.address;
     let mut sums = Vec::new();

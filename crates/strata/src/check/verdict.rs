@@ -94,13 +94,13 @@ impl Report {
         }
         if self.ranges_changed() {
             return Err(Failure::error(
-                "the ranges of regions changed meanwhile, so that batches and scans were not one \
-                 step each; run it again",
+                "region ranges changed during the run, so batches and scans were not atomic; run \
+                 it again",
             ));
         }
         if self.verdict.is_err() {
             return Err(Failure::error(
-                "the history was not decided: take fewer clients, or a shorter run",
+                "the history was not decided: use fewer clients or a shorter run",
             ));
         }
         let Some(live) = &self.live else {
@@ -108,7 +108,7 @@ impl Report {
         };
         if self.answered() == 0 {
             return Err(Failure::error(
-                "no operation was answered; see `strata status`, and run it again",
+                "no operation completed; see `strata status`, and run it again",
             ));
         }
         match live.compared.not_compared.first() {

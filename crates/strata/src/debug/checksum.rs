@@ -32,9 +32,9 @@ fn check_whole(state: &RegionLocalState) -> Result<(), &'static str> {
     match state.state() {
         PeerState::Normal | PeerState::Merging | PeerState::Unavailable => Ok(()),
         PeerState::Tombstone => Err("its replica was destroyed on this store"),
-        PeerState::Applying => {
-            Err("its replica is installing a snapshot: start the node, and stop it again later")
-        }
+        PeerState::Applying => Err(
+            "its replica is installing a snapshot: start the node, let it finish, and stop it again",
+        ),
     }
 }
 
@@ -46,8 +46,9 @@ fn one(
 ) -> Outcome {
     let region = checked_region(requested, state)?;
     let id = region.id;
-    check_whole(state)
-        .map_err(|reason| Failure::error(format!("region {id} has no content here: {reason}")))?;
+    check_whole(state).map_err(|reason| {
+        Failure::error(format!("region {id} has no data on this store: {reason}"))
+    })?;
     let apply_state = read_apply_state(kv, id)
         .map_err(damaged)?
         .unwrap_or_default();

@@ -24,7 +24,7 @@ pub fn show(global: &Global, reader: &FolderReader) -> Outcome {
         let admitted = if ident.admitted {
             ""
         } else {
-            ", which does not know it yet"
+            ", not yet admitted"
         };
         format!(
             "store {} of cluster {}{admitted}; initial stores {}; raft engine {raft_engine}",

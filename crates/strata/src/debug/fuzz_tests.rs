@@ -302,9 +302,9 @@ fn debug_names_a_record_of_another_region_and_an_entry_of_another_index() {
         "checksum --region 7",
         "keys --region 7",
     ] {
-        fails(words, "names region 8");
+        fails(words, "contains region 8");
     }
     put(RegionLocalState::default());
-    fails("region-state", "names no region");
-    fails("checksum", "names no region");
+    fails("region-state", "contains no region");
+    fails("checksum", "contains no region");
 }

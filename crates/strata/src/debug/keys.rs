@@ -34,7 +34,7 @@ impl KeysArgs {
                 " (use --hex if it is escaped)"
             };
             let key = text::show(&self.shown(&key), self.hex);
-            output::note(&format!("more: go on with --start {key}{hint}"));
+            output::note(&format!("more: continue with --start {key}{hint}"));
         }
         Ok(())
     }

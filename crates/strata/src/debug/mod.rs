@@ -20,7 +20,7 @@ use strata_storage::{Cf, Direction, EngineOptions, Engines, FolderReader, ReadVi
 pub fn run(global: &Global, args: DebugArgs) -> Outcome {
     let Some(data_dir) = args.data_dir else {
         return Err(Failure::CommandLine(
-            "--data-dir is missing: name the folder of a stopped node".into(),
+            "--data-dir is required: specify the data directory of a stopped node".into(),
         ));
     };
     // A long log has many files, and all of them are opened. If the limit cannot be raised and is too
@@ -94,7 +94,7 @@ fn unreadable(error: strata_storage::EngineError) -> Failure {
 
 fn no_region(region_id: u64) -> Failure {
     Failure::No(format!(
-        "region {region_id} is not in this folder: see `strata debug region-state`"
+        "region {region_id} is not in this data directory: see `strata debug region-state`"
     ))
 }
 
@@ -103,10 +103,11 @@ fn checked_region(requested: Option<u64>, state: &RegionLocalState) -> Result<&R
     let found = state.region.as_ref().filter(|region| region.id != 0);
     match (found, requested) {
         (None, _) => Err(Failure::error(
-            "damaged RegionLocalState: it names no region; treat the node as lost (docs/operating.md)",
+            "damaged RegionLocalState: it contains no region; treat the node as lost (docs/operating.md)",
         )),
         (Some(region), Some(id)) if region.id != id => Err(Failure::error(format!(
-            "damaged RegionLocalState: that of region {id} names region {}; treat the node as lost (docs/operating.md)",
+            "damaged RegionLocalState: the record of region {id} contains region {}; treat the \
+             node as lost (docs/operating.md)",
             region.id
         ))),
         (Some(region), _) => Ok(region),

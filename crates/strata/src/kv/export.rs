@@ -39,7 +39,10 @@ pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
         (Some(form), _) => form,
         // CSV cannot hold all values: it must be asked for.
         (None, Some(Rows::Csv)) => {
-            output::note(&format!("{}: rows are JSON without --rows csv", args.file));
+            output::note(&format!(
+                "{}: rows are written as JSON unless you specify --rows csv",
+                args.file
+            ));
             Rows::Json
         }
         (None, by_name) => by_name.unwrap_or(Rows::Json),
@@ -224,7 +227,7 @@ impl Target {
 
 fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
     Failure::error(format!(
-        "{} cannot be written: {error}; name another file, or - for stdout",
+        "cannot write {}: {error}; choose another file, or - for stdout",
         path.display()
     ))
 }

@@ -45,7 +45,7 @@ pub fn is_blank(line: &[u8]) -> bool {
 /// When it is empty.
 pub fn checked_key(key: Bytes) -> Result<Bytes, String> {
     match key.is_empty() {
-        true => Err("the key is empty; if that is meant, write the row as JSON".into()),
+        true => Err("the key is empty; if this is intended, write the row as JSON".into()),
         false => Ok(key),
     }
 }
@@ -108,7 +108,7 @@ fn json_bytes(name: &str, field: &Value, hex: bool) -> Result<Bytes, String> {
 
 fn from_hex(name: &str, digits: &str) -> Result<Bytes, String> {
     text::parse(digits, true)
-        .map_err(|_| format!("{name} is not hexadecimal: two digits 0-9 a-f for each byte"))
+        .map_err(|_| format!("{name} is not hexadecimal: expected two digits 0-9 a-f per byte"))
 }
 
 /// The bytes of a CSV cell.
@@ -117,7 +117,7 @@ fn from_hex(name: &str, digits: &str) -> Result<Bytes, String> {
 /// Why it is not valid, in a few words.
 pub fn from_cell(name: &str, cell: &[u8], hex: bool) -> Result<Bytes, String> {
     let text = std::str::from_utf8(cell)
-        .map_err(|_| format!("the {name} is not UTF-8 text; give the file's --encoding"))?;
+        .map_err(|_| format!("the {name} is not UTF-8 text; specify the file's --encoding"))?;
     match hex {
         true => from_hex(&format!("the {name}"), text),
         false => Ok(Bytes::copy_from_slice(cell)),
@@ -138,7 +138,7 @@ pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
     let whole = |number: &f64| number.fract() == 0.0 && (0.0..9e15).contains(number);
     let rounded = || text.parse().ok().filter(whole).map(|number| number as u64);
     let seconds: Option<u64> = text.parse().ok().or_else(rounded);
-    seconds.ok_or_else(|| "the time to live is not a number of whole seconds".into())
+    seconds.ok_or_else(|| "the TTL is not a whole number of seconds".into())
 }
 
 /// Reads a row as a line of TSV.
@@ -149,7 +149,7 @@ pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
     let cells: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
     if cells.len() < 2 || cells.len() > 3 {
         return Err(format!(
-            "{}: a row is key, tab, value and maybe tab, seconds to live",
+            "{}: expected a key, a value and an optional TTL in seconds, separated by tabs",
             output::count(cells.len() as u64, "column")
         ));
     }
@@ -180,7 +180,7 @@ fn unescape(cell: &[u8]) -> Result<Bytes, String> {
         }
         let (letter, behind) = rest
             .split_first()
-            .ok_or("a backslash at the end: write it twice")?;
+            .ok_or("trailing backslash: write it twice")?;
         rest = behind;
         match letter {
             b'\\' => bytes.push(b'\\'),
@@ -196,7 +196,7 @@ fn unescape(cell: &[u8]) -> Result<Bytes, String> {
             }
             _ => {
                 return Err(format!(
-                    "\\{} is no escape: there are \\\\ \\t \\n \\r and \\xNN",
+                    "\\{} is not a valid escape: use \\\\ \\t \\n \\r or \\xNN",
                     char::from(*letter).escape_default()
                 ));
             }
@@ -220,8 +220,7 @@ pub fn header(form: Rows) -> &'static str {
 pub fn write(row: &Row, form: Rows, hex: bool) -> Result<String, String> {
     if row.key.is_empty() && form != Rows::Json {
         return Err(
-            "there is an empty key, which only JSON can tell from a missing one: export as JSON"
-                .into(),
+            "the data contains an empty key, which only JSON can represent: export as JSON".into(),
         );
     }
     match form {
@@ -255,7 +254,7 @@ fn write_csv(row: &Row, hex: bool) -> Result<String, String> {
         (true, _) => Ok(hex::encode(bytes)),
         (false, Ok(text)) => Ok(text.to_owned()),
         (false, Err(_)) => Err(format!(
-            "{} holds bytes that are no text, which CSV cannot: export with --hex, or as TSV or JSON",
+            "{} contains binary data, which CSV cannot represent: export with --hex, or as TSV or JSON",
             text::escape(&row.key)
         )),
     };
@@ -380,14 +379,14 @@ mod tests {
         assert!(json(r#"{"value": "k"}"#).contains("no key"));
         assert!(json(r#"{"key": 1, "value": "v"}"#).contains("neither"));
         assert!(json(r#"{"key": {"hex": "0"}, "value": "v"}"#).contains("hexadecimal"));
-        assert!(json(r#"{"key": "k", "value": "v", "ttl": -1}"#).contains("time to live"));
+        assert!(json(r#"{"key": "k", "value": "v", "ttl": -1}"#).contains("the TTL"));
         assert!(json(r#"{"key": "k", "value": "v", "tll": 1}"#).contains("tll"));
         let tsv = |line: &str| parse_tsv(line.as_bytes(), false).unwrap_err();
         assert!(tsv("k").contains("1 column:"));
         assert!(tsv("k\tv\t1\t2").contains("4 columns"));
         assert!(tsv("\tv").contains("empty"));
         assert!(tsv("k\tv\tsoon").contains("seconds"));
-        assert!(tsv("k\\q\tv").contains("no escape"));
+        assert!(tsv("k\\q\tv").contains("not a valid escape"));
         assert!(tsv("k\tv\\").contains("backslash"));
         assert!(tsv("k\tv\\x4").contains("two hexadecimal digits"));
         assert!(

@@ -42,7 +42,7 @@ pub fn in_folder(root: &Path) -> Result<Option<Certificates>, Failure> {
     if !folder.exists() {
         make(&root, &folder).map_err(|error| {
             Failure::error(format!(
-                "no certificates can be made in {}: {error}",
+                "cannot create certificates in {}: {error}",
                 folder.display()
             ))
         })?;
@@ -68,7 +68,7 @@ fn make(root: &Path, folder: &Path) -> std::io::Result<()> {
 /// The flags that clients need, as a line of text.
 pub fn for_clients(files: &CertificateFiles) -> String {
     format!(
-        "clients need --ca-path {} --cert-path {} --key-path {}, or these as \
+        "clients need --ca-path {} --cert-path {} --key-path {}, or the variables \
          STRATA_SECURITY_CA_PATH, STRATA_SECURITY_CERT_PATH and STRATA_SECURITY_KEY_PATH",
         files.ca.display(),
         files.certificate.display(),

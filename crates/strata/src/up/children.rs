@@ -78,7 +78,7 @@ impl Children {
             if let Ok(Some(status)) = node.process.try_wait() {
                 node.ended = true;
                 crate::output::note(&format!(
-                    "node {} (pid {}) ended: {}; its log is {}",
+                    "node {} (pid {}) exited: {}; its log is {}",
                     node.id,
                     node.pid,
                     reason(status, &node.log),
@@ -120,7 +120,7 @@ impl Children {
             let _ = node.process.wait();
         }
         Err(Failure::error(format!(
-            "nodes {} did not stop within {} s and were killed; what was acknowledged is on disk",
+            "nodes {} did not stop within {} s and were killed; acknowledged writes are on disk",
             late.join(", "),
             grace.as_secs()
         )))
@@ -143,7 +143,7 @@ fn start_node(
 ) -> Result<Node, Failure> {
     let executable = std::env::current_exe().map_err(|error| {
         Failure::error(format!(
-            "{error}: the program's file was moved; start it again"
+            "{error}: the strata binary was moved; run the command again"
         ))
     })?;
     let log = folder.log(id);

@@ -76,7 +76,7 @@ impl Folder {
             && nodes < cluster.nodes + cluster.joined
         {
             return Err(Failure::error(format!(
-                "{} holds a cluster of {} nodes, not {nodes}: leave out --nodes, or choose another \
+                "{} holds a cluster of {} nodes, not {nodes}: omit --nodes, or choose another \
                  --data-dir",
                 args.data_dir.display(),
                 cluster.nodes + cluster.joined
@@ -127,7 +127,7 @@ impl Folder {
 /// Reads the record; a folder or a pipe of that name is an error.
 fn read(file: &Path) -> std::io::Result<Vec<u8>> {
     if !std::fs::metadata(file)?.is_file() {
-        return Err(std::io::Error::other("it is no file"));
+        return Err(std::io::Error::other("it is not a regular file"));
     }
     let mut text = Vec::new();
     File::open(file)?
@@ -141,17 +141,19 @@ fn parse(text: &[u8]) -> Result<Record, String> {
     let record: Record = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     let (nodes, replicas, regions) = (record.nodes, record.replicas, record.regions);
     if !(1..=NODES_MAX).contains(&nodes) || record.joined > NODES_MAX - nodes {
-        return Err(format!("it names {nodes} nodes"));
+        return Err(format!("it specifies {nodes} nodes"));
     }
     if !REPLICAS.contains(&replicas) || replicas > nodes {
-        return Err(format!("it names {replicas} replicas of {nodes} nodes"));
+        return Err(format!(
+            "it specifies {replicas} replicas for {nodes} nodes"
+        ));
     }
     if !REGIONS_RANGE.contains(&regions) {
-        return Err(format!("it names {regions} regions"));
+        return Err(format!("it specifies {regions} regions"));
     }
     let is_word = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
     if record.token.is_empty() || !is_word(&record.token) {
-        return Err("its token is no word".into());
+        return Err("its token is invalid".into());
     }
     Ok(record)
 }
@@ -189,7 +191,11 @@ fn random_token() -> Result<String, Failure> {
     let mut bytes = [0; 16];
     File::open("/dev/urandom")
         .and_then(|mut source| source.read_exact(&mut bytes))
-        .map_err(|error| Failure::error(format!("no random numbers from the system: {error}")))?;
+        .map_err(|error| {
+            Failure::error(format!(
+                "cannot get random numbers from the system: {error}"
+            ))
+        })?;
     Ok(hex::encode(bytes))
 }
 

@@ -43,7 +43,7 @@ async fn check(
         let healthy = http_get(address, "/healthz", HEALTH_TIME, security.as_deref()).await;
         if !matches!(healthy, Ok((200, _))) {
             let id: u64 = id;
-            return Err(format!("node {id} does not answer on {address}"));
+            return Err(format!("node {id} is not responding on {address}"));
         }
     }
     let client = RawClient::connect_with(addresses, options.clone(), security.clone())
@@ -58,7 +58,7 @@ async fn check(
         return Err(format!("region {} has no leader", info.region.id));
     }
     let (Some(first), Some(last)) = (regions.first(), regions.last()) else {
-        return Err("the scheduler knows no region".into());
+        return Err("the scheduler has no regions".into());
     };
     probe(&client, first).await?;
     probe(&client, last).await

@@ -91,7 +91,7 @@ async fn bad_input_join_with_the_directory_of_another_cluster() {
         .spec_mut(1)
         .environment
         .push(("STRATA_TRANSPORT_HANDSHAKE_TIME".into(), "30s".into()));
-    assert_refused(&mut cluster, 1, 3, "another cluster").await;
+    assert_refused(&mut cluster, 1, 3, "a different cluster").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

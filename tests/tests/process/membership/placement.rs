@@ -74,7 +74,7 @@ async fn a_client_splits_at_many_keys_in_one_call_unless_one_is_bad() {
     for (keys, reason) in [
         (keys(0), "no split key"),
         (keys(10_001), "limit"),
-        (with("key00015"), "twice"),
+        (with("key00015"), "duplicated"),
         (with("z"), "not inside"),
     ] {
         let error = split(keys).await.region_error.unwrap();

@@ -14,7 +14,10 @@ async fn a_region_that_does_not_hold_the_key_is_not_believed() {
     let client = client(&server).await;
     for scan in [everything(), backwards()] {
         let error = ends(client.scan(scan)).await.unwrap_err();
-        assert!(error.to_string().contains("elsewhere"), "{error}");
+        assert!(
+            error.to_string().contains("covers another range"),
+            "{error}"
+        );
     }
     let error = ends(client.delete_range(b"b", b"")).await.unwrap_err();
     assert!(error.is_retryable(), "{error:?}");
@@ -51,7 +54,7 @@ async fn an_older_range_from_the_scheduler_does_not_send_a_scan_back() {
     let mut seen = Vec::new();
     let walk = client.scan_each(everything(), |key, _| seen.push(key));
     let error = ends(walk).await.unwrap_err();
-    assert!(error.to_string().contains("older range"), "{error}");
+    assert!(error.to_string().contains("stale range"), "{error}");
     assert!(seen.windows(2).all(|two| two[0] < two[1]), "{seen:?}");
     assert_eq!(seen.len(), 7, "the first region's keys, once");
 }

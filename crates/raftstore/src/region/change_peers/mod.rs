@@ -315,7 +315,7 @@ impl<E: Engine> Peer<E> {
 
 fn busy(context: &StepContext<'_>) -> Error {
     Error::ServerIsBusy {
-        reason: "another change of the region has not ended",
+        reason: "another change to the region is in progress",
         backoff_ms: context.options.park_time.as_millis() as u64,
     }
 }

@@ -54,7 +54,7 @@ impl fmt::Display for SplitCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             SplitCause::Size => "it has grown",
-            SplitCause::Load => "it was busier than all others",
+            SplitCause::Load => "it was the busiest region",
         })
     }
 }

@@ -31,7 +31,7 @@ pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
         true => note(
             StatusCode::SERVICE_UNAVAILABLE,
             "This node has just started.",
-            "Ask again in a second.",
+            "Try again in a second.",
         ),
     }
 }
@@ -43,11 +43,11 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
     let (mood, sentence) = match state.is_ready {
         true if is_stuck && state.findings.is_empty() => (
             "look",
-            "Everything is served; a repair or drain is stuck.".to_owned(),
+            "All keys are available; a repair or drain is stuck.".to_owned(),
         ),
         true => sentence(&state.findings),
         false => {
-            let unknown = "This node has just started, and does not know yet how the cluster is.";
+            let unknown = "This node has just started; the cluster state is not known yet.";
             ("look", unknown.to_owned())
         }
     };
@@ -79,13 +79,13 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
             }
         }
         section aria-labelledby="keys" {
-            h2 #keys { "Busy keys in the last hour" }
+            h2 #keys { "Hot keys in the last hour" }
             (busy_keys(&state.busy_keys))
         }
         section aria-labelledby="lately" {
-            h2 #lately { "Lately" }
+            h2 #lately { "Recent events" }
             @if state.events.is_empty() {
-                p.quiet { "Nothing has happened since this node has started." }
+                p.quiet { "No events since this node started." }
             }
             ol.events {
                 @for event in events {
@@ -93,7 +93,7 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
                 }
             }
         }
-        footer { "As this node saw it at " (when(at_ms)) }
+        footer { "As seen by this node at " (when(at_ms)) }
     };
     frame(&sentence, content)
 }
@@ -101,7 +101,7 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
 /// Whether everything is served.
 fn sentence(found: &[Finding]) -> (&'static str, String) {
     let Some(worst) = found.first() else {
-        return ("good", "Everything is served.".to_owned());
+        return ("good", "All keys are available.".to_owned());
     };
     if worst.kind.stops_clients() {
         let mut notice = worst.notice.clone();
@@ -109,8 +109,8 @@ fn sentence(found: &[Finding]) -> (&'static str, String) {
         return ("bad", format!("{first}{notice}."));
     }
     let sentence = match found.len() {
-        1 => "Everything is served; one thing needs a look.".to_owned(),
-        many => format!("Everything is served; {many} things need a look."),
+        1 => "All keys are available; one problem needs attention.".to_owned(),
+        many => format!("All keys are available; {many} problems need attention."),
     };
     ("look", sentence)
 }
@@ -122,8 +122,8 @@ fn findings(found: &[Finding], at_ms: u64) -> Markup {
                 @for finding in found {
                     li .bad[finding.kind.stops_clients()] {
                         h3 { (finding.cause) }
-                        p { b { "Users notice: " } (finding.notice) "." }
-                        p { b { "What helps: " } (finding.help) "." }
+                        p { b { "Impact: " } (finding.notice) "." }
+                        p { b { "Action: " } (finding.help) "." }
                         p.quiet {
                             @if let Some(since) = finding.since_ms {
                                 "For " (lasting(at_ms.saturating_sub(since))) ", since " (when(since)) ". "
@@ -182,7 +182,7 @@ fn nodes(state: &State, now: Duration) -> Markup {
                     th scope="col" { "Node" }
                     th.text scope="col" { "State" }
                     @for (name, _) in COLUMNS { th scope="col" { (name) } }
-                    th scope="col" { "Heard" }
+                    th scope="col" { "Last seen" }
                 }
             }
             tbody {
@@ -191,13 +191,13 @@ fn nodes(state: &State, now: Duration) -> Markup {
                         td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) " " (known.address) } }
                         (state_of(known, now))
                         @for (name, show) in COLUMNS { td data-name=(name) { (figure(known, show)) } }
-                        td data-name="Heard" { (heard(state, *id, known, now)) }
+                        td data-name="Last seen" { (heard(state, *id, known, now)) }
                     }
                 }
             }
         }
         @if state.nodes.len() > NODES_SHOWN {
-            p.quiet { (state.nodes.len() - NODES_SHOWN) " more nodes have pages, too: /nodes/ID" }
+            p.quiet { (state.nodes.len() - NODES_SHOWN) " more nodes are not shown; see /nodes/ID" }
         }
     }
 }
@@ -208,7 +208,7 @@ type Column = (&'static str, fn(&NodeFigures) -> String);
 /// Figures of the table.
 const COLUMNS: [Column; 7] = [
     ("Regions", |f| f.regions.to_string()),
-    ("Leads", |f| f.leaders.to_string()),
+    ("Leaders", |f| f.leaders.to_string()),
     ("Requests/s", |f| short(f.calls_per_second as f32)),
     ("p99", |f| {
         format!("{} ms", short(f.p99_seconds as f32 * 1000.0))
@@ -224,9 +224,9 @@ fn state_of(known: &Known, now: Duration) -> Markup {
         .as_ref()
         .is_some_and(|told| !told.fault.is_empty());
     let (word, is_bad) = match (known.is_there(now), fault) {
-        (true, false) => ("serves", false),
-        (true, true) => ("starts or stops", true),
-        (false, _) => ("does not answer", true),
+        (true, false) => ("serving", false),
+        (true, true) => ("starting or stopping", true),
+        (false, _) => ("not responding", true),
     };
     html! { td.text .state-bad[is_bad] data-name="State" { (word) } }
 }
@@ -249,8 +249,8 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
     let Some((id, node)) = found else {
         return note(
             StatusCode::NOT_FOUND,
-            "There is no such node.",
-            "The first page lists them all.",
+            "Node not found.",
+            "The cluster page lists all nodes.",
         );
     };
     let at_ms = wall_clock_ms();
@@ -266,16 +266,16 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
         (findings(&own, at_ms))
         dl {
             dt { "Address" } dd { (node.address) }
-            dt { "Heard" } dd { (heard(&known, id, node, now)) }
+            dt { "Last seen" } dd { (heard(&known, id, node, now)) }
             @if told.started_ms > 0 {
                 dt { "Started" } dd { (when(told.started_ms)) }
-                dt { "Program" } dd { (told.build) }
+                dt { "Build" } dd { (told.build) }
             }
             @if let Some(figures) = &told.figures {
                 @for (name, show) in COLUMNS { dt { (name) } dd { (show(figures)) } }
                 dt { "Open files" } dd { (figures.open_files) " of " (figures.open_files_max) }
-                dt { "Sync of the log" } dd { (short(figures.sync_seconds as f32 * 1000.0)) " ms" }
-                dt { "Wall clock" } dd { (short(figures.clock_ahead_seconds as f32)) " s ahead of most" }
+                dt { "Raft log sync" } dd { (short(figures.sync_seconds as f32 * 1000.0)) " ms" }
+                dt { "Wall clock" } dd { (short(figures.clock_ahead_seconds as f32)) " s ahead of most nodes" }
             }
         }
         h2 { "The last hour" }
@@ -325,15 +325,15 @@ mod tests {
     fn page_begins_with_whether_everything_is_served() {
         let healthy = state(3, "host", |_, _| ());
         let page = drawn(&healthy);
-        assert!(page.contains("Everything is served.</h1>"), "{page}");
+        assert!(page.contains("All keys are available.</h1>"), "{page}");
         let young = State::new(1, Duration::ZERO, Vec::new());
-        assert!(drawn(&young).contains("does not know yet"));
+        assert!(drawn(&young).contains("not known yet"));
         let page = drawn(&state(3, "host", |id, summary| {
             summary.figures.as_mut().unwrap().disk_bytes = 1 << 30;
             summary.figures.as_mut().unwrap().disk_reserve_bytes =
                 if id == 2 { 1 << 20 } else { 0 };
         }));
-        assert!(page.contains("Writes are refused.</h1>"), "{page}");
+        assert!(page.contains("Writes are rejected.</h1>"), "{page}");
         assert!(page.contains("the disk of node 2 has 0 B free"), "{page}");
     }
 
@@ -368,7 +368,10 @@ mod tests {
             summary.fault = "<b>\"&".into();
             summary.build = format!("<img src=x{id}>");
         }));
-        assert!(page.contains("does not serve: &lt;b&gt;"), "{page}");
+        assert!(
+            page.contains("is not serving requests: &lt;b&gt;"),
+            "{page}"
+        );
         assert!(page.contains("&lt;img src=x1&gt;"), "{page}");
         assert!(page.contains("&lt;script&gt;alert(1)"), "{page}");
         for tag in ["<script>a", "<b>\"", "<img"] {

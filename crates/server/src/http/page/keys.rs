@@ -37,7 +37,7 @@ pub(super) fn busy_keys(keys: &BusyKeys) -> Markup {
                 (picture("written", &keys.map, 1))
             }
         } @else {
-            p.quiet { "Clients have read and written little or nothing." }
+            p.quiet { "There has been little or no client traffic." }
         }
     }
 }
@@ -134,7 +134,11 @@ mod tests {
     #[test]
     fn picture_shows_what_the_words_say() {
         let mut keys = BusyKeys::default();
-        assert!(busy_keys(&keys).into_string().contains("little or nothing"));
+        assert!(
+            busy_keys(&keys)
+                .into_string()
+                .contains("little or no client traffic")
+        );
         let ranges = (0..300).map(|place| KeyRangeLoad {
             first_key: format!("<b>{place:03}").into(),
             last_key: format!("<b>{place:03}").into(),

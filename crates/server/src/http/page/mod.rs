@@ -63,7 +63,7 @@ fn frame(title: &str, content: Markup) -> String {
                     a href="/" { "StrataKV" }
                     form action="/find" role="search" {
                         label for="word" { "Find" }
-                        select name="by" aria-label="What to look for" {
+                        select name="by" aria-label="Search by" {
                             option value="key" { "key" }
                             option value="hex" { "key in hex" }
                             option value="region" { "region" }
@@ -72,7 +72,7 @@ fn frame(title: &str, content: Markup) -> String {
                         button { "Go" }
                     }
                 }
-                p #stale role="alert" { "This node does not answer any more; what you see is old." }
+                p #stale role="alert" { "This node is not responding; the data shown is out of date." }
                 main { (content) }
             }
         }

@@ -46,8 +46,8 @@ pub(in crate::http) async fn find(
     if word.len() > WORD_BYTES_MAX {
         return note(
             StatusCode::BAD_REQUEST,
-            "This is too long for a key.",
-            "Keys have at most 8 KiB.",
+            "The key is too long.",
+            "The maximum key size is 8 KiB.",
         );
     }
     let to = |id: u64| Redirect::to(&format!("/regions/{id}")).into_response();
@@ -57,8 +57,8 @@ pub(in crate::http) async fn find(
             Err(_) => {
                 return note(
                     StatusCode::BAD_REQUEST,
-                    "A region has a number.",
-                    "Such as 2.",
+                    "Invalid region ID.",
+                    "Enter a number, such as 2.",
                 );
             }
         },
@@ -67,8 +67,8 @@ pub(in crate::http) async fn find(
             None => {
                 return note(
                     StatusCode::BAD_REQUEST,
-                    "These are no hexadecimal digits.",
-                    "Write two for each byte.",
+                    "Invalid hexadecimal key.",
+                    "Enter two digits for each byte.",
                 );
             }
         },
@@ -90,12 +90,12 @@ pub(in crate::http) async fn find(
         }) => to(region.id),
         Ok(_) => note(
             StatusCode::NOT_FOUND,
-            "No region holds this key.",
-            "The first page says what is wrong.",
+            "No region contains this key.",
+            "See the cluster page for problems.",
         ),
         Err(reason) => note(
             StatusCode::SERVICE_UNAVAILABLE,
-            "The region cannot be found now.",
+            "The region lookup failed.",
             &reason,
         ),
     }
@@ -112,7 +112,7 @@ async fn asked<T>(
     match tokio::time::timeout(LOOK_UP_TIME, answer).await {
         Ok(Ok(found)) => Ok(found.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("The scheduler does not answer.".to_owned()),
+        Err(_) => Err("The scheduler is not responding.".to_owned()),
     }
 }
 
@@ -121,8 +121,8 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
     let Ok(id) = id.parse::<u64>() else {
         return note(
             StatusCode::BAD_REQUEST,
-            "A region has a number.",
-            "Such as 2.",
+            "Invalid region ID.",
+            "Enter a number, such as 2.",
         );
     };
     let here = state.store.region_state(id);
@@ -142,14 +142,14 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
                 Ok(_) => {
                     return note(
                         StatusCode::NOT_FOUND,
-                        "There is no such region.",
-                        "A key leads to its region.",
+                        "Region not found.",
+                        "Search for a key to find its region.",
                     );
                 }
                 Err(reason) => {
                     return note(
                         StatusCode::SERVICE_UNAVAILABLE,
-                        "The region cannot be found now.",
+                        "The region lookup failed.",
                         &reason,
                     );
                 }
@@ -162,9 +162,9 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
         h1 { (title) }
         (of_region(&state, &region, leader.as_ref()))
         @if let Some(found) = &here { (replica(found)) }
-        h2 { "How long its calls take" }
+        h2 { "Request latency" }
         (calls(&state.metrics.samples_of(id)))
-        h2 { "Where the time of its writes goes" }
+        h2 { "Write latency by stage" }
         (stages(&samples))
     };
     answer(StatusCode::OK, frame(&title, content))
@@ -180,7 +180,7 @@ fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> 
             dt { "From" } dd { bdi { (edge(&region.start_key, "first")) } }
             dt { "Up to" } dd { bdi { (edge(&region.end_key, "last")) } }
             dt { "Leader" }
-            dd { @match leader { Some(leader) => { "node " (leader.store_id) } None => "none is known here" } }
+            dd { @match leader { Some(leader) => { "node " (leader.store_id) } None => "unknown to this node" } }
             dt { "Replicas" }
             dd {
                 @for peer in &region.peers {
@@ -215,13 +215,13 @@ fn calls(samples: &[CallSample]) -> Markup {
     }
     html! {
         @if by_call.is_empty() {
-            p.quiet { "No calls came here lately; the leader's page has them." }
+            p.quiet { "No recent requests on this node; see the leader's page." }
         } @else {
-            p { "Of " (samples.len()) " calls, one of 64 and the slow ones:" }
+            p { (samples.len()) " sampled requests (1 in 64, and all slow ones)" }
             dl {
                 @for (call, took) in by_call {
                     dt { (call.replace('_', " ")) }
-                    dd { (ms(middle(&took))) " in the middle, " (ms(took.iter().copied().max().unwrap_or(0))) " at most" }
+                    dd { (ms(middle(&took))) " median, " (ms(took.iter().copied().max().unwrap_or(0))) " maximum" }
                 }
             }
         }
@@ -237,9 +237,9 @@ fn middle(all: &[u64]) -> u64 {
 fn stages(samples: &[WriteSample]) -> Markup {
     html! {
         @match samples.last() {
-            None => p.quiet { "No writes were sampled here lately; the leader's page has them." },
+            None => p.quiet { "No recent writes were sampled on this node; see the leader's page." },
             Some(last) => {
-                p { "Of " (samples.len()) " writes, one of 64 and the slow ones: " (ms(middle(&samples.iter().map(WriteSample::total_us).collect::<Vec<_>>()))) " in the middle, " (ms(samples.iter().map(WriteSample::total_us).max().unwrap_or(0))) " at most." }
+                p { (samples.len()) " sampled writes (1 in 64, and all slow ones): " (ms(middle(&samples.iter().map(WriteSample::total_us).collect::<Vec<_>>()))) " median, " (ms(samples.iter().map(WriteSample::total_us).max().unwrap_or(0))) " maximum." }
                 dl {
                     @for (place, (name, _)) in last.stages.iter().enumerate() {
                         dt { (name.replace('_', " ")) }

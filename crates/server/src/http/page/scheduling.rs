@@ -31,7 +31,7 @@ pub(super) fn section(summary: &SchedulingSummary) -> Markup {
                 p { b { "Paused: " } "nothing is repaired until " code { "strata operator resume" } "." }
             }
             @if summary.running == 0 && summary.regions_left == 0 {
-                p.quiet { "Nothing is moving." }
+                p.quiet { "No operators are running." }
             } @else {
                 p { "Operators running: " (summary.running) ". Regions left to change: " (summary.regions_left) "." }
             }

@@ -187,7 +187,7 @@ async fn bad_input_batch_whose_answers_could_not_be_told_apart_ends_the_stream()
         requests: vec![command(), command()],
         request_ids: vec![1, 1],
     };
-    for (message, words) in [(unequal, "2 commands came with 1"), (repeated, "the id 1")] {
+    for (message, words) in [(unequal, "2 commands with 1"), (repeated, "command ID 1")] {
         let mut batch = Batch::open(channel.clone()).await;
         batch.messages.send(message).await.unwrap();
         let status = batch.end().await;

@@ -596,6 +596,6 @@ async fn a_taken_port_is_one_clear_line() {
     let address = listener.local_addr().unwrap().to_string();
     let error = listener::bind(&address).await.unwrap_err();
     assert_eq!(error.exit_code(), 3);
-    assert!(error.to_string().contains("taken by another process"));
+    assert!(error.to_string().contains("in use by another process"));
     assert!(!error.to_string().contains('\n'));
 }

@@ -156,7 +156,7 @@ impl<M> CommandStream<M> {
         } = message;
         if requests.len() != request_ids.len() {
             return Err(Status::invalid_argument(format!(
-                "{} commands came with {} ids; send one for each",
+                "received {} commands with {} IDs; send one ID per command",
                 requests.len(),
                 request_ids.len()
             )));
@@ -178,13 +178,13 @@ impl<M> CommandStream<M> {
     fn register(&mut self, id: u64, bytes: usize, begun: Instant) -> Result<(), Status> {
         if self.commands.len() >= COMMANDS_MAX || self.bytes + bytes > BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
-                "more than {COMMANDS_MAX} commands or {BYTES_MAX} bytes are under way on this \
-                 stream; use more connections, or fewer calls at once"
+                "more than {COMMANDS_MAX} commands or {BYTES_MAX} bytes are in flight on this \
+                 stream; use more connections or fewer concurrent requests"
             )));
         }
         let Entry::Vacant(place) = self.commands.entry(id) else {
             return Err(Status::invalid_argument(format!(
-                "a command came with the id {id} while another one of that id is under way"
+                "command ID {id} is already in use by a command in flight"
             )));
         };
         place.insert(Command {
@@ -345,7 +345,9 @@ impl<M> CommandStream<M> {
             self.answers
                 .take(context.waker(), &mut self.unsent)
                 .map_err(|_| {
-                    Status::resource_exhausted("the answers on this stream are not read")
+                    Status::resource_exhausted(
+                        "the client is not reading the responses on this stream",
+                    )
                 })?;
         }
         if self.unsent.is_empty() {
@@ -439,7 +441,7 @@ where
             match this.closing {
                 Some(Closing::ClientDone) if this.commands.is_empty() => return Poll::Ready(None),
                 Some(Closing::Stopping) if this.commands.is_empty() => {
-                    return this.end(Status::unavailable("the node stops"));
+                    return this.end(Status::unavailable("the node is stopping"));
                 }
                 _ if taken => {}
                 _ => return Poll::Pending,

@@ -32,10 +32,10 @@ impl SnapshotServer {
         let mut frames = request.into_inner();
         let first = timeout(self.handshake_time, frames.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("the stream did not greet"))??;
+            .map_err(|_| Status::deadline_exceeded("the stream sent no handshake"))??;
         let Some(Frame::Hello(hello)) = first.and_then(|frame| frame.frame) else {
             return Err(Status::invalid_argument(
-                "the first frame must be a greeting",
+                "the first frame must be a handshake",
             ));
         };
         let reply = self.greeter.accept(&hello).await?;

@@ -230,7 +230,7 @@ impl<F: FileStore> SnapshotLink<F> {
             Ok(done) => done,
             Err(error) if error.is_panic() => stop_process(
                 &self.logger,
-                &format!("a snapshot's stream panicked: {error}"),
+                &format!("a snapshot stream panicked: {error}"),
             ),
             // The runtime is being shut down, and this task with it.
             Err(_) => std::future::pending().await,

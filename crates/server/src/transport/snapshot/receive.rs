@@ -81,12 +81,12 @@ pub(super) async fn run<F: FileStore>(
             frame = frames.next() => match frame {
                 Some(Ok(frame)) => Some(frame),
                 Some(Err(status)) => break status.message().to_owned(),
-                None => break "the sender ended the stream".to_owned(),
+                None => break "the sender closed the stream".to_owned(),
             },
             () = sleep_until(stalls_at) => None,
-            () = replies.closed() => break "the sender is gone".to_owned(),
-            () = end.notified() => break "a later stream takes its place".to_owned(),
-            _ = stopping.wait_for(|stops| *stops) => break "the node stops".to_owned(),
+            () = replies.closed() => break "the sender disconnected".to_owned(),
+            () = end.notified() => break "superseded by a newer stream".to_owned(),
+            _ = stopping.wait_for(|stops| *stops) => break "the node is stopping".to_owned(),
         };
         let (back, received) = link.blocking(move || incoming.step(frame)).await;
         incoming = back;
@@ -96,7 +96,7 @@ pub(super) async fn run<F: FileStore>(
         match incoming.settle(received) {
             Settled::GoesOn(reply) => {
                 if !say(link, &replies, reply).await {
-                    break "the sender takes no answers".to_owned();
+                    break "the sender is not reading responses".to_owned();
                 }
             }
             Settled::Over(reply) => {
@@ -149,7 +149,7 @@ impl<F: FileStore> Incoming<F> {
                     at: now,
                     total_bytes,
                 });
-                info!(link.logger, "a snapshot is offered"; "region" => region_id,
+                info!(link.logger, "received a snapshot offer"; "region" => region_id,
                     "from_store" => from_store_id, "bytes" => total_bytes,
                     "index" => meta.index);
                 Ok(())
@@ -174,7 +174,7 @@ impl<F: FileStore> Incoming<F> {
                 if let Some(begun) = self.begun.take() {
                     begun.under_way.on_whole();
                     let seconds = (link.now() - begun.at).as_secs_f64();
-                    info!(link.logger, "a snapshot was received"; "region" => begun.region_id,
+                    info!(link.logger, "received a snapshot"; "region" => begun.region_id,
                         "from_store" => self.from_store_id, "bytes" => begun.total_bytes,
                         "seconds" => format!("{seconds:.1}"));
                 }
@@ -185,7 +185,7 @@ impl<F: FileStore> Incoming<F> {
             Received::Refused { error, reply } => {
                 link.check_fatal(&error);
                 link.metrics.snapshots_refused.inc();
-                warn!(link.logger, "a snapshot is refused"; "from_store" => self.from_store_id,
+                warn!(link.logger, "rejected a snapshot"; "from_store" => self.from_store_id,
                     "region" => self.begun.as_ref().map(|begun| begun.region_id),
                     "reason" => %error);
                 // The slot is free before the sender learns that it may come again.
@@ -199,7 +199,7 @@ impl<F: FileStore> Incoming<F> {
     async fn close(mut self, why: &str) {
         let link = self.link.clone();
         if let Some(begun) = &self.begun {
-            info!(link.logger, "a snapshot's stream ended"; "region" => begun.region_id,
+            info!(link.logger, "snapshot stream ended"; "region" => begun.region_id,
                 "from_store" => self.from_store_id, "reason" => why);
         }
         let closed = link.blocking(move || self.receiver.close()).await;

@@ -86,31 +86,33 @@ pub(super) async fn run<F: FileStore>(
     let mut stopping = attached.stopping.clone();
     let sending = async {
         if !has_place {
-            return Err(SendFault::Broken("too many snapshots wait".to_owned()));
+            return Err(SendFault::Broken(
+                "too many snapshots are queued".to_owned(),
+            ));
         }
         send(link, &attached, to_store_id, &message).await
     };
     let sent = tokio::select! {
         sent = sending => sent,
         () = turn.end.notified() => {
-            info!(link.logger, "a later snapshot takes the place of one under way";
+            info!(link.logger, "a newer snapshot supersedes one in flight";
                 "region" => region_id, "to_store" => to_store_id);
             return;
         }
         _ = stopping.wait_for(|stops| *stops) => {
-            Err(SendFault::Broken("the node stops".to_owned()))
+            Err(SendFault::Broken("the node is stopping".to_owned()))
         }
     };
     let seconds = format!("{:.1}", (link.now() - begun).as_secs_f64());
     match &sent {
         Ok(bytes) => {
             link.metrics.snapshots_sent.inc();
-            info!(link.logger, "a snapshot was sent"; "region" => region_id,
+            info!(link.logger, "sent a snapshot"; "region" => region_id,
                 "to_store" => to_store_id, "bytes" => bytes, "seconds" => seconds);
         }
         Err(fault) => {
             link.metrics.snapshots_send_failed.inc();
-            warn!(link.logger, "a snapshot could not be sent"; "region" => region_id,
+            warn!(link.logger, "failed to send a snapshot"; "region" => region_id,
                 "to_store" => to_store_id, "seconds" => seconds,
                 "reason" => one_line(&fault.to_string()));
             tokio::select! {
@@ -183,7 +185,7 @@ async fn send<F: FileStore>(
             return Err(fault);
         };
         link.metrics.snapshot_streams_broken.inc();
-        info!(link.logger, "a snapshot's stream ended, another follows";
+        info!(link.logger, "snapshot stream interrupted, retrying";
             "region" => message.region_id, "to_store" => to_store_id,
             "reason" => one_line(&fault.to_string()), "pause_ms" => pause.as_millis() as u64);
         sleep(pause).await;
@@ -343,7 +345,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         if now - self.told >= PROGRESS_INTERVAL {
             self.told = now;
             let total = self.snapshot.total_bytes();
-            info!(self.link.logger, "a snapshot is being sent";
+            info!(self.link.logger, "snapshot transfer in progress";
                 "region" => self.message.region_id, "to_store" => self.to_store_id,
                 "percent" => held * 100 / total.max(1), "bytes" => total);
         }
@@ -375,10 +377,10 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         };
         let (replies, reply) = timeout(config.handshake_time, greet)
             .await
-            .map_err(|_| broken("the greeting was not answered"))?
+            .map_err(|_| broken("no handshake response"))?
             .map_err(|status| broken(&one_line(status.message())))?;
         let Some(Reply::Hello(reply)) = reply.and_then(|reply| reply.reply) else {
-            return Err(broken("the greeting was not answered"));
+            return Err(broken("no handshake response"));
         };
         accept_reply(
             link.cluster.clone(),
@@ -396,7 +398,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
 fn answer(reply: Result<Option<SnapshotReply>, Status>) -> Result<SnapshotReply, SendFault> {
     match reply {
         Ok(Some(reply)) => Ok(reply),
-        Ok(None) => Err(SendFault::Broken("the store ended the stream".to_owned())),
+        Ok(None) => Err(SendFault::Broken("the store closed the stream".to_owned())),
         Err(status) => Err(SendFault::Broken(one_line(status.message()))),
     }
 }

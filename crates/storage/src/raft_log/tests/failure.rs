@@ -25,7 +25,7 @@ fn check_poisoned(log: &Log<MemFolder>, first: &str) {
 fn failed_write_refuses_all_that_follow_and_reads_go_on() {
     for (fault, detail) in [
         (Fault::Write, "injected failure"),
-        (Fault::NoRoom, "make room on this disk"),
+        (Fault::NoRoom, "free up space on this disk"),
     ] {
         let folder = MemFolder::default();
         let log = open(&folder);

@@ -459,7 +459,7 @@ impl LogFile for MemFile {
 
     fn sync(&self) -> io::Result<()> {
         if self.sync_failed.load(Ordering::SeqCst) {
-            return Err(io::Error::other("an earlier sync has failed"));
+            return Err(io::Error::other("an earlier sync failed"));
         }
         // Only what was written when it begins is promised, so no more is kept.
         let until = {

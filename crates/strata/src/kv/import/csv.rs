@@ -57,7 +57,7 @@ pub fn layout(
     };
     match (&found[..], columns) {
         ([Layout { is_spaced: true, .. }], _) => Err(
-            "a space stands behind each separator, which would become part of the cells; remove these"
+            "each separator is followed by a space, which would become part of the fields; remove the spaces"
                 .into(),
         ),
         ([layout], _) => Ok(Layout {
@@ -75,17 +75,17 @@ pub fn layout(
                 .map(|name| format!(", {name:?}"))
                 .collect::<String>();
             Err(format!(
-                "its first rows name no columns {key:?}, {value:?}{ttl}; give their names, as in \
+                "the header has no columns {key:?}, {value:?}{ttl}; specify their names, as in \
                  --columns id,name, or their numbers if there is no header: --columns 1,2"
             ))
         }
         ([], CsvColumns::Placed { .. }) => Err(
-            "its first rows have fewer columns than --columns says, whatever separates them; \
-                 give the --separator, or other numbers"
+            "with any separator, the first rows have fewer columns than --columns requires; \
+             specify --separator or other column numbers"
                 .into(),
         ),
         _ => {
-            Err("more than one character may separate its columns; give it with --separator".into())
+            Err("the column separator is ambiguous; specify it with --separator".into())
         }
     }
 }
@@ -233,8 +233,8 @@ impl CsvRows {
         let width = self.layout.width;
         if (width..count).filter_map(cell).any(|cell| !cell.is_empty()) {
             return Err(format!(
-                "it has {count} columns, and the first row {width}: is a separator part of a cell? Put \
-                 that into quotes"
+                "it has {count} columns, but the first row has {width}; quote fields that contain \
+                 the separator"
             ));
         }
         let ttl = self.layout.ttl.and_then(cell);
@@ -267,7 +267,7 @@ impl CsvRows {
                 }
                 ReadRecordResult::OutputFull | ReadRecordResult::OutputEndsFull => {
                     return Ok(Err(format!(
-                        "a row of more than {ROW_BYTES_MAX} bytes or {CELLS_MAX} columns; is a quote missing?"
+                        "a row exceeds {ROW_BYTES_MAX} bytes or {CELLS_MAX} columns; is a quote missing?"
                     )));
                 }
                 ReadRecordResult::Record if quotes.is_open() => {
@@ -275,14 +275,13 @@ impl CsvRows {
                 }
                 ReadRecordResult::Record if quotes.is_broken => {
                     return Ok(Err(
-                        "text stands behind a closing quote: quotes within a cell are doubled"
+                        "unexpected text after a closing quote: quotes within a field must be doubled"
                             .into(),
                     ));
                 }
                 ReadRecordResult::Record if quotes.is_spaced => {
                     return Ok(Err(
-                        "a space stands before a quote, which would become a part of the cell"
-                            .into(),
+                        "a space precedes a quote, which would become part of the field".into(),
                     ));
                 }
                 ReadRecordResult::Record => {

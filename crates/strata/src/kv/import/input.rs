@@ -48,7 +48,7 @@ impl Input {
         if name == "-" {
             return Self::new(name, Box::new(io::stdin()), None, encoding, is_text);
         }
-        let cannot = |error: io::Error| Failure::error(format!("{name} cannot be read: {error}"));
+        let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
         let file = File::open(name).map_err(cannot)?;
         let there = file.metadata().map_err(cannot)?;
         let total = there.is_file().then_some(there.len());
@@ -62,7 +62,7 @@ impl Input {
         encoding: Option<&'static Encoding>,
         is_text: bool,
     ) -> Result<Self, Failure> {
-        let cannot = |error: io::Error| Failure::error(format!("{name} cannot be read: {error}"));
+        let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
         let mut from: Box<dyn Read> = Box::new(Repeated(from));
         let mut head = first_of(&mut from).map_err(cannot)?;
         let marked = Encoding::for_bom(&head).map(|(encoding, _)| encoding);
@@ -126,8 +126,7 @@ impl Input {
     /// The next bytes, without taking them; empty at the end.
     pub fn fill(&mut self) -> Result<&[u8], Failure> {
         let (name, line) = (&self.name, self.lines + 1);
-        let cannot =
-            |error| Failure::error(format!("{name} cannot be read at line {line}: {error}"));
+        let cannot = |error| Failure::error(format!("cannot read {name} at line {line}: {error}"));
         self.from.fill_buf().map_err(cannot)
     }
 
@@ -170,7 +169,7 @@ impl Input {
             || self.position().crc32 != position.crc32
         {
             return Err(Failure::error(format!(
-                "{}: its first {} lines are not those that were imported; import it without --resume",
+                "{}: the first {} lines have changed since they were imported; import it without --resume",
                 self.name, position.lines
             )));
         }
@@ -240,7 +239,7 @@ impl<R: Read> Decoded<R> {
             decoder.decode_to_utf8_without_replacement(&self.raw[..raw], &mut self.text, raw == 0);
         self.text.truncate(written);
         if let DecoderResult::Malformed(..) = result {
-            let reason = format!("it is not text in {}", self.encoding.name());
+            let reason = format!("it is not valid {} text", self.encoding.name());
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         if raw == 0 {

@@ -28,15 +28,15 @@ pub fn guess(
         let suspicions = [returns(head), quotes(&lines), paths(&lines)];
         if let Some(suspicion) = suspicions.into_iter().flatten().next() {
             return Err(format!(
-                "{suspicion}; give --rows csv if that is so, or --rows tsv to import it as it stands"
+                "{suspicion}; use --rows csv if it is CSV, or --rows tsv to import it as is"
             ));
         }
         match header(&lines) {
             Header::None => {}
             Header::Likely => {
                 return Err(
-                    "its first line looks like the names of columns; give --rows csv if that is \
-                            so, or --rows tsv to import it as it stands"
+                    "its first line looks like a header; use --rows csv if it is one, or --rows \
+                     tsv to import it as is"
                         .into(),
                 );
             }
@@ -44,7 +44,7 @@ pub fn guess(
                 return Ok((
                     form,
                     Some(
-                        "its first line is imported as a row; --rows csv takes it for the names of columns",
+                        "its first line is imported as a row; use --rows csv to treat it as a header",
                     ),
                 ));
             }
@@ -60,7 +60,7 @@ pub fn guess(
 /// Names the likely encoding and the flag for it.
 pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
     let tsv = match may_be_bytes {
-        true => ", or --rows tsv to import the bytes as they stand",
+        true => ", or --rows tsv to import the bytes as is",
         false => "",
     };
     let marked = head.starts_with(b"\xff\xfe") || head.starts_with(b"\xfe\xff");
@@ -69,10 +69,10 @@ pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
         head.len() >= 4 && bytes.clone().filter(|byte| **byte == 0).count() * 2 > bytes.count()
     };
     if marked || zeros(1) {
-        return Err(format!("it is UTF-16 text; give --encoding utf-16{tsv}"));
+        return Err(format!("it is UTF-16 text; use --encoding utf-16{tsv}"));
     }
     if zeros(0) {
-        return Err(format!("it is UTF-16 text; give --encoding utf-16be{tsv}"));
+        return Err(format!("it is UTF-16 text; use --encoding utf-16be{tsv}"));
     }
     match std::str::from_utf8(head) {
         // Not for an incomplete character at the end of the head.
@@ -81,7 +81,7 @@ pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
                 .split(|byte| *byte == b'\n')
                 .count();
             Err(format!(
-                "line {line} is not UTF-8 text; say what it is, as in --encoding windows-1252{tsv}"
+                "line {line} is not UTF-8 text; specify the encoding, as in --encoding windows-1252{tsv}"
             ))
         }
         _ => Ok(()),
@@ -166,7 +166,8 @@ fn header(lines: &[(usize, &[u8])]) -> Header {
 fn returns(head: &[u8]) -> Option<String> {
     let trimmed = head.strip_suffix(b"\r").unwrap_or(head);
     let is_one = trimmed.contains(&b'\r') && !head.contains(&b'\n');
-    is_one.then(|| "its lines seem to end with \\r alone, as only CSV may".into())
+    is_one
+        .then(|| "its lines appear to end with a bare \\r, which is supported only for CSV".into())
 }
 
 /// How a cell uses quotes.
@@ -212,7 +213,7 @@ fn quotes_of(cell: &[u8]) -> Quotes {
 
 /// Finds cells that are quoted as in CSV. Values may also be JSON strings, whose quotes belong to them.
 fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
-    let found = |line: &usize| Some(format!("line {line} looks like a cell in quotes"));
+    let found = |line: &usize| Some(format!("line {line} appears to contain a quoted field"));
     let closes = |cell: &[u8]| cell.ends_with(b"\"") && !cell.starts_with(b"\"");
     let last_close = lines.iter().rposition(|(_, line)| cells(line).any(closes));
     let (mut plain_with_comma, mut bare, mut keys) = (None, 0, 0);
@@ -254,7 +255,7 @@ fn paths(lines: &[(usize, &[u8])]) -> Option<String> {
 }
 
 /// The message about such a line.
-pub const PATH: &str = "looks like a path of Windows, whose backslashes TSV takes for escapes";
+pub const PATH: &str = "looks like a Windows path, whose backslashes TSV treats as escapes";
 
 /// True for a line of TSV with a path of Windows.
 pub fn has_path(line: &[u8]) -> bool {
@@ -320,30 +321,27 @@ mod tests {
         for (text, words) in [
             (
                 &b"a\t\"first line\nsecond line\"\t3600\n"[..],
-                "line 1 looks like a cell in quotes",
+                "line 1 appears to contain a quoted field",
             ),
             (
                 b"a\t1\nb\t\"say \"\"no\"\"\"",
-                "line 2 looks like a cell in quotes",
+                "line 2 appears to contain a quoted field",
             ),
             (
                 b"\"a\"\t\"1\"\n\"b\"\t\"2\"",
-                "line 1 looks like a cell in quotes",
+                "line 1 appears to contain a quoted field",
             ),
             (
                 b"a\tone\nb\t\"two, three\"",
-                "line 2 looks like a cell in quotes",
+                "line 2 appears to contain a quoted field",
             ),
-            (
-                b"a\tC:\\new\\table.txt",
-                "line 1 looks like a path of Windows",
-            ),
-            (b"a\t\\\\nas-1\\temp", "line 1 looks like a path of Windows"),
-            (b"Key\tValue\nA\t1", "names of columns"),
-            (b"a\t1\rb\t2\r", "end with \\r alone"),
+            (b"a\tC:\\new\\table.txt", "line 1 looks like a Windows path"),
+            (b"a\t\\\\nas-1\\temp", "line 1 looks like a Windows path"),
+            (b"Key\tValue\nA\t1", "a header"),
+            (b"a\t1\rb\t2\r", "end with a bare \\r"),
             (
                 b"a\t1\nb\tgr\xfc\xdfe",
-                "line 2 is not UTF-8 text; say what it is, as in --encoding",
+                "line 2 is not UTF-8 text; specify the encoding, as in --encoding",
             ),
             (b"\xff\xfea\0\t\0", "--encoding utf-16,"),
             (b"a\0\t\0b\0", "--encoding utf-16,"),

@@ -47,7 +47,7 @@ pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
     let note = Note::beside(&args.file);
     if args.resume && note.is_none() {
         return Err(Failure::CommandLine(
-            "--resume needs a file: a pipe cannot be read again from its beginning".into(),
+            "--resume requires a file: a pipe cannot be reread".into(),
         ));
     }
     let by_name = rows::form_by_name(&args.file);
@@ -56,7 +56,7 @@ pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
     let mut records = open_records(&mut input, args, by_name)?;
     if args.rows == Some(Rows::Tsv) && input.is_marked() {
         output::note(&format!(
-            "{}: its first bytes are a byte-order mark, which --rows tsv makes part of the first key",
+            "{}: it starts with a byte-order mark, which --rows tsv makes part of the first key",
             args.file
         ));
     }
@@ -87,7 +87,7 @@ pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
     let imported = output::count(rows, "row");
     output::print(global.format, &line, || match resumed.upto.lines {
         0 => format!("{imported} imported"),
-        skipped => format!("{imported} imported behind line {skipped}"),
+        skipped => format!("{imported} imported after line {skipped}"),
     })
 }
 
@@ -123,7 +123,7 @@ fn open_records(
         }
         Rows::Json | Rows::Tsv if is_csv_asked => {
             return Err(Failure::CommandLine(
-                "--columns and --separator are for CSV; give --rows csv, too".into(),
+                "--columns and --separator apply only to CSV; add --rows csv".into(),
             ));
         }
         Rows::Json | Rows::Tsv => None,
@@ -226,7 +226,7 @@ impl Import {
             }
         }
         Err(Failure::error(format!(
-            "{}: the store refused a batch of rows and none of them alone{}",
+            "{}: the store rejected a batch, but accepted each of its rows individually{}",
             self.file,
             self.way_on("run")
         )))
@@ -238,7 +238,7 @@ impl Import {
         if let Err(error) = note.write(&self.written) {
             self.bar.suspend(|| {
                 output::note(&format!(
-                    "{}: how far the import is cannot be noted ({error}), so --resume will not work",
+                    "{}: cannot save the import progress ({error}), so --resume will not work",
                     self.file
                 ));
             });
@@ -254,13 +254,13 @@ impl Import {
             "{} line {line}: {reason}; written before it: {}{}",
             self.file,
             output::count(rows, "row"),
-            self.way_on("mend the line and run")
+            self.way_on("fix the line and run")
         ))
     }
 
     fn stopped(&self, error: &Error) -> Failure {
         Failure::error(format!(
-            "{}: {error}; the first {} lines are written, some behind them may be{}",
+            "{}: {error}; the first {} lines were written, and some later ones may have been{}",
             self.file,
             self.written.upto.lines,
             self.way_on("run")

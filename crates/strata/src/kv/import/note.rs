@@ -43,7 +43,7 @@ impl Note {
         };
         serde_json::from_slice(&text).map_err(|error| {
             Failure::error(format!(
-                "{} is not the note of an import ({error}); remove it, and import without --resume",
+                "{} is not an import progress file ({error}); remove it, and import without --resume",
                 self.path.display()
             ))
         })
@@ -77,7 +77,7 @@ impl Note {
 
     fn failure(&self, what: &str, error: &io::Error) -> Failure {
         Failure::error(format!(
-            "{} cannot be {what}: {error}; it notes how far the import is",
+            "{} cannot be {what}: {error}; it records the import progress",
             self.path.display()
         ))
     }

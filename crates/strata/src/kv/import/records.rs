@@ -72,7 +72,7 @@ fn next_tsv(input: &mut Input, is_guessed: bool, hex: bool) -> Result<Option<Fou
         match line {
             Ok(line) if rows::is_blank(&line) => {}
             Ok(line) if is_guessed && !hex && look::has_path(&line) => {
-                let reason = format!("it {}; give --rows csv or --rows tsv", look::PATH);
+                let reason = format!("it {}; use --rows csv or --rows tsv", look::PATH);
                 return Ok(Some((number, Err(reason))));
             }
             // An export has all other bytes as escapes.
@@ -116,7 +116,7 @@ fn take_line(input: &mut Input) -> Result<Option<Result<Vec<u8>, String>>, Failu
 }
 
 fn too_long() -> String {
-    format!("longer than {ROW_BYTES_MAX} bytes; is it a file of rows?")
+    format!("longer than {ROW_BYTES_MAX} bytes; check the file format")
 }
 
 /// The next byte that is neither white space nor a comma, without taking it.
@@ -147,7 +147,7 @@ fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Foun
         Some(b']') if in_array => {
             input.take(1)?;
             let behind = next_visible(input)?;
-            let reason = || "something stands behind the array of rows".to_owned();
+            let reason = || "unexpected data after the array of rows".to_owned();
             Ok(behind.map(|_| (input.line(), Err(reason()))))
         }
         Some(_) => {

@@ -206,7 +206,7 @@ fn bad_input_import_says_what_is_wrong() {
             "a.csv",
             b"key,value\na, \"Berlin\"\n",
             &[],
-            "2: a space stands before a quote",
+            "2: a space precedes a quote",
         ),
         (
             "a.json",
@@ -214,7 +214,7 @@ fn bad_input_import_says_what_is_wrong() {
             &[],
             "1: the array of rows is not closed",
         ),
-        ("a.json", b"[] {}", &[], "1: something stands behind"),
+        ("a.json", b"[] {}", &[], "1: unexpected data after"),
         ("a.json", b"{\"key\":\"a\"\n", &[], "1: not a JSON object"),
         ("a.json", b"key", &[], "1: not a JSON object"),
         (
@@ -227,13 +227,13 @@ fn bad_input_import_says_what_is_wrong() {
             "a.csv",
             b"key,value\ngreeting,Hello, world\n",
             &[],
-            "2: it has 3 columns, and the first row 2",
+            "2: it has 3 columns, but the first row has 2",
         ),
         (
             "a.csv",
             b"key,value\na,\"one\nb,\"two\"\nc,3\n",
             &[],
-            "2: text stands behind a closing quote",
+            "2: unexpected text after a closing quote",
         ),
         (
             "a.csv",
@@ -257,7 +257,7 @@ fn bad_input_import_says_what_is_wrong() {
             "a.csv",
             b"key,value,ttl\na,1,soon\n",
             &[],
-            "2: the time to live is not a number",
+            "2: the TTL is not a whole number",
         ),
     ] {
         let rows = imported(name, content, args).unwrap();
@@ -271,7 +271,7 @@ fn bad_input_import_says_what_is_wrong() {
             "a.csv",
             b"key,value\na,\x81\n",
             &["--encoding", "shift_jis"],
-            "not text in Shift_JIS",
+            "not valid Shift_JIS text",
         ),
         ("a.tsv", b"a\t1", &["--separator", ","], "--rows csv"),
     ] {
