@@ -74,9 +74,9 @@ Section: database
 Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
 Depends: $needs
-Description: distributed key-value store that speaks TiKV's protocol
- A replicated, strongly consistent key-value store in one program. The official
- clients of TiKV work with it, and no second server is needed.
+Description: TiKV-compatible distributed key-value store
+ A replicated, strongly consistent key-value store in a single binary. It works
+ with the official TiKV clients and needs no separate placement driver.
 END
 folder=${PACKAGE_DIR:-$CARGO_TARGET_DIR}
 mkdir -p "$folder"
