@@ -110,8 +110,7 @@ pub struct StoreOptions {
     /// How long a snapshot that was made is sent to followers, and one that was received
     /// waits to be installed.
     pub snapshot_keep_time: Duration,
-    /// Bytes of keys and values a second with which snapshots are made, one after the other, while
-    /// no install and no clear waits for that; 0: no limit.
+    /// Bytes of keys and values per second that are read for all snapshots together; 0: no limit.
     pub snapshot_bytes_per_second: u64,
     /// How often snapshot files that nobody wants are removed.
     pub snapshot_gc_interval: Duration,

@@ -1,6 +1,6 @@
 //! Jobs from shards to the two background workers, and the answers.
 //!
-//! The region worker makes and installs snapshots and clears the data of regions, one job after the other.
+//! The region worker generates and installs snapshots and clears the data of regions.
 //! The log gc worker deletes compacted entries. Both are stepped ([`RegionWorker`](crate::RegionWorker),
 //! [`LogGcWorker`](crate::LogGcWorker)): the runtime gives each a thread, the simulator steps them with
 //! delays.

@@ -3,15 +3,15 @@
 //! The log has a line when a snapshot is begun and one when it is done, whether it is made or installed. Its
 //! time is added to the metrics. An install that waits and tries again is logged once for each reason.
 //!
-//! A snapshot is made at no more than `snapshot_bytes_per_second` ([`SnapshotPace`]), because at full speed it would
-//! take a processor and much of the disk's bandwidth from writes. While a job of another kind waits behind
-//! it, such as an install, it runs at full speed, and these bytes do not count towards the limit.
+//! Snapshots are generated at no more than `snapshot_bytes_per_second` ([`SnapshotPace`]), because at full speed they
+//! would take a processor and much of the disk's bandwidth from writes. Other jobs run in the pauses.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use slog::{Logger, info, warn};
-use strata_storage::snapshot::{SnapshotEngine, total_bytes};
+use strata_storage::snapshot::{SnapshotEngine, SnapshotError, total_bytes};
 
 use super::clock;
 use super::inbox::Inbox;
@@ -19,7 +19,7 @@ use super::threads::{answer_job, stop_process};
 use crate::message::job::{JobDone, RegionJob};
 use crate::metrics::StoreMetrics;
 use crate::snapshot_transfer::RateLimit;
-use crate::worker::region::{CurrentJob, RegionWorker};
+use crate::worker::region::{RegionWorker, RunningJob};
 
 /// Most bytes of keys and values that the region worker reads in one step.
 const BUDGET_BYTES_MOST: u64 = 1 << 20;
@@ -78,29 +78,31 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
     let mut record = Record {
         metrics,
         logger,
-        under_way: None,
-        told: None,
+        started: BTreeMap::new(),
+        counted_until: [Duration::ZERO; 2],
+        logged_wait: None,
     };
     loop {
-        let wait = match worker.has_work(clock::monotonic()) {
-            true if worker.only_generates() => pace.wait(clock::monotonic()),
-            true => Duration::ZERO,
-            false => WORKER_WAIT,
+        let now = clock::monotonic();
+        let wait = if worker.has_unpaced_work(now) {
+            Duration::ZERO
+        } else if worker.has_work(now) {
+            pace.wait(now).min(WORKER_WAIT)
+        } else {
+            WORKER_WAIT
         };
         match jobs.recv_timeout(wait) {
             Ok(job) => worker.push(job),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        if worker.only_generates() && !pace.wait(clock::monotonic()).is_zero() {
-            continue;
-        }
-        match worker.step(clock::monotonic(), pace.budget_bytes) {
+        // Jobs that have arrived during a flush share the next one.
+        jobs.try_iter().for_each(|job| worker.push(job));
+        let now = clock::monotonic();
+        let budget_bytes = pace.budget_bytes * usize::from(pace.wait(now).is_zero());
+        match worker.step(now, budget_bytes) {
             Ok(done) => {
-                let read = worker.take_read_bytes();
-                if worker.only_generates() {
-                    pace.on_read(clock::monotonic(), read);
-                }
+                pace.on_read(clock::monotonic(), worker.take_read_bytes());
                 record.note(clock::monotonic(), &worker, done.as_ref());
                 done.into_iter().for_each(|done| answer_job(inboxes, done));
             }
@@ -109,84 +111,80 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
     }
 }
 
-/// Log lines and metrics of the current job.
+/// Log lines and metrics of the running jobs.
 struct Record<'a> {
     metrics: &'a StoreMetrics,
     logger: &'a Logger,
-    /// The job, and when it began.
-    under_way: Option<(CurrentJob, Duration)>,
+    /// When each job started, until its response.
+    started: BTreeMap<RunningJob, Duration>,
+    /// Until when the metrics include the time of generating, and of installing.
+    counted_until: [Duration; 2],
     /// The last reason for waiting that was logged.
-    told: Option<String>,
+    logged_wait: Option<(u64, SnapshotError)>,
 }
 
 impl Record<'_> {
-    /// Logs what the last step of the worker has begun, ended or delayed.
+    /// Logs what the last step of the worker has started, ended or delayed.
     fn note<E: SnapshotEngine>(
         &mut self,
         now: Duration,
         worker: &RegionWorker<E>,
         done: Option<&JobDone>,
     ) {
-        self.note_wait(worker);
-        if let Some(JobDone::Generated {
-            region_id,
-            result: Err(error),
-        }) = done
-        {
-            // A job that fails at its first step is never the current one.
-            warn!(self.logger, "failed to generate a snapshot, will retry on the next request";
-                "region" => region_id, "reason" => %error);
+        if worker.waits_because() != self.logged_wait.as_ref() {
+            self.logged_wait = worker.waits_because().cloned();
+            if let Some((region_id, error)) = &self.logged_wait {
+                warn!(self.logger, "cannot install a snapshot; retrying";
+                    "region" => region_id, "reason" => %error);
+            }
         }
-        let current = worker.current();
-        if current == self.under_way.map(|(job, _)| job) {
-            return;
-        }
-        if let Some((job, began)) = self.under_way.take() {
-            self.ended(job, now.saturating_sub(began), done);
-        }
-        if let Some(job) = current {
-            info!(self.logger, "{}", begun(job); "region" => job.region_id);
-            self.under_way = Some((job, now));
-        }
-    }
-
-    fn ended(&self, job: CurrentJob, took: Duration, done: Option<&JobDone>) {
-        let spent = match job.install {
-            true => &self.metrics.snapshot_install_ms,
-            false => &self.metrics.snapshot_generate_ms,
-        };
-        spent.add(u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
-        let seconds = format!("{:.1}", took.as_secs_f64());
         match done {
-            Some(JobDone::Generated {
-                result: Ok(meta), ..
-            }) => info!(self.logger, "generated a snapshot"; "region" => job.region_id,
-                "bytes" => total_bytes(meta), "seconds" => seconds),
-            Some(JobDone::Installed { .. }) => {
-                info!(self.logger, "installed a snapshot"; "region" => job.region_id,
-                    "seconds" => seconds);
+            Some(JobDone::Generated { region_id, result }) => {
+                let seconds = self.end(now, *region_id, false);
+                match result {
+                    Ok(meta) => info!(self.logger, "generated a snapshot"; "region" => region_id,
+                        "bytes" => total_bytes(meta), "seconds" => seconds),
+                    Err(error) => {
+                        warn!(self.logger, "cannot generate a snapshot; a later request retries";
+                        "region" => region_id, "reason" => %error)
+                    }
+                }
+            }
+            Some(JobDone::Installed { region_id, .. }) => {
+                let seconds = self.end(now, *region_id, true);
+                info!(self.logger, "installed a snapshot"; "region" => region_id, "seconds" => seconds);
             }
             _ => {}
         }
+        for job in worker.running() {
+            self.started.entry(job).or_insert_with(|| {
+                let verb = if job.install {
+                    "installing"
+                } else {
+                    "generating"
+                };
+                info!(self.logger, "{} a snapshot", verb; "region" => job.region_id);
+                now
+            });
+        }
     }
 
-    fn note_wait<E: SnapshotEngine>(&mut self, worker: &RegionWorker<E>) {
-        let reason = worker.waits_because().map(ToString::to_string);
-        if reason == self.told {
-            return;
-        }
-        if let (Some(reason), Some(job)) = (&reason, worker.current()) {
-            warn!(self.logger, "snapshot installation is delayed, will retry";
-                "region" => job.region_id, "reason" => reason);
-        }
-        self.told = reason;
-    }
-}
-
-fn begun(job: CurrentJob) -> &'static str {
-    match job.install {
-        true => "installing a snapshot",
-        false => "generating a snapshot",
+    /// Returns the duration of a job in seconds. The metrics count the time of concurrent jobs once.
+    fn end(&mut self, now: Duration, region_id: u64, install: bool) -> String {
+        let of_kind = self
+            .started
+            .iter()
+            .filter(|(job, _)| job.install == install);
+        let busy_since = of_kind.map(|(_, at)| *at).min().unwrap_or(now);
+        let counted = std::mem::replace(&mut self.counted_until[usize::from(install)], now);
+        let spent = match install {
+            true => &self.metrics.snapshot_install_ms,
+            false => &self.metrics.snapshot_generate_ms,
+        };
+        spent.add(now.saturating_sub(busy_since.max(counted)).as_millis() as u64);
+        let started = self.started.remove(&RunningJob { region_id, install });
+        let took = now.saturating_sub(started.unwrap_or(now));
+        format!("{:.1}", took.as_secs_f64())
     }
 }
 
@@ -328,14 +326,12 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_for_which_another_job_waits_is_made_at_once() {
+    fn clear_neither_waits_for_a_snapshot_nor_lifts_its_rate_limit() {
         let running = run(REGION_BYTES / 256);
         running.make();
         assert_eq!(running.answered(1, A_WHILE), 0);
         running.clear();
-        assert_eq!(running.answered(2, PATIENCE), 2);
-        // The rate holds again for the next one.
-        running.make();
+        assert_eq!(running.answered(1, PATIENCE), 1, "the clear alone");
         assert_eq!(running.answered(1, A_WHILE), 0);
         running.stop();
     }

@@ -270,10 +270,10 @@ pub enum Installed {
     Done,
 }
 
-/// Next step of an install.
+/// Next step of an install. Files and tables are numbered across all snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    Verify(u32),
+    Verify(usize),
     Clear,
     Ingest(usize),
     Normal,
@@ -282,10 +282,14 @@ enum Phase {
 
 /// Steps 3 to 6 of an install, one piece of work at a time. Runs in the one worker that
 /// also runs clears, so that the two never cross.
+///
+/// Snapshots that are installed together share the syncs of steps 4 and 6. Without a
+/// write-ahead log, each of these flushes the memtables of all regions.
 pub struct Installer<E: SnapshotEngine> {
     kv: E,
-    snapshot: SnapshotRef<E::Files>,
+    snapshots: Vec<SnapshotRef<E::Files>>,
     phase: Phase,
+    region_id: u64,
 }
 
 impl<E: SnapshotEngine> Installer<E> {
@@ -294,9 +298,20 @@ impl<E: SnapshotEngine> Installer<E> {
     pub fn new(kv: E, snapshot: SnapshotRef<E::Files>) -> Self {
         Self {
             kv,
-            snapshot,
+            region_id: snapshot.region().id,
+            snapshots: vec![snapshot],
             phase: Phase::Verify(0),
         }
+    }
+
+    /// Adds the snapshot of another region in Applying.
+    ///
+    /// # Panics
+    /// After the first step.
+    pub fn add(&mut self, snapshot: SnapshotRef<E::Files>) {
+        let region_id = snapshot.region().id;
+        assert_eq!(self.phase, Phase::Verify(0), "region {region_id} is late");
+        self.snapshots.push(snapshot);
     }
 
     /// Does a piece of the work: one file, or one batch. `others` are the regions of all
@@ -309,30 +324,52 @@ impl<E: SnapshotEngine> Installer<E> {
         &mut self,
         others: impl IntoIterator<Item = &'a Region>,
     ) -> Result<Installed, SnapshotError> {
-        let region = self.snapshot.region();
+        let regions = self.snapshots.iter().map(SnapshotRef::region);
         self.phase = match self.phase {
-            Phase::Verify(file) if (file as usize) < self.snapshot.meta().files.len() => {
-                self.snapshot.verify_changed_file(file)?;
-                Phase::Verify(file + 1)
+            Phase::Verify(number) => {
+                let mut files = self.snapshots.iter().flat_map(|snapshot| {
+                    (0..snapshot.meta().files.len() as u32).map(move |file| (snapshot, file))
+                });
+                match files.nth(number) {
+                    Some((snapshot, file)) => {
+                        self.region_id = snapshot.region().id;
+                        snapshot.verify_changed_file(file)?;
+                        Phase::Verify(number + 1)
+                    }
+                    None => Phase::Clear,
+                }
             }
-            Phase::Verify(_) => Phase::Clear,
             Phase::Clear => {
-                check_overlap(region, others)?;
+                let others = Vec::from_iter(others);
+                let mut batch = WriteBatch::new();
+                for region in regions.clone() {
+                    self.region_id = region.id;
+                    check_overlap(region, others.iter().copied())?;
+                    check_overlap(region, regions.clone())?;
+                    batch.append(clear_region(region, []));
+                }
                 // Synced: deletions left in memtables would hide the ingested keys.
-                self.kv
-                    .write(&clear_region(region, []), Durability::Synced)?;
+                self.kv.write(&batch, Durability::Synced)?;
                 Phase::Ingest(0)
             }
-            Phase::Ingest(file) => match self.snapshot.tables().get(file) {
-                Some((content, name)) => {
-                    self.kv
-                        .ingest_table(self.snapshot.files(), name, content.cf())?;
-                    Phase::Ingest(file + 1)
+            Phase::Ingest(number) => {
+                let mut tables = self.snapshots.iter().flat_map(|snapshot| {
+                    (0..snapshot.tables().len()).map(move |table| (snapshot, table))
+                });
+                match tables.nth(number) {
+                    Some((snapshot, table)) => {
+                        self.region_id = snapshot.region().id;
+                        let (content, name) = &snapshot.tables()[table];
+                        self.kv.ingest_table(snapshot.files(), name, content.cf())?;
+                        Phase::Ingest(number + 1)
+                    }
+                    None => Phase::Normal,
                 }
-                None => Phase::Normal,
-            },
+            }
             Phase::Normal => {
-                self.kv.write(&finish_install(region), Durability::Synced)?;
+                let mut batch = WriteBatch::new();
+                regions.for_each(|region| batch.append(finish_install(region)));
+                self.kv.write(&batch, Durability::Synced)?;
                 Phase::Done
             }
             Phase::Done => Phase::Done,
@@ -344,9 +381,15 @@ impl<E: SnapshotEngine> Installer<E> {
         })
     }
 
-    /// The snapshot that is installed.
+    /// The region that the last step has worked on.
     #[must_use]
-    pub fn snapshot(&self) -> &SnapshotRef<E::Files> {
-        &self.snapshot
+    pub fn region_id(&self) -> u64 {
+        self.region_id
+    }
+
+    /// The snapshots that are installed.
+    #[must_use]
+    pub fn snapshots(&self) -> &[SnapshotRef<E::Files>] {
+        &self.snapshots
     }
 }

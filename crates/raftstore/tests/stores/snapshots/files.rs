@@ -413,7 +413,7 @@ fn a_worker_tells_what_it_read_for_snapshots() {
     // That of snapshots which the cluster has made so far.
     worker.take_read_bytes();
     worker.push(RegionJob::Generate { region_id: region });
-    assert!(worker.only_generates());
+    assert!(!worker.has_unpaced_work(now));
     let mut told = Vec::new();
     while worker.has_work(now) {
         worker.step(now, 16).unwrap();
@@ -443,7 +443,7 @@ fn a_worker_tells_what_it_read_for_snapshots() {
         ..Region::default()
     };
     worker.push(RegionJob::Clear { region: cleared });
-    assert!(!worker.only_generates(), "a clear waits");
+    assert!(worker.has_unpaced_work(now), "a clear waits");
     worker.step(now, 16).unwrap();
     assert_eq!(worker.take_read_bytes(), 0, "there is no such region");
 }

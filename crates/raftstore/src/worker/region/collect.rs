@@ -1,0 +1,116 @@
+//! Removes snapshot files that are no longer needed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strata_proto::raft_serverpb::PeerState;
+use strata_storage::snapshot::{Origin, SnapshotEngine, SnapshotInfo, SnapshotKey};
+use strata_storage::{Error, ReadView, read_apply_state, read_region_state};
+
+use super::{Shared, WorkerFault, fault};
+use crate::options::StoreOptions;
+
+pub(super) struct Collector {
+    keep_time: Duration,
+    gc_interval: Duration,
+    next_gc: Option<Duration>,
+    /// When each snapshot was first seen here.
+    seen: BTreeMap<SnapshotKey, Duration>,
+}
+
+impl Collector {
+    pub(super) fn new(options: &StoreOptions) -> Self {
+        Collector {
+            keep_time: options.snapshot_keep_time,
+            gc_interval: options.snapshot_gc_interval,
+            next_gc: None,
+            seen: BTreeMap::new(),
+        }
+    }
+
+    /// Removes snapshot files that are no longer needed. A snapshot that was made here goes once it is older
+    /// than twice the time for which a leader sends it, or once a newer one was made. A received one goes
+    /// once its region has applied as much, or once it is old and not being installed.
+    pub(super) fn step<E: SnapshotEngine>(
+        &mut self,
+        now: Duration,
+        shared: &Shared<E>,
+    ) -> Result<(), WorkerFault> {
+        let due = *self.next_gc.get_or_insert(now + self.gc_interval);
+        if now < due {
+            return Ok(());
+        }
+        self.next_gc = Some(now + self.gc_interval);
+        let listed = shared.snapshots.list();
+        self.seen
+            .retain(|key, _| listed.iter().any(|info| info.key == *key));
+        for info in &listed {
+            self.seen.entry(info.key).or_insert(now);
+        }
+        // A sender may still be about to open one of the older snapshots of a region.
+        let newest = |info: &SnapshotInfo| {
+            let later = |other: &SnapshotInfo| {
+                (other.key.origin, other.key.region_id) == (info.key.origin, info.key.region_id)
+                    && other.key.index > info.key.index
+            };
+            !listed.iter().any(later)
+        };
+        let mut failed = None;
+        // One moment for all records of a region: while an install begins they change
+        // together.
+        let view = shared.kv.snapshot();
+        let keep = |info: &SnapshotInfo| {
+            let age = now.saturating_sub(self.seen.get(&info.key).copied().unwrap_or(now));
+            if info.key.origin == Origin::Generated {
+                let kept = if newest(info) {
+                    self.keep_time
+                } else {
+                    self.gc_interval
+                };
+                return age < kept * 2;
+            }
+            match use_of(&view, &info.key) {
+                Ok(Use::Installed) => true,
+                Ok(Use::Possible) => age < self.keep_time,
+                Ok(Use::Superseded) => false,
+                Err(error) => {
+                    failed = Some((info.key.region_id, error));
+                    true
+                }
+            }
+        };
+        // What cannot be removed now is tried again, and removed by the next start.
+        let _ = shared.snapshots.retain(keep);
+        match failed {
+            Some((region_id, error)) if error.is_fatal() => {
+                Err(fault(region_id, "collecting snapshots", error))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// What a region can still do with a snapshot that was received for it.
+enum Use {
+    /// It is in Applying with this snapshot (rule `install-repeated`: its files stay).
+    Installed,
+    /// It may yet be told to install it.
+    Possible,
+    /// It has applied as much: raft takes it no more.
+    Superseded,
+}
+
+fn use_of(view: &impl ReadView, key: &SnapshotKey) -> Result<Use, Error> {
+    let Some(state) = read_region_state(view, key.region_id)? else {
+        return Ok(Use::Possible);
+    };
+    let apply = read_apply_state(view, key.region_id)?.unwrap_or_default();
+    let same = (apply.applied_index, apply.applied_term) == (key.index, key.term);
+    Ok(match state.state() {
+        PeerState::Applying if same => Use::Installed,
+        PeerState::Applying | PeerState::Normal if apply.applied_index >= key.index => {
+            Use::Superseded
+        }
+        _ => Use::Possible,
+    })
+}

@@ -1,0 +1,179 @@
+//! Generates snapshots, each from an engine snapshot that is taken when its job starts.
+//!
+//! Jobs start in the order of their arrival. One that is much smaller than all running jobs starts at once and
+//! takes turns with them. Jobs of similar size do not: each would finish later and retain its log for longer.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+#[cfg(feature = "planted-faults")]
+use strata_raft::planted;
+use strata_storage::Error;
+use strata_storage::snapshot::{Content, Generated, Generator, SnapshotEngine, SnapshotError};
+
+use super::{Shared, WorkerFault, fault};
+use crate::message::job::JobDone;
+
+/// Interval between progress reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// A job starts beside the running ones if each of them is more than this many times as large.
+const SIZE_RATIO: u64 = 4;
+/// Most running jobs. Each holds an engine snapshot and an open file.
+const RUNNING_MAX: usize = 4;
+
+struct Waiting {
+    region_id: u64,
+    /// Estimated in the first step after its arrival.
+    bytes: Option<u64>,
+}
+
+struct Running<E: SnapshotEngine> {
+    region_id: u64,
+    bytes: u64,
+    generator: Box<Generator<E>>,
+    reported_at: Duration,
+}
+
+pub(super) struct Generators<E: SnapshotEngine> {
+    waiting: VecDeque<Waiting>,
+    /// The first has the next turn.
+    running: VecDeque<Running<E>>,
+    /// Bytes of keys and values that were read and not yet counted by the driver.
+    pub(super) read_bytes: u64,
+}
+
+impl<E: SnapshotEngine> Generators<E> {
+    pub(super) fn new() -> Self {
+        Generators {
+            waiting: VecDeque::new(),
+            running: VecDeque::new(),
+            read_bytes: 0,
+        }
+    }
+
+    pub(super) fn push(&mut self, region_id: u64) {
+        self.waiting.push_back(Waiting {
+            region_id,
+            bytes: None,
+        });
+    }
+
+    /// Drops the job of a region, and returns whether there was one.
+    pub(super) fn cancel(&mut self, region_id: u64) -> bool {
+        let before = self.waiting.len() + self.running.len();
+        self.waiting.retain(|job| job.region_id != region_id);
+        self.running.retain(|job| job.region_id != region_id);
+        self.waiting.len() + self.running.len() < before
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = u64> {
+        self.running.iter().map(|job| job.region_id)
+    }
+
+    /// `is_blocked`: whether a region's job has to wait for an earlier one of another kind.
+    pub(super) fn has_work(&self, is_blocked: impl Fn(u64) -> bool) -> bool {
+        !self.running.is_empty() || self.waiting.iter().any(|job| !is_blocked(job.region_id))
+    }
+
+    /// Starts a job, or reads about `budget_bytes` for a running one.
+    pub(super) fn step(
+        &mut self,
+        now: Duration,
+        shared: &Shared<E>,
+        budget_bytes: usize,
+        is_blocked: impl Fn(u64) -> bool,
+    ) -> Result<Option<JobDone>, WorkerFault> {
+        for job in self.waiting.iter_mut().filter(|job| job.bytes.is_none()) {
+            job.bytes = Some(estimate(shared, job.region_id)?);
+        }
+        // Estimates miss the data in memtables.
+        let size = |job: &Running<E>| job.bytes.max(job.generator.read_bytes());
+        let smallest = self.running.iter().map(size).min();
+        let may_start = |job: &Waiting| {
+            // Without a least size, empty regions could overtake each other, and a large one, forever.
+            let bytes = job.bytes.unwrap_or_default().max(budget_bytes as u64);
+            let bytes = bytes.saturating_mul(SIZE_RATIO);
+            smallest.is_none_or(|smallest| bytes < smallest) && !is_blocked(job.region_id)
+        };
+        let next = self.waiting.iter().position(may_start);
+        let next = next.filter(|_| self.running.len() < RUNNING_MAX);
+        if let Some(job) = next.and_then(|index| self.waiting.remove(index)) {
+            return self.start(now, shared, &job);
+        }
+        let Some(mut job) = self.running.pop_front() else {
+            return Ok(None);
+        };
+        // Planted: index and data are of one engine snapshot (rule `same-snapshot`).
+        #[cfg(feature = "planted-faults")]
+        if planted!(SnapshotIndexFromMemory) {
+            job.generator.read_on_from(shared.kv.snapshot());
+        }
+        let (region_id, index) = (job.region_id, job.generator.index());
+        let read_before = job.generator.read_bytes();
+        let stepped = job.generator.step(budget_bytes);
+        self.read_bytes += job.generator.read_bytes() - read_before;
+        match stepped {
+            Ok(Generated::Working) => {
+                let is_due = now >= job.reported_at + REPORT_INTERVAL;
+                if is_due {
+                    job.reported_at = now;
+                }
+                self.running.push_back(job);
+                Ok(is_due.then_some(JobDone::Generating { region_id, index }))
+            }
+            Ok(Generated::Done(files)) => {
+                let result = Ok(Box::new(files.meta().clone()));
+                Ok(Some(JobDone::Generated { region_id, result }))
+            }
+            Err(error) => failed(region_id, error),
+        }
+    }
+
+    fn start(
+        &mut self,
+        now: Duration,
+        shared: &Shared<E>,
+        job: &Waiting,
+    ) -> Result<Option<JobDone>, WorkerFault> {
+        let region_id = job.region_id;
+        let generator = match Generator::begin(&shared.snapshots, shared.kv.snapshot(), region_id) {
+            Ok(generator) => Box::new(generator),
+            Err(error) => return failed(region_id, error),
+        };
+        let index = generator.index();
+        self.running.push_back(Running {
+            region_id,
+            bytes: job.bytes.unwrap_or_default(),
+            generator,
+            reported_at: now,
+        });
+        Ok(Some(JobDone::Generating { region_id, index }))
+    }
+}
+
+fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64, WorkerFault> {
+    let Some(entry) = shared.directory.entry(region_id) else {
+        return Ok(0);
+    };
+    let mut bytes = 0;
+    for content in Content::ALL {
+        if let Some((start, end)) = content.range(&entry.region) {
+            bytes += (shared.kv.approximate_bytes(content.cf(), &start, &end))
+                .map_err(|error| fault(region_id, "measuring a region", Error::from(error)))?;
+        }
+    }
+    Ok(bytes)
+}
+
+fn failed(region_id: u64, error: SnapshotError) -> Result<Option<JobDone>, WorkerFault> {
+    let is_fatal = match &error {
+        SnapshotError::Storage(error) => error.is_fatal(),
+        SnapshotError::SyncFailed { .. } => true,
+        _ => false,
+    };
+    if is_fatal {
+        return Err(fault(region_id, "generating a snapshot", error));
+    }
+    let result = Err(error);
+    Ok(Some(JobDone::Generated { region_id, result }))
+}

@@ -1,0 +1,232 @@
+//! The region worker: generates, installs and clears whole regions, in small steps ([`RegionWorker::step`]).
+//!
+//! Inspect   Checks whether a snapshot can still be sent, or measures a region. These jobs take one step and go
+//!           first.
+//! Write     Installs and clears run in the order of their arrival (`write`).
+//! Generate  Snapshots for other stores take turns with them, so that a large one holds up neither (`generate`).
+//! Collect   Snapshot files that are no longer needed are removed between steps (`collect`).
+//!
+//! Invariant: the jobs of one region end in order. An install or clear cancels the region's snapshot, and a
+//! later snapshot waits for it. So a new peer never gets the snapshot of an earlier one.
+
+mod collect;
+mod generate;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strata_proto::raft_serverpb::PeerState;
+use strata_storage::Error;
+use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
+
+use crate::directory::{DirectoryCell, range_version};
+use crate::message::job::{JobDone, RegionJob};
+use crate::options::StoreOptions;
+use crate::region::split::{Measured, measure};
+use collect::Collector;
+use generate::Generators;
+use write::Writer;
+
+/// The process must end: a worker cannot continue.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("region {region_id}: {job}: {error}")]
+pub struct WorkerFault {
+    /// The region.
+    pub region_id: u64,
+    /// What the worker was doing.
+    pub job: &'static str,
+    /// Why it failed.
+    pub error: SnapshotError,
+}
+
+fn fault(region_id: u64, job: &'static str, error: impl Into<SnapshotError>) -> WorkerFault {
+    WorkerFault {
+        region_id,
+        job,
+        error: error.into(),
+    }
+}
+
+/// A job that the worker has started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RunningJob {
+    /// The region.
+    pub region_id: u64,
+    /// True: a snapshot is being installed. False: one is being generated.
+    pub install: bool,
+}
+
+/// What all kinds of job work on.
+struct Shared<E: SnapshotEngine> {
+    kv: E,
+    snapshots: SnapshotManager<E::Files>,
+    directory: Arc<DirectoryCell>,
+}
+
+/// Generates, installs and clears regions.
+pub struct RegionWorker<E: SnapshotEngine> {
+    shared: Shared<E>,
+    inspections: Vec<RegionJob>,
+    writer: Writer<E>,
+    generators: Generators<E>,
+    collector: Collector,
+    /// Whether the last turn was the writer's.
+    has_written: bool,
+    /// Responses that the next steps return.
+    done: VecDeque<JobDone>,
+}
+
+impl<E: SnapshotEngine> RegionWorker<E> {
+    /// A worker without jobs.
+    pub fn new(
+        options: &StoreOptions,
+        kv: E,
+        snapshots: SnapshotManager<E::Files>,
+        directory: Arc<DirectoryCell>,
+    ) -> Self {
+        RegionWorker {
+            shared: Shared {
+                kv,
+                snapshots,
+                directory,
+            },
+            inspections: Vec::new(),
+            writer: Writer::new(),
+            generators: Generators::new(),
+            collector: Collector::new(options),
+            has_written: false,
+            done: VecDeque::new(),
+        }
+    }
+
+    /// Queues a job.
+    ///
+    /// # Panics
+    /// On a `GcLog`, which is the log gc worker's.
+    pub fn push(&mut self, job: RegionJob) {
+        let region_id = job.region_id();
+        let error = match job {
+            RegionJob::GcLog { .. } => {
+                panic!("region {region_id}: the region worker deletes no log")
+            }
+            RegionJob::CheckGenerated { .. } | RegionJob::Measure { .. } => {
+                return self.inspections.push(job);
+            }
+            RegionJob::Generate { .. } => return self.generators.push(region_id),
+            RegionJob::Clear { .. } => SnapshotError::NoSuchRegion { region_id },
+            RegionJob::Install { index, .. } => SnapshotError::NotServing {
+                region_id,
+                state: PeerState::Applying,
+                applied: index,
+            },
+        };
+        if self.generators.cancel(region_id) {
+            let result = Err(error);
+            self.done
+                .push_back(JobDone::Generated { region_id, result });
+        }
+        self.writer.queue.push_back(job);
+    }
+
+    /// True if a step at `now` would work on a job.
+    pub fn has_work(&self, now: Duration) -> bool {
+        self.has_unpaced_work(now) || self.can_generate()
+    }
+
+    /// True if a step at `now` would work on a job even without a budget.
+    pub fn has_unpaced_work(&self, now: Duration) -> bool {
+        !self.done.is_empty() || !self.inspections.is_empty() || self.writer.has_work(now)
+    }
+
+    fn can_generate(&self) -> bool {
+        self.generators.has_work(|id| self.writer.involves(id))
+    }
+
+    /// The snapshots that are being generated or installed. A clear takes a single step, so it is never listed.
+    pub fn running(&self) -> impl Iterator<Item = RunningJob> {
+        let job = |install| move |region_id| RunningJob { region_id, install };
+        let generating = self.generators.running().map(job(false));
+        generating.chain(self.writer.running().map(job(true)))
+    }
+
+    /// Bytes of keys and values read for snapshots since the last call.
+    pub fn take_read_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.generators.read_bytes)
+    }
+
+    /// The region whose install is being retried, and why.
+    pub fn waits_because(&self) -> Option<&(u64, SnapshotError)> {
+        self.writer.waits_because.as_ref()
+    }
+
+    /// Does one step: reads about `budget_bytes` for a snapshot, handles one file or batch of an install, or
+    /// does an inspection or a clear. With a budget of 0 no snapshot is generated. Returns the response of a job
+    /// that has ended or progressed.
+    ///
+    /// # Errors
+    /// The process must end.
+    pub fn step(
+        &mut self,
+        now: Duration,
+        budget_bytes: usize,
+    ) -> Result<Option<JobDone>, WorkerFault> {
+        self.collector.step(now, &self.shared)?;
+        if let Some(done) = self.done.pop_front() {
+            return Ok(Some(done));
+        }
+        if let Some(job) = self.inspections.pop() {
+            return self.inspect(job).map(Some);
+        }
+        let can_generate = budget_bytes > 0 && self.can_generate();
+        self.has_written = self.writer.has_work(now) && !(can_generate && self.has_written);
+        if self.has_written {
+            self.done.extend(self.writer.step(now, &self.shared)?);
+            return Ok(self.done.pop_front());
+        }
+        if can_generate {
+            let is_blocked = |id| self.writer.involves(id);
+            return self
+                .generators
+                .step(now, &self.shared, budget_bytes, is_blocked);
+        }
+        #[cfg(feature = "planted-faults")]
+        self.writer.clear_late(&self.shared)?;
+        Ok(None)
+    }
+
+    fn inspect(&self, job: RegionJob) -> Result<JobDone, WorkerFault> {
+        match job {
+            RegionJob::CheckGenerated { region_id, meta } => Ok(JobDone::GeneratedChecked {
+                region_id,
+                id: meta.id,
+                here: self.shared.snapshots.find_generated(&meta).is_some(),
+            }),
+            RegionJob::Measure {
+                region_id,
+                bytes_max,
+            } => self.measure(region_id, bytes_max),
+            other => unreachable!("{other:?} is not an inspection"),
+        }
+    }
+
+    fn measure(&self, region_id: u64, bytes_max: u64) -> Result<JobDone, WorkerFault> {
+        let entry = self.shared.directory.entry(region_id);
+        let region = entry.map(|entry| entry.region.clone()).unwrap_or_default();
+        let found = match region.id {
+            0 => Measured::default(),
+            _ => measure(&self.shared.kv, &region, bytes_max)
+                .map_err(|error| fault(region_id, "measuring a region", Error::from(error)))?,
+        };
+        Ok(JobDone::Measured {
+            region_id,
+            version: range_version(&region),
+            bytes: found.bytes,
+            cuts: found.cuts,
+            gave_up: found.gave_up,
+        })
+    }
+}

@@ -1,0 +1,206 @@
+//! Installs snapshots and clears the data of destroyed peers, strictly in the order of arrival. So a clear
+//! never overlaps an install (rule `clears-in-turn`). Consecutive jobs of one kind share their syncs.
+//!
+//! Install   Verifies the files, unless they are unchanged since this process has read them back. Then it
+//!           clears the range, ingests the tables, and syncs the state Normal.
+//! Clear     Deletes the data of a destroyed peer, without the ranges that live regions cover when the job
+//!           runs. The apply state is deleted last, synced: a start that finds it knows that the destroy was
+//!           interrupted.
+//!
+//! A full disk or a failed file operation during an install is retried after a pause. A damaged or missing file
+//! and a failed write end the process, because the region's old data are gone by then.
+//!
+//! Invariant: from the beginning of its install, a region counts as live for every later clear, even before
+//! the directory shows it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use strata_proto::metapb::Region;
+#[cfg(feature = "planted-faults")]
+use strata_raft::planted;
+use strata_storage::snapshot::{
+    Installed, Installer, SnapshotEngine, SnapshotError, clear_region, total_bytes,
+};
+use strata_storage::{Cf, Durability, Error, WriteBatch, keys};
+
+use super::{Shared, WorkerFault, fault};
+use crate::message::job::{JobDone, RegionJob};
+
+/// Pause before an install is retried.
+const RETRY_WAIT: Duration = Duration::from_secs(1);
+/// Most jobs that share their syncs.
+const GROUP_MAX: usize = 32;
+/// Most bytes of snapshots that are installed together, unless there is only one. All wait for the slowest.
+const GROUP_BYTES_MAX: u64 = 64 << 20;
+
+pub(super) struct Writer<E: SnapshotEngine> {
+    /// Installs and clears.
+    pub(super) queue: VecDeque<RegionJob>,
+    installer: Option<Installer<E>>,
+    /// Installed regions that the directory may not show yet.
+    installed: BTreeMap<u64, Region>,
+    /// Clears that are reported and still to be done: a planted fault.
+    #[cfg(feature = "planted-faults")]
+    late_clears: VecDeque<Region>,
+    not_before: Duration,
+    /// Failure of the last step of an install, with its region, until a step succeeds.
+    pub(super) waits_because: Option<(u64, SnapshotError)>,
+}
+
+impl<E: SnapshotEngine> Writer<E> {
+    pub(super) fn new() -> Self {
+        Writer {
+            queue: VecDeque::new(),
+            installer: None,
+            installed: BTreeMap::new(),
+            #[cfg(feature = "planted-faults")]
+            late_clears: VecDeque::new(),
+            not_before: Duration::ZERO,
+            waits_because: None,
+        }
+    }
+
+    pub(super) fn has_work(&self, now: Duration) -> bool {
+        (self.installer.is_some() || !self.queue.is_empty()) && self.not_before <= now
+    }
+
+    /// The regions whose snapshots are being installed.
+    pub(super) fn running(&self) -> impl Iterator<Item = u64> {
+        let snapshots = self.installer.iter().flat_map(Installer::snapshots);
+        snapshots.map(|snapshot| snapshot.region().id)
+    }
+
+    /// Whether a job of the region is queued or running.
+    pub(super) fn involves(&self, region_id: u64) -> bool {
+        let queued = self.queue.iter().map(RegionJob::region_id);
+        queued.chain(self.running()).any(|id| id == region_id)
+    }
+
+    /// Handles one file or batch of an install, or starts the next jobs. Returns those that have ended.
+    pub(super) fn step(
+        &mut self,
+        now: Duration,
+        shared: &Shared<E>,
+    ) -> Result<Vec<JobDone>, WorkerFault> {
+        if let Some(installer) = self.installer.take() {
+            return self.install(now, shared, installer);
+        }
+        let mut regions = Vec::new();
+        while regions.len() < GROUP_MAX
+            && let Some(RegionJob::Clear { region }) = self.queue.front()
+        {
+            regions.push(region.clone());
+            self.queue.pop_front();
+        }
+        if regions.is_empty() {
+            return self.start_installs(shared).map(|()| Vec::new());
+        }
+        let cleared = |region: &Region| JobDone::Cleared {
+            region_id: region.id,
+        };
+        let done = regions.iter().map(cleared).collect();
+        // Planted: a clear runs in its turn and is answered afterwards (rule `clears-in-turn`).
+        #[cfg(feature = "planted-faults")]
+        if planted!(LateClear) {
+            self.late_clears.extend(regions);
+            return Ok(done);
+        }
+        self.clear(shared, &regions).map(|()| done)
+    }
+
+    /// The planted fault of a clear that runs when the worker is idle.
+    #[cfg(feature = "planted-faults")]
+    pub(super) fn clear_late(&mut self, shared: &Shared<E>) -> Result<(), WorkerFault> {
+        match self.late_clears.pop_front() {
+            Some(region) => self.clear(shared, &[region]),
+            None => Ok(()),
+        }
+    }
+
+    fn start_installs(&mut self, shared: &Shared<E>) -> Result<(), WorkerFault> {
+        let mut bytes = 0;
+        while let Some(&RegionJob::Install {
+            region_id,
+            index,
+            term,
+        }) = self.queue.front()
+            && self.running().count() < GROUP_MAX
+            && self.running().all(|id| id != region_id)
+        {
+            let files = (shared.snapshots.find_received(region_id, index, term))
+                .map_err(|error| fault(region_id, "installing a snapshot", error))?;
+            bytes += total_bytes(files.meta());
+            if self.installer.is_some() && bytes > GROUP_BYTES_MAX {
+                break;
+            }
+            self.queue.pop_front();
+            self.installed.insert(region_id, files.region().clone());
+            match &mut self.installer {
+                Some(installer) => installer.add(files),
+                None => self.installer = Some(Installer::new(shared.kv.clone(), files)),
+            }
+        }
+        Ok(())
+    }
+
+    fn install(
+        &mut self,
+        now: Duration,
+        shared: &Shared<E>,
+        mut installer: Installer<E>,
+    ) -> Result<Vec<JobDone>, WorkerFault> {
+        let stepped = installer.step(&self.live_regions(shared));
+        let region_id = installer.region_id();
+        self.waits_because = None;
+        match stepped {
+            Ok(Installed::Done) => {
+                let snapshots = installer.snapshots().iter();
+                let done = snapshots.map(|snapshot| JobDone::Installed {
+                    region_id: snapshot.region().id,
+                    index: snapshot.meta().index,
+                });
+                return Ok(done.collect());
+            }
+            Ok(Installed::Working) => {}
+            Err(error @ (SnapshotError::DiskFull { .. } | SnapshotError::File { .. })) => {
+                // It can wait: the files are kept, and the region's state is Applying.
+                self.waits_because = Some((region_id, error));
+                self.not_before = now + RETRY_WAIT;
+            }
+            Err(error) => return Err(fault(region_id, "installing a snapshot", error)),
+        }
+        self.installer = Some(installer);
+        Ok(Vec::new())
+    }
+
+    fn clear(&mut self, shared: &Shared<E>, regions: &[Region]) -> Result<(), WorkerFault> {
+        let failed = |region_id, error| fault(region_id, "clearing a region", Error::from(error));
+        let (mut last, mut last_id) = (WriteBatch::new(), 0);
+        for region in regions {
+            self.installed.remove(&region.id);
+            let data = clear_region(region, &self.live_regions(shared));
+            (shared.kv.write(&data, Durability::Unsynced))
+                .map_err(|error| failed(region.id, error))?;
+            last.delete(Cf::Raft, keys::apply_state(region.id));
+            last_id = region.id;
+        }
+        (shared.kv.write(&last, Durability::Synced)).map_err(|error| failed(last_id, error))
+    }
+
+    /// The regions whose data must stay. Installs and clears ignore their own region in it.
+    fn live_regions(&mut self, shared: &Shared<E>) -> Vec<Region> {
+        let directory = shared.directory.load();
+        self.installed.retain(|region_id, region| {
+            // Once the directory shows the region, it replaces this entry.
+            let shown = directory.get(*region_id);
+            let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
+            shown.is_none_or(|entry| {
+                let (shown, own) = (epoch(&entry.region), epoch(region));
+                shown.version < own.version || shown.conf_ver < own.conf_ver
+            })
+        });
+        let shown = directory.iter().map(|entry| (*entry.region).clone());
+        shown.chain(self.installed.values().cloned()).collect()
+    }
+}
