@@ -116,6 +116,8 @@ faults! {
     RemovedBeforeAdded = "removal before addition",
     /// A leader changes its peers although the request was planned for another epoch.
     StepWithoutEpochCheck = "step without its epoch check",
+    /// The scheduler gives out timestamps without confirming that it still leads.
+    TimestampWithoutLease = "timestamp without a lease",
 }
 
 thread_local! {

@@ -57,9 +57,7 @@ pub use metrics::{Counter, StoreMetrics};
 pub use options::StoreOptions;
 pub use peer::Peer;
 pub use region::change_peers::is_joint;
-pub use region::split::{
-    BusyRegion, BusyRegions, MAX_SPLIT_KEYS, NewPeer, SplitCause, SplitProposal, split_ids,
-};
+pub use region::split::{MAX_SPLIT_KEYS, NewPeer, SplitCause, SplitProposal, split_ids};
 pub use request::gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadTask};
 pub use request::serve::{ReadFault, Served, serve};

@@ -4,12 +4,13 @@
 //!              log order: runs of ids, the timestamp mark, stores, regions whose range or peers changed.
 //! In memory    The leader of region 1 keeps the reports of stores and decides which changes are
 //!              replicated, [`Lead`], and gives out timestamps, [`TimestampOracle`]. A new leader starts
-//!              both anew.
-//! Look-ups     [`Directory`] finds regions by key or id; [`Lead::leader`] returns the leader for a client,
+//!              both from scratch.
+//! Lookups      [`Directory`] finds regions by key or id; [`Lead::leader`] returns the leader for a client,
 //!              or none if the client has to wait.
 //! Stores       `stores` keeps the store list: joins, drains, silence and removal.
 //! Schedule     In `schedule`, policies turn a view of the cluster into operators, whose steps reach each
 //!              store's [`Agent`] in the responses to its reports.
+//! Split        Each store decides when to split the regions that it leads ([`AutoSplits`]), and how ([`Split`]).
 //!
 //! Invariants
 //! * The directory begins as the bootstrap layout, so that it covers the key space before
@@ -30,6 +31,7 @@ mod oracle;
 mod records;
 mod reports;
 mod schedule;
+mod split;
 mod stores;
 
 pub use agent::{Action, Agent};
@@ -42,10 +44,11 @@ pub use lead::{Lead, ReportOutcome, Update, UpdateOutcome};
 pub use level::{decisions, is_left_out, level_of, record_of, set_level};
 pub use lookup::choose_leader;
 pub use machine::SchedulerMachine;
-pub use oracle::{Grant, OracleError, TimestampOracle};
+pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState};
 pub use reports::{Reports, StoreReport};
 pub use schedule::{MoveProgress, Settings, spread_leaders};
+pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
 pub use stores::{
     ChangeRefused, LEFT_OUT_MAX, LeaveOutRefused, PLACEMENT_LABELS, check_labels, find_record,
 };

@@ -4,23 +4,30 @@
 //! region 1 gives out only timestamps below a replicated mark. A new leader starts at that mark, above all
 //! earlier timestamps.
 //!
-//! Lead      [`TimestampOracle::lead`] with the mark read from the system region.
-//! Grant     [`TimestampOracle::grant`] returns a timestamp, or the mark to replicate first. After that,
-//!           call [`TimestampOracle::reserved`] and `grant` again.
-//! Step down No timestamps are given out any more.
+//! The leader has one [`TimestampOracle`] for each term. Requests that have arrived together form a
+//! [`TimestampRound`], which tells the driver what to read from and write to region 1.
 //!
 //! Invariants
 //! * Every timestamp given out is greater than all before it, also those of former leaders.
 //! * All timestamps of one batch share a physical part, which lies below the mark.
+//! * A timestamp is given out only after a linearizable read of region 1 that began after its request arrived.
+//!   So no later leader can have given out a timestamp before that request.
+//! * That read, and the write of a mark, count only in the oracle's term. A store that has lost and regained
+//!   leadership can use region 1 as before, but another leader gave out timestamps in between.
+
+use strata_proto::pdpb::Timestamp;
+use strata_raft::planted;
+use strata_raftstore::{Answer, RequestBody};
+
+use crate::command::{read_response, reserve_timestamps};
 
 /// Bits of the logical part.
 const LOGICAL_BITS: u32 = 18;
 /// Logical parts of one millisecond.
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
 
-/// Result of [`TimestampOracle::grant`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Grant {
+enum Grant {
     /// The last timestamp of the batch; the batch is `logical - count + 1 ..= logical`.
     Timestamp {
         /// Milliseconds since 1970.
@@ -28,7 +35,7 @@ pub enum Grant {
         /// The logical part of the last timestamp.
         logical: u64,
     },
-    /// Replicate this mark, call [`TimestampOracle::reserved`], and try again.
+    /// This mark must be replicated first.
     Reserve {
         /// Milliseconds since 1970.
         until_ms: u64,
@@ -46,11 +53,78 @@ pub enum OracleError {
     BadCount(u32),
 }
 
-/// Gives out timestamps while this store leads region 1.
+/// What the driver does next for a request.
+#[derive(Debug)]
+pub enum TimestampStep {
+    /// Have the store execute this in region 1, and call [`TimestampRound::on_response`].
+    Call(RequestBody),
+    /// Respond with the last timestamp of the batch.
+    Respond(Timestamp),
+}
+
+/// Requests that have all arrived, and share one check of the leadership.
+#[derive(Debug, Default)]
+pub struct TimestampRound {
+    is_confirmed: bool,
+}
+
+impl TimestampRound {
+    /// The next step for a request of `count` timestamps. The wall clock may jump either way.
+    ///
+    /// # Errors
+    /// `BadCount`.
+    pub fn step(
+        &self,
+        oracle: &mut TimestampOracle,
+        count: u32,
+        wall_ms: u64,
+    ) -> Result<TimestampStep, OracleError> {
+        if !self.is_confirmed && !planted!(TimestampWithoutLease) {
+            return Ok(TimestampStep::Call(RequestBody::SystemRead));
+        }
+        Ok(match oracle.grant(count, wall_ms)? {
+            Grant::Reserve { until_ms } => {
+                TimestampStep::Call(RequestBody::SystemWrite(reserve_timestamps(until_ms)))
+            }
+            Grant::Timestamp {
+                physical_ms,
+                logical,
+            } => TimestampStep::Respond(Timestamp {
+                physical: physical_ms as i64,
+                logical: logical as i64,
+                suffix_bits: 0,
+            }),
+        })
+    }
+
+    /// Takes the response to a call, or `None` if it has failed. `term` is that of the store's peer of region 1,
+    /// read after the response: terms never fall, and are published before anything done in them is answered.
+    ///
+    /// # Errors
+    /// `NotLeading`.
+    pub fn on_response(
+        &mut self,
+        oracle: &mut TimestampOracle,
+        response: Option<Answer>,
+        term: u64,
+    ) -> Result<(), OracleError> {
+        match response.filter(|_| term == oracle.term) {
+            Some(Answer::System(_)) => self.is_confirmed = true,
+            Some(Answer::SystemWritten(response)) => {
+                let response = read_response(response).map_err(|_| OracleError::NotLeading)?;
+                oracle.reserved(response.reserved_until_ms);
+            }
+            _ => return Err(OracleError::NotLeading),
+        }
+        Ok(())
+    }
+}
+
+/// The timestamps of one term of region 1.
 #[derive(Debug, Clone)]
 pub struct TimestampOracle {
+    term: u64,
     window_ms: u64,
-    leading: bool,
     /// Physical part of the last timestamp.
     physical_ms: u64,
     /// Logical part of the last timestamp.
@@ -60,49 +134,20 @@ pub struct TimestampOracle {
 }
 
 impl TimestampOracle {
-    /// An oracle that does not lead yet. `window_ms`: how far ahead a mark is set, at
-    /// least 1.
-    pub fn new(window_ms: u64) -> Self {
+    /// Starts at the mark that was read from region 1 in this term. Nothing is given out until a higher mark is
+    /// replicated. `window_ms`: how far ahead a mark is set, at least 1.
+    #[must_use]
+    pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64) -> Self {
         TimestampOracle {
+            term,
             window_ms: window_ms.max(1),
-            leading: false,
-            physical_ms: 0,
+            physical_ms: reserved_until_ms,
             logical: 0,
-            reserved_until_ms: 0,
+            reserved_until_ms,
         }
     }
 
-    /// Takes up the lead with the mark that the system region holds. Nothing is given out
-    /// until a higher mark is replicated.
-    pub fn lead(&mut self, reserved_until_ms: u64) {
-        self.leading = true;
-        self.reserved_until_ms = reserved_until_ms;
-        // Otherwise this oracle has given out higher timestamps before, and goes on behind them.
-        if reserved_until_ms > self.physical_ms {
-            self.physical_ms = reserved_until_ms;
-            self.logical = 0;
-        }
-    }
-
-    /// Gives the lead up.
-    pub fn step_down(&mut self) {
-        self.leading = false;
-    }
-
-    /// Asks for `count` timestamps. `wall_ms` is the wall clock; it may step either way.
-    /// `lease_holds`: the lease of region 1 was found to hold after the request came in.
-    ///
-    /// # Errors
-    /// [`OracleError`].
-    pub fn grant(
-        &mut self,
-        count: u32,
-        wall_ms: u64,
-        lease_holds: bool,
-    ) -> Result<Grant, OracleError> {
-        if !self.leading || !lease_holds {
-            return Err(OracleError::NotLeading);
-        }
+    fn grant(&mut self, count: u32, wall_ms: u64) -> Result<Grant, OracleError> {
         let needed = u64::from(count);
         if needed == 0 || needed >= LOGICAL_END {
             return Err(OracleError::BadCount(count));
@@ -137,26 +182,24 @@ impl TimestampOracle {
     }
 
     /// The mark `until_ms` is replicated. Marks never fall.
-    pub fn reserved(&mut self, until_ms: u64) {
+    fn reserved(&mut self, until_ms: u64) {
         self.reserved_until_ms = self.reserved_until_ms.max(until_ms);
-    }
-
-    /// The mark to replicate ahead of need: less than half of the window is left.
-    pub fn needed_reservation(&self, wall_ms: u64) -> Option<u64> {
-        let at = wall_ms.max(self.physical_ms);
-        (self.leading && self.reserved_until_ms < at + self.window_ms / 2)
-            .then_some(at + self.window_ms)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+    use strata_proto::stratapb::SystemResponse;
+
     use super::*;
+
+    const TERM: u64 = 6;
 
     /// Grants, replicating every mark that is asked for.
     fn take(oracle: &mut TimestampOracle, count: u32, wall_ms: u64) -> (u64, u64) {
         loop {
-            match oracle.grant(count, wall_ms, true).unwrap() {
+            match oracle.grant(count, wall_ms).unwrap() {
                 Grant::Reserve { until_ms } => oracle.reserved(until_ms),
                 Grant::Timestamp {
                     physical_ms,
@@ -167,21 +210,19 @@ mod tests {
     }
 
     fn leading(mark: u64) -> TimestampOracle {
-        let mut oracle = TimestampOracle::new(3_000);
-        oracle.lead(mark);
-        oracle
+        TimestampOracle::new(TERM, 3_000, mark)
     }
 
     #[test]
     fn nothing_is_given_out_before_a_mark_is_replicated() {
         let mut oracle = leading(0);
         assert_eq!(
-            oracle.grant(1, 10_000, true),
+            oracle.grant(1, 10_000),
             Ok(Grant::Reserve { until_ms: 13_000 })
         );
         oracle.reserved(13_000);
         assert_eq!(
-            oracle.grant(1, 10_000, true),
+            oracle.grant(1, 10_000),
             Ok(Grant::Timestamp {
                 physical_ms: 10_000,
                 logical: 1
@@ -216,15 +257,26 @@ mod tests {
         }
     }
 
+    /// A store that has lost and regained leadership can write region 1, but another leader was in between.
     #[test]
-    fn a_leader_that_leads_again_never_goes_back() {
+    fn a_mark_that_was_written_in_a_later_term_is_not_adopted() {
         let mut oracle = leading(0);
-        let before = take(&mut oracle, 1, 50_000);
-        oracle.step_down();
-        assert_eq!(oracle.needed_reservation(60_000), None, "it does not lead");
-        // A mark that was read too early must not matter.
-        oracle.lead(40_000);
-        assert!(take(&mut oracle, 1, 1_000) > before);
+        let mut round = TimestampRound { is_confirmed: true };
+        let mark = SystemResponse {
+            reserved_until_ms: 50_000,
+            ..SystemResponse::default()
+        };
+        let written = || Some(Answer::SystemWritten(mark.encode_to_vec().into()));
+        let late = round.on_response(&mut oracle, written(), TERM + 1);
+        assert_eq!(late, Err(OracleError::NotLeading));
+        let step = round.step(&mut oracle, 1, 10_000).unwrap();
+        assert!(matches!(
+            step,
+            TimestampStep::Call(RequestBody::SystemWrite(_))
+        ));
+        round.on_response(&mut oracle, written(), TERM).unwrap();
+        let step = round.step(&mut oracle, 1, 10_000).unwrap();
+        assert!(matches!(step, TimestampStep::Respond(_)), "{step:?}");
     }
 
     #[test]
@@ -232,7 +284,7 @@ mod tests {
         let mut oracle = leading(0);
         oracle.reserved(20_000);
         oracle.reserved(10_000);
-        let granted = oracle.grant(1, 15_000, true).unwrap();
+        let granted = oracle.grant(1, 15_000).unwrap();
         assert!(matches!(granted, Grant::Timestamp { .. }), "{granted:?}");
     }
 
@@ -251,12 +303,11 @@ mod tests {
     #[test]
     fn two_leaders_never_give_out_the_same() {
         for window_ms in [1, 2, 7] {
-            let mut old = TimestampOracle::new(window_ms);
-            old.lead(0);
+            let mut old = TimestampOracle::new(TERM, window_ms, 0);
             let mut mark = 0;
             for wall_ms in 1_000..1_040 {
                 let last = loop {
-                    match old.grant((LOGICAL_END - 1) as u32, wall_ms, true).unwrap() {
+                    match old.grant((LOGICAL_END - 1) as u32, wall_ms).unwrap() {
                         Grant::Reserve { until_ms } => {
                             mark = until_ms;
                             old.reserved(until_ms);
@@ -268,8 +319,7 @@ mod tests {
                     }
                 };
                 assert!(last.0 < mark, "{last:?} is not below the mark {mark}");
-                let mut new = TimestampOracle::new(window_ms);
-                new.lead(mark);
+                let mut new = TimestampOracle::new(TERM + 1, window_ms, mark);
                 let first = take(&mut new, 1, 0);
                 assert!(first > last, "{first:?} after {last:?}");
             }
@@ -280,29 +330,20 @@ mod tests {
     fn no_lease_or_no_lead_gives_out_nothing() {
         let mut oracle = leading(0);
         oracle.reserved(100_000);
-        assert_eq!(oracle.grant(1, 10, false), Err(OracleError::NotLeading));
-        assert!(oracle.grant(1, 10, true).is_ok());
-        oracle.step_down();
-        assert_eq!(oracle.grant(1, 10, true), Err(OracleError::NotLeading));
-        assert_eq!(oracle.needed_reservation(10), None);
+        let mut round = TimestampRound::default();
+        for _ in 0..2 {
+            let step = round.step(&mut oracle, 1, 10).unwrap();
+            assert!(matches!(step, TimestampStep::Call(RequestBody::SystemRead)));
+            let failed = round.on_response(&mut oracle, None, TERM);
+            assert_eq!(failed, Err(OracleError::NotLeading));
+        }
     }
 
     #[test]
     fn a_count_that_fits_no_millisecond_is_refused() {
         let mut oracle = leading(0);
         for count in [0, LOGICAL_END as u32, u32::MAX] {
-            assert_eq!(
-                oracle.grant(count, 10, true),
-                Err(OracleError::BadCount(count))
-            );
+            assert_eq!(oracle.grant(count, 10), Err(OracleError::BadCount(count)));
         }
-    }
-
-    #[test]
-    fn the_mark_is_raised_ahead_of_need() {
-        let mut oracle = leading(0);
-        oracle.reserved(13_000);
-        assert_eq!(oracle.needed_reservation(10_000), None);
-        assert_eq!(oracle.needed_reservation(12_000), Some(15_000));
     }
 }

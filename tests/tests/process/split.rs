@@ -149,6 +149,19 @@ async fn regions_split_by_themselves_as_they_grow() {
     cluster.assert_replicas_equal().await;
 }
 
+/// One request for each key, all at once, and a pause that leaves the processors to other tests.
+async fn get_each(client: &strata_client::RawClient, keys: impl Iterator<Item = &bytes::Bytes>) {
+    let mut gets = tokio::task::JoinSet::new();
+    for key in keys {
+        let (client, key) = (client.clone(), key.clone());
+        gets.spawn(async move { assert!(client.get(&key).await.unwrap().is_some()) });
+    }
+    tokio::join!(
+        gets.join_all(),
+        tokio::time::sleep(Duration::from_millis(50))
+    );
+}
+
 /// A region that is busier than all others is split between its busy keys. A single busy key is named.
 #[tokio::test(flavor = "multi_thread")]
 async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
@@ -164,8 +177,7 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
     let until = std::time::Instant::now() + DEADLINE;
     while assert_no_hole(&cluster).await == before {
         assert!(std::time::Instant::now() < until, "no region was split");
-        assert_eq!(client.batch_get(keys.clone()).await.unwrap().len(), 1000);
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        get_each(&client, keys.iter().step_by(10)).await;
     }
     let first = client.scheduler().region(&keys[0]).await.unwrap();
     let last = client.scheduler().region(&keys[999]).await.unwrap();
@@ -184,10 +196,8 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
             std::time::Instant::now() < until,
             "the busy key is not named"
         );
-        for _ in 0..20 {
-            let same = vec![keys[500].clone(); 64];
-            client.batch_get(same).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(10)).await;
+        for _ in 0..5 {
+            get_each(&client, std::iter::repeat_n(&keys[500], 100)).await;
         }
     }
 }

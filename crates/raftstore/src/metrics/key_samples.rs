@@ -30,6 +30,8 @@ pub struct KeySample {
     pub key: Bytes,
     /// Whether it was written.
     pub is_write: bool,
+    /// Whether it is the first key of its request. These samples count requests instead of keys.
+    pub is_first: bool,
 }
 
 /// Samples of keys. See the module.
@@ -67,6 +69,7 @@ impl KeySamples {
                         region_id,
                         key,
                         is_write,
+                        is_first: place == 0,
                     });
                 }
             }
@@ -169,6 +172,7 @@ mod tests {
         let of_first = kept.iter().filter(|sample| &sample.key[..] == b"key 0");
         let (all, first) = (kept.len() as u64, of_first.count() as u64);
         assert!(all.abs_diff(100) < 5, "{all}");
+        assert!(kept.iter().all(|sample| sample.is_first));
         assert!(first.abs_diff(50) < 10, "{first}");
         assert!(samples.take().is_empty());
     }
@@ -210,6 +214,7 @@ mod tests {
         let kept = samples.take();
         assert!(kept.len().abs_diff(100) < 5, "{}", kept.len());
         assert!(kept.iter().all(|sample| sample.is_write));
+        assert!(kept[1..].iter().all(|sample| !sample.is_first));
         assert!(kept.windows(2).all(|pair| pair[0].key < pair[1].key));
     }
 

@@ -230,8 +230,8 @@ settings! {
         /// A region is split when its size on disk exceeds this value. 0B disables size-based
         /// splits.
         region_split_size: Size = "store.region-split-size", "256MiB", "0B" ..= "1024GiB";
-        /// A region is split when it receives most of its node's reads and writes, and more than
-        /// this many keys per second. 0 disables load-based splits.
+        /// A region is split when it receives most of its node's requests, and more than this many
+        /// per second. A batch counts as one request. 0 disables load-based splits.
         region_split_load: u64 = "store.region-split-load", "3000", "0" ..= "1000000000";
         /// Maximum size of a key as sent by clients.
         max_key_size: Size = "store.max-key-size", "8KiB", "16B" ..= "64KiB";
@@ -311,7 +311,7 @@ settings! {
         /// to receiving.
         max_concurrent: u64 = "snapshot.max-concurrent", "8", "1" ..= "1024";
         /// Total bandwidth for sending snapshots, in bytes per second. Generation is limited to
-        /// four times this rate, unless other work is waiting for it. 0B means no limit.
+        /// four times this rate. 0B means no limit.
         rate_limit: Size = "snapshot.rate-limit", "100MiB", "0B" ..= "1024GiB";
         /// A snapshot that makes no progress for this long is abandoned. Its region retries if it
         /// still needs one.

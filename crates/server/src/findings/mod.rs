@@ -366,20 +366,21 @@ fn hot_range<'a>(told: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone) -> 
         told.filter_map(|(id, told)| Some((id, told.busy_region.as_ref()?, calls(told))));
     let (id, busy, _) = busy.find(|(_, busy, calls)| busy.share * calls * 2.0 > all)?;
     let percent = |share: f64| format!("{:.0} %", share * 100.0);
-    let why = match busy.busiest_share > SINGLE_KEY_SHARE {
-        true => format!(
-            "{} of that is for the key {}",
-            percent(busy.busiest_share),
-            shown(&busy.busiest_key)
-        ),
-        false => "its hot keys keep changing, as sequential keys do".to_owned(),
+    let why = if busy.needs_plain_keys {
+        "its keys share a long prefix, so it is split only on request: `strata region split`, which \
+         permanently reserves API v1 for raw keys"
+            .to_owned()
+    } else if busy.busiest_share > SINGLE_KEY_SHARE {
+        let (share, key) = (percent(busy.busiest_share), shown(&busy.busiest_key));
+        format!("splitting does not help: {share} of that is for the key {key}")
+    } else {
+        "splitting does not help: its hot keys keep changing, as sequential keys do".to_owned()
     };
     let cause = format!(
-        "region {} receives {} of the reads and writes on node {id}, {:.0} keys per second, and \
-         splitting does not help: {why}",
+        "region {} receives {} of the requests on node {id}, {:.0} per second, and {why}",
         busy.region_id,
         percent(busy.share),
-        busy.keys_per_second,
+        busy.requests_per_second,
     );
     Some(Finding {
         regions: vec![busy.region_id],

@@ -297,7 +297,8 @@ fn busy_range_that_no_split_helps_is_named_with_the_cause() {
         nodes[1].summary.as_mut().unwrap().busy_region = Some(BusyRegion {
             region_id: 7,
             share: 0.83,
-            keys_per_second: 12_000.4,
+            requests_per_second: 12_000.4,
+            needs_plain_keys: key == "usertable:1",
             busiest_key: key.into(),
             busiest_share,
         });
@@ -313,9 +314,10 @@ fn busy_range_that_no_split_helps_is_named_with_the_cause() {
     };
     assert_eq!(
         said(0.97, "user:1", 50.0),
-        "region 7 receives 83 % of the reads and writes on node 2, 12000 keys per second, and \
+        "region 7 receives 83 % of the requests on node 2, 12000 per second, and \
          splitting does not help: 97 % of that is for the key user:1"
     );
+    assert!(said(0.01, "usertable:1", 50.0).contains("`strata region split`"));
     let ascending = said(0.01, "", 50.0);
     assert!(ascending.ends_with("its hot keys keep changing, as sequential keys do"));
     assert_eq!(said(0.97, "user:1", 1000.0), "", "others do as much");

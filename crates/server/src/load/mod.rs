@@ -1,8 +1,7 @@
-//! The load of this node by keys: turns key samples of the store into splits, reports and statistics.
+//! Passes the store's key samples to the control plane once a second, and keeps statistics of them.
 //!
-//! The samples are processed once a second. A region that is busier than all others together is split if a
-//! split can spread its load; if not, the summary of the node names it. The summary also has the reads and
-//! writes of the last whole period by key ranges.
+//! The node's summary has the reads and writes of the last whole period by key ranges, and names a busy region
+//! that is not split.
 
 mod counts;
 
@@ -12,18 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strata_proto::stratapb::{self, KeyLoad, KeyRangeLoad};
-use strata_raftstore::{
-    BusyRegion, BusyRegions, KeySample, ReportSink, SAMPLED_EVERY, SplitCause, SplitProposal,
-    StoreHandle,
-};
+use strata_raftstore::{KeySample, SAMPLED_EVERY, StoreHandle};
+use strata_scheduler::BusyRegion;
 
 pub(crate) use counts::{COUNT_MAX, KeyCounts, RangeCounts, beginning, thin};
 
+use crate::cluster::Cluster;
 use crate::pd::ReportQueue;
 
-/// Seconds for which a busy region that no split helps stays in the summary. After a quiet second it takes
-/// ten to find it again.
-const HOT_RANGE_LOOKS: u64 = 20;
 /// Time over which reads and writes are counted together.
 pub(crate) const PERIOD: Duration = Duration::from_secs(30);
 /// Most ranges in the summary of a period.
@@ -34,43 +29,39 @@ const RANGES_KEPT_MAX: usize = 4096;
 /// See the module.
 pub(crate) struct Load {
     store: StoreHandle,
-    store_id: u64,
+    cluster: Arc<Cluster>,
     reports: Arc<ReportQueue>,
-    /// Keys a second from which on a region is too busy; 0: no limit.
-    keys_max: u64,
+    /// Requests per second above which a region is too busy; 0: no limit.
+    requests_max: u64,
     known: Mutex<Known>,
 }
 
 #[derive(Default)]
 struct Known {
-    busy: BusyRegions,
     period: Period,
-    /// The busy region that no split helps, and for how many seconds the summary still names it.
-    hot_range: Option<(stratapb::BusyRegion, u64)>,
     last_period: KeyLoad,
 }
 
 impl Load {
     pub(crate) fn new(
         store: StoreHandle,
-        store_id: u64,
+        cluster: Arc<Cluster>,
         reports: Arc<ReportQueue>,
-        keys_max: u64,
+        requests_max: u64,
     ) -> Self {
         Load {
             store,
-            store_id,
+            cluster,
             reports,
-            keys_max,
+            requests_max,
             known: Mutex::default(),
         }
     }
 
-    /// The busy region that no split helps, and the reads and writes of the last whole period.
+    /// The busy region that is not split, and the reads and writes of the last whole period.
     pub(crate) fn told(&self) -> (Option<stratapb::BusyRegion>, KeyLoad) {
-        let known = self.known.lock();
-        let hot_range = known.hot_range.as_ref().map(|(region, _)| region.clone());
-        (hot_range, known.last_period.clone())
+        let hot_range = self.reports.splits.lock().hot_range().map(summarise);
+        (hot_range, self.known.lock().last_period.clone())
     }
 
     /// Processes the samples since the last call. Called once a second.
@@ -84,46 +75,27 @@ impl Load {
         if let Some(load) = known.period.add(&samples) {
             known.last_period = load;
         }
-        if self.reports.take_busy_splits() > 0 {
-            known.busy.was_cut();
-        }
-        let found = match self.keys_max {
-            0 => None,
-            _ => known.busy.look(samples, self.keys_max),
+        let led = |region_id| {
+            let state = self.store.region_state(region_id)?;
+            (state.leader?.store_id == self.cluster.store_id).then_some(state.region)
         };
-        // Followers serve reads, too, but only the leader's store splits the region.
-        let led = |region: &BusyRegion| {
-            let state = self.store.region_state(region.region_id)?;
-            let leader = state.leader.as_ref()?;
-            (leader.store_id == self.store_id).then_some(state.region)
-        };
-        match found.and_then(|found| Some((led(&found)?, found))) {
-            Some((_, found)) if found.cuts.is_empty() => {
-                known.hot_range = Some((told(&found), HOT_RANGE_LOOKS));
-            }
-            Some((region, found)) => self.reports.request_split(SplitProposal {
-                region_id: region.id,
-                epoch: region.region_epoch,
-                keys: found.cuts,
-                cause: SplitCause::Load,
-            }),
-            None => {
-                let left = known.hot_range.take();
-                let left = left.filter(|(_, looks)| *looks > 1);
-                known.hot_range = left.map(|(region, looks)| (region, looks - 1));
-            }
-        }
+        let v1 = self.cluster.decisions().known().v1();
+        let splits = &self.reports.splits;
+        splits
+            .lock()
+            .on_samples(&samples, self.requests_max, v1, led);
+        self.reports.split_proposed.notify_one();
     }
 }
 
-/// A busy region as the summary has it.
-fn told(region: &BusyRegion) -> stratapb::BusyRegion {
+fn summarise(region: &BusyRegion) -> stratapb::BusyRegion {
     stratapb::BusyRegion {
         region_id: region.region_id,
         share: region.share,
-        keys_per_second: region.keys as f64,
+        requests_per_second: region.requests as f64,
         busiest_key: beginning(&region.busiest_key),
         busiest_share: region.busiest_share,
+        needs_plain_keys: region.needs_plain_keys,
     }
 }
 
@@ -188,6 +160,7 @@ mod tests {
                 region_id: 7,
                 key: format!("{}{place:04}{second}", "k".repeat(80)).into(),
                 is_write: place % 4 == 0,
+                is_first: true,
             });
             told.extend(period.add(&samples.collect::<Vec<_>>()));
         }
@@ -208,6 +181,7 @@ mod tests {
                 region_id: 7,
                 key: format!("{place:04}{second}").into(),
                 is_write: false,
+                is_first: true,
             });
             told.extend(period.add(&samples.collect::<Vec<_>>()));
         }

@@ -274,7 +274,12 @@ impl Node {
         };
         node.start_tasks(options);
         let split_load = node.config.store.region_split_load;
-        let load = Load::new(node.store.handle(), store_id, reports, split_load);
+        let load = Load::new(
+            node.store.handle(),
+            node.cluster.clone(),
+            reports,
+            split_load,
+        );
         let certificates = node.cluster.security.clone().map(|security| {
             let expiry = node.metrics.certificate_expiry.clone();
             Arc::new(CertificateMonitor::new(

@@ -63,8 +63,8 @@ impl Leadership {
         logger: Logger,
         system: SystemState,
     ) -> Self {
-        let mut oracle = TimestampOracle::new(config.timestamp_window.as_millis() as u64);
-        oracle.lead(system.reserved_until_ms);
+        let window_ms = config.timestamp_window.as_millis() as u64;
+        let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms);
         let lead = Lead::new(
             cluster.store_id,
             store.now(),
@@ -90,9 +90,13 @@ impl Leadership {
     /// read or write of region 1, it proves that this happened in this term: terms never fall, and a term
     /// is published before anything done in it is answered.
     pub(super) fn is_of_present_term(&self) -> bool {
-        self.store
-            .region_state(SYSTEM_REGION_ID)
-            .is_some_and(|state| state.term == self.term)
+        self.present_term() == self.term
+    }
+
+    /// The term of this store's peer of region 1; 0 without one.
+    pub(super) fn present_term(&self) -> u64 {
+        let state = self.store.region_state(SYSTEM_REGION_ID);
+        state.map_or(0, |state| state.term)
     }
 
     /// Takes the reports of one store.

@@ -1,8 +1,6 @@
 //! Runs the store's [`Agent`]: sends its reports to the leader of region 1, and executes what comes back.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,7 +9,7 @@ use strata_proto::pdpb::{RegionHeartbeatRequest, StoreStats};
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition, Version1Use};
 use strata_raftstore::{ReportSink, Request, RequestHeader, SplitProposal};
-use strata_scheduler::{Action, Agent, SYSTEM_REGION_ID};
+use strata_scheduler::{Action, Agent, AutoSplits, SYSTEM_REGION_ID};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -33,11 +31,9 @@ const STEP_TIME: Duration = Duration::from_secs(5);
 /// What the store's threads leave for the control plane.
 pub(crate) struct ReportQueue {
     agent: Mutex<Agent>,
-    /// Regions to be split, at most one request for each.
-    splits: Mutex<BTreeMap<u64, SplitProposal>>,
-    request_split: Notify,
-    /// Regions that were split because they were busy.
-    busy_split: AtomicU64,
+    pub(crate) splits: Mutex<AutoSplits>,
+    /// Notified when `splits` may have a new proposal.
+    pub(crate) split_proposed: Notify,
     ready: Notify,
     /// Notified when the own peer of region 1 has changed.
     system_changed: Arc<Notify>,
@@ -47,9 +43,8 @@ impl ReportQueue {
     pub(crate) fn new(system_changed: Arc<Notify>) -> Arc<Self> {
         Arc::new(ReportQueue {
             agent: Mutex::default(),
-            splits: Mutex::new(BTreeMap::new()),
-            request_split: Notify::new(),
-            busy_split: AtomicU64::new(0),
+            splits: Mutex::default(),
+            split_proposed: Notify::new(),
             ready: Notify::new(),
             system_changed,
         })
@@ -70,26 +65,6 @@ impl ReportQueue {
     pub(crate) fn lag(&self) -> Option<String> {
         self.agent.lock().lag()
     }
-
-    /// The next region that is to be split.
-    pub(crate) async fn next_split(&self) -> SplitProposal {
-        loop {
-            if let Some((_, asked)) = self.splits.lock().pop_first() {
-                return asked;
-            }
-            self.request_split.notified().await;
-        }
-    }
-
-    /// A region was split because it was busy.
-    pub(crate) fn note_busy_split(&self) {
-        self.busy_split.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Number of such splits since the last call.
-    pub(crate) fn take_busy_splits(&self) -> u64 {
-        self.busy_split.swap(0, Ordering::Relaxed)
-    }
 }
 
 impl ReportSink for ReportQueue {
@@ -105,9 +80,9 @@ impl ReportSink for ReportQueue {
         self.ready.notify_one();
     }
 
-    fn request_split(&self, asked: SplitProposal) {
-        self.splits.lock().insert(asked.region_id, asked);
-        self.request_split.notify_one();
+    fn request_split(&self, proposal: SplitProposal) {
+        self.splits.lock().propose(proposal);
+        self.split_proposed.notify_one();
     }
 }
 

@@ -1,13 +1,8 @@
 //! Streams of timestamps, answered by the leader of region 1 alone.
 //!
-//! Each request gets exactly one answer, in order, with its own count. Requests that wait together share
-//! one check of the lease: a linearizable read of region 1 that begins after they came in, so that no
-//! later leader can have given out a timestamp before them. A stream ends as soon as leadership is lost,
-//! because clients wait for an answer without a timeout.
-//!
-//! Invariant: timestamps are given out, and a mark is adopted, only after a read or write of region 1 in
-//! the term of the [`Leadership`]. A store that lost leadership and won it back can read region 1 as
-//! before, but another leader gave out timestamps in between.
+//! Each request gets exactly one response, in order, with its own count. Requests that wait together form one
+//! [`TimestampRound`], which decides. A stream ends as soon as leadership is lost, because clients wait for a
+//! response without a timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,7 +10,8 @@ use std::sync::Arc;
 use futures::StreamExt;
 use slog::{Logger, debug};
 use strata_proto::pdpb::{Timestamp, TsoRequest, TsoResponse};
-use strata_scheduler::{Grant, OracleError, read_response, reserve_timestamps};
+use strata_raftstore::RequestBody;
+use strata_scheduler::{OracleError, TimestampRound, TimestampStep};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::Stream;
@@ -25,7 +21,7 @@ use tonic::{Status, Streaming};
 use super::answer;
 use super::leadership::{Leadership, WRITE_TIME};
 use super::locate::{Locator, not_leading};
-use crate::rpc::store_call::{read_system, write_system};
+use crate::rpc::store_call::{call, system_request};
 
 /// Answers of one stream.
 pub(crate) type TsoStream = Pin<Box<dyn Stream<Item = Result<TsoResponse, Status>> + Send>>;
@@ -44,9 +40,9 @@ pub(super) fn serve(
     ends_at: Option<Instant>,
     logger: Logger,
 ) -> TsoStream {
-    let (serving, held) = (locator.clone(), leadership.clone());
+    let held = leadership.clone();
     stream(
-        |answers| async move { answer_all(&serving, &held, requests, &answers).await },
+        |answers| async move { answer_all(&held, requests, &answers).await },
         async move { lead_lost(&locator, &leadership).await },
         ends_at,
         logger,
@@ -130,36 +126,16 @@ async fn lead_lost(locator: &Locator, leadership: &Leadership) {
     }
 }
 
-/// Answers until the client ends the stream (`None`) or something fails.
+/// Responds until the client ends the stream (`None`) or something fails.
 async fn answer_all(
-    locator: &Locator,
     leadership: &Leadership,
-    requests: Streaming<TsoRequest>,
-    answers: &AnswerSender,
-) -> Option<Status> {
-    let cluster_id = locator.cluster.cluster_id;
-    let holds_lease = || holds_lease(leadership);
-    let grant = |count| grant(leadership, count);
-    answer_with(cluster_id, holds_lease, grant, requests, answers).await
-}
-
-/// As above. `holds_lease` is called after requests came in, and again for later ones.
-async fn answer_with<L, G>(
-    cluster_id: u64,
-    holds_lease: impl Fn() -> L,
-    grant: impl Fn(u32) -> G,
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
     answers: &AnswerSender,
-) -> Option<Status>
-where
-    L: Future<Output = bool>,
-    G: Future<Output = Result<Timestamp, Status>>,
-{
+) -> Option<Status> {
+    let cluster_id = leadership.cluster.cluster_id;
     let mut together = requests.ready_chunks(REQUESTS_TOGETHER);
     while let Some(requests) = together.next().await {
-        if !holds_lease().await {
-            return Some(not_leading(None));
-        }
+        let mut round = TimestampRound::default();
         for request in requests {
             let request = match request {
                 Ok(request) => request,
@@ -168,9 +144,10 @@ where
             if let Err(status) = answer::check_header(request.header.as_ref(), cluster_id) {
                 return Some(status);
             }
-            let timestamp = match grant(request.count).await {
+            let timestamp = match grant(leadership, &mut round, request.count).await {
                 Ok(timestamp) => timestamp,
-                Err(status) => return Some(status),
+                Err(OracleError::NotLeading) => return Some(not_leading(None)),
+                Err(error) => return Some(Status::invalid_argument(error.to_string())),
             };
             let response = TsoResponse {
                 header: answer::header(cluster_id),
@@ -185,67 +162,35 @@ where
     None
 }
 
-/// True if this store held the lease of region 1 in the leadership's own term at some
-/// instant of the call.
-async fn holds_lease(leadership: &Leadership) -> bool {
-    let read = read_system(&leadership.store, leadership.config.forward_time).await;
-    read.is_ok() && leadership.is_of_present_term()
-}
-
-/// Takes timestamps from the oracle, replicating a higher mark when it asks for one.
-async fn grant(leadership: &Leadership, count: u32) -> Result<Timestamp, Status> {
+/// Executes the steps of one request.
+async fn grant(
+    leadership: &Leadership,
+    round: &mut TimestampRound,
+    count: u32,
+) -> Result<Timestamp, OracleError> {
+    let (store, oracle) = (&leadership.store, &leadership.oracle);
+    let mut turn = None;
     loop {
-        let wall_ms = leadership.store.wall_ms();
-        let granted = leadership.oracle.lock().grant(count, wall_ms, true);
-        match granted {
-            Ok(Grant::Timestamp {
-                physical_ms,
-                logical,
-            }) => {
-                return Ok(Timestamp {
-                    physical: physical_ms as i64,
-                    logical: logical as i64,
-                    suffix_bits: 0,
-                });
+        let step = round.step(&mut oracle.lock(), count, store.wall_ms())?;
+        let (body, time) = match step {
+            TimestampStep::Respond(timestamp) => return Ok(timestamp),
+            // Another stream may be writing a mark that covers this request, too.
+            TimestampStep::Call(RequestBody::SystemWrite(_)) if turn.is_none() => {
+                turn = Some(leadership.reserving.lock().await);
+                continue;
             }
-            Ok(Grant::Reserve { .. }) => reserve(leadership).await?,
-            Err(OracleError::NotLeading) => return Err(not_leading(None)),
-            Err(error @ OracleError::BadCount(_)) => {
-                return Err(Status::invalid_argument(error.to_string()));
-            }
-        }
+            TimestampStep::Call(body @ RequestBody::SystemWrite(_)) => (body, WRITE_TIME),
+            TimestampStep::Call(body) => (body, leadership.config.forward_time),
+        };
+        let response = call(store, system_request(store, body, time)).await.ok();
+        let term = leadership.present_term();
+        round.on_response(&mut oracle.lock(), response, term)?;
     }
-}
-
-/// Replicates a higher mark, unless another task did so while this one waited.
-async fn reserve(leadership: &Leadership) -> Result<(), Status> {
-    let _turn = leadership.reserving.lock().await;
-    let Some(until_ms) = leadership
-        .oracle
-        .lock()
-        .needed_reservation(leadership.store.wall_ms())
-    else {
-        return Ok(());
-    };
-    let response = write_system(&leadership.store, reserve_timestamps(until_ms), WRITE_TIME)
-        .await
-        .map_err(|_| not_leading(None))?;
-    // Written in a later term, the mark covers what another leader gave out meanwhile.
-    if !leadership.is_of_present_term() {
-        return Err(not_leading(None));
-    }
-    let response = read_response(response).map_err(|error| Status::internal(error.to_string()))?;
-    leadership
-        .oracle
-        .lock()
-        .reserved(response.reserved_until_ms);
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
     use strata_proto::pdpb::RequestHeader;
@@ -260,6 +205,7 @@ mod tests {
     use super::*;
     use crate::cluster::Cluster;
     use crate::config::Config;
+    use crate::rpc::store_call::read_system;
 
     struct Nowhere;
 
@@ -268,41 +214,8 @@ mod tests {
         fn send_snapshot(&self, _: u64, _: RaftMessage) {}
     }
 
-    /// A stream lives longer than a lease: each request needs one that is known to hold after it came.
-    #[tokio::test]
-    async fn the_lease_is_checked_for_requests_that_come_later() {
-        let request = || {
-            Ok(TsoRequest {
-                header: Some(RequestHeader {
-                    cluster_id: 9,
-                    ..RequestHeader::default()
-                }),
-                count: 1,
-                ..TsoRequest::default()
-            })
-        };
-        let (requests, stream) = mpsc::channel(4);
-        let (answers, mut answered) = mpsc::channel(4);
-        let holds = AtomicBool::new(true);
-        let holds_lease = || std::future::ready(holds.load(Ordering::Relaxed));
-        let grant = |_| std::future::ready(Ok(Timestamp::default()));
-        let stream = ReceiverStream::new(stream);
-        let answering = answer_with(9, holds_lease, grant, stream, &answers);
-        let asking = async {
-            requests.send(request()).await.unwrap();
-            answered.recv().await.unwrap().unwrap();
-            holds.store(false, Ordering::Relaxed);
-            requests.send(request()).await.unwrap();
-        };
-        let (ended, ()) = tokio::join!(answering, asking);
-        assert!(ended.is_some(), "the stream goes on without a lease");
-        assert!(answered.try_recv().is_err(), "a timestamp without a lease");
-    }
-
-    /// A store that lost the lead and won it back reads and writes region 1 as before, but
-    /// another one gave out timestamps in between: the old lead gives out nothing more.
-    #[tokio::test]
-    async fn a_lead_of_an_earlier_term_gives_out_nothing() {
+    /// A store that leads region 1, and a leadership that began so many terms ago.
+    async fn leading(terms_ago: u64) -> (Store, Leadership) {
         let logger = Logger::root(slog::Discard, slog::o!());
         let spec = ClusterSpec::new(&[1], "test", 6, 1).unwrap();
         let engines = MemEngine::new_pair();
@@ -327,27 +240,59 @@ mod tests {
         let view = read_system(&handle, Duration::from_secs(60)).await.unwrap();
         let mut config = Config::default();
         config.scheduler.forward_time = Duration::from_secs(10);
+        config.scheduler.timestamp_window = Duration::from_secs(60);
         let addresses = BTreeMap::from([(1, "a:1".to_owned())]);
         let cluster = Arc::new(Cluster::new(9, 1, 7, 0, addresses, &config));
-        let lead_of = |term| {
-            Leadership::new(
-                term,
-                handle.clone(),
-                cluster.clone(),
-                config.scheduler.clone(),
-                logger.clone(),
-                SystemState::load(&*view, &spec.layout()).unwrap(),
-            )
-        };
-        let term = handle.region_state(SYSTEM_REGION_ID).unwrap().term;
-        let earlier = lead_of(term - 1);
-        assert!(!holds_lease(&earlier).await);
-        assert!(grant(&earlier, 1).await.is_err(), "a mark of another term");
-        let present = lead_of(term);
-        assert!(holds_lease(&present).await);
-        assert!(grant(&present, 1).await.is_ok());
+        let term = handle.region_state(SYSTEM_REGION_ID).unwrap().term - terms_ago;
+        let system = SystemState::load(&*view, &spec.layout()).unwrap();
+        let leadership = Leadership::new(term, handle, cluster, config.scheduler, logger, system);
+        (store, leadership)
+    }
+
+    async fn stop(store: Store) {
         tokio::task::spawn_blocking(move || store.shutdown())
             .await
             .unwrap();
+    }
+
+    /// A stream lives longer than a lease: each request needs one that is known to hold after it came.
+    #[tokio::test]
+    async fn the_lease_is_checked_for_requests_that_come_later() {
+        let request = || {
+            Ok(TsoRequest {
+                header: Some(RequestHeader {
+                    cluster_id: 9,
+                    ..RequestHeader::default()
+                }),
+                count: 1,
+                ..TsoRequest::default()
+            })
+        };
+        let (store, leadership) = leading(0).await;
+        let (requests, stream) = mpsc::channel(4);
+        let (answers, mut answered) = mpsc::channel(4);
+        let answering = answer_all(&leadership, ReceiverStream::new(stream), &answers);
+        let metrics = leadership.store.metrics();
+        let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
+        let asking = async {
+            for _ in 0..3 {
+                let before = reads();
+                requests.send(request()).await.unwrap();
+                answered.recv().await.unwrap().unwrap();
+                assert!(reads() > before, "a timestamp without a read of region 1");
+            }
+            drop(requests);
+        };
+        let (failure, ()) = tokio::join!(answering, asking);
+        assert!(failure.is_none(), "{failure:?}");
+        stop(store).await;
+    }
+
+    #[tokio::test]
+    async fn a_lead_of_an_earlier_term_gives_out_nothing() {
+        let (store, leadership) = leading(1).await;
+        let granted = grant(&leadership, &mut TimestampRound::default(), 1).await;
+        assert_eq!(granted, Err(OracleError::NotLeading));
+        stop(store).await;
     }
 }

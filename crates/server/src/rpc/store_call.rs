@@ -29,7 +29,8 @@ pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<Answer
     result
 }
 
-fn system_request(store: &StoreHandle, body: RequestBody, time: Duration) -> Request {
+/// A request to region 1 with a deadline after `time`.
+pub(crate) fn system_request(store: &StoreHandle, body: RequestBody, time: Duration) -> Request {
     Request {
         header: RequestHeader {
             region_id: SYSTEM_REGION_ID,

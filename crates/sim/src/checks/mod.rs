@@ -104,6 +104,9 @@ impl Cluster {
                 "a client waits for its last answer".to_owned(),
             ));
         }
+        if !self.run_until(CLIENTS_MAX, Cluster::splits_are_idle) {
+            found.push(Violation::NoProgress("a split does not end".to_owned()));
+        }
         found.extend(self.finish_scheduling().map(Violation::Scheduling));
         // The remaining checks need regions that stay where they are.
         self.options.scheduling = None;

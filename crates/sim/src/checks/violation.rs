@@ -317,6 +317,9 @@ pub enum Violation {
     /// A step of the scheduler is unsafe, or the replicas do not end where they belong.
     #[error("scheduling: {0}")]
     Scheduling(String),
+    /// A timestamp was repeated, or is lower than one that was given out before it was requested.
+    #[error("timestamps: {0}")]
+    Timestamps(String),
     /// Peers of two regions can both serve reads of the same key under a lease.
     #[error("stores and regions {first:?} and {second:?} serve the same keys")]
     ServedTwice {

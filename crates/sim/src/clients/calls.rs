@@ -115,8 +115,11 @@ impl Cluster {
             replica_read: options.replica_read,
             ..RequestHeader::default()
         };
-        let request = Request { header, body };
-        CallId(self.send_request(None, store, request, options.timeout, None))
+        self.send_call(store, Request { header, body }, options.timeout)
+    }
+
+    pub(crate) fn send_call(&mut self, store: u64, request: Request, timeout: Duration) -> CallId {
+        CallId(self.send_request(None, store, request, timeout, None))
     }
 
     /// Sends a request to a store and ignores the result.

@@ -67,6 +67,8 @@ counters! {
     splits "splits",
     /// Operators that have changed the replicas of a region.
     operators "replica operators finished",
+    /// Batches of timestamps that were given out and checked.
+    timestamps "timestamp batches",
     /// Requests that a store dropped because their deadline passed while they waited.
     deadline_drops "requests dropped at their deadline",
     /// Compare-and-swaps that found another value than the expected one.

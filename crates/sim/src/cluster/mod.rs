@@ -16,8 +16,10 @@ pub(crate) mod guard;
 pub(crate) mod options;
 pub(crate) mod scheduler;
 pub(crate) mod snapshots;
+pub(crate) mod splits;
 pub(crate) mod store;
 pub(crate) mod system;
+pub(crate) mod timestamps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -33,7 +35,7 @@ use strata_raftstore::{
     Answer, ClusterLevel, DirectoryEntry, Error, KNOWN_LEVEL, ReadTask, SYSTEM_REGION_ID,
     StoreEvent, StoreOptions, SystemStateMachine,
 };
-use strata_storage::bootstrap::{ClusterSpec, FIRST_ALLOCATED_ID, write_bootstrap};
+use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
 use strata_storage::{Cf, EngineError, Engines, Fault, MemEngine, ReadView};
 
 use crate::checks::commits::Commits;
@@ -49,8 +51,10 @@ use crate::cluster::counters::Counters;
 use crate::cluster::options::ClusterOptions;
 use crate::cluster::scheduler::Scheduler;
 use crate::cluster::snapshots::SnapshotStream;
+use crate::cluster::splits::StoreSplits;
 use crate::cluster::store::SimStore;
 use crate::cluster::system::SystemMachine;
+use crate::cluster::timestamps::Timestamps;
 use crate::faults::combined::FaultStep;
 use crate::faults::kind::Strike;
 use crate::faults::{Armed, Repair};
@@ -68,9 +72,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// a second with five stores.
 const TICKS_BETWEEN_CHECKSUMS: u64 = 32;
 
-/// First id of regions and peers that are created during the run; higher than all of the layout.
-const FIRST_NEW_ID: u64 = 2_000_000;
-const _: () = assert!(FIRST_NEW_ID >= FIRST_ALLOCATED_ID);
+/// Peers that are added without the scheduler have ids above this, which region 1 never reaches in a run.
+const FIRST_NEW_ID: u64 = 1 << 40;
 
 /// An event in the queue.
 pub(crate) enum Event {
@@ -148,6 +151,8 @@ pub(crate) enum ProcessEvent {
     RegionWork { number: u64 },
     /// The log gc worker does a piece of work.
     LogGcWork { may_wait: bool },
+    /// The store continues its splits.
+    Splits,
     /// A leader learns that the stream for its snapshot could not be opened.
     SnapshotNotSent { region_id: u64, to_peer_id: u64 },
 }
@@ -191,6 +196,8 @@ pub struct Cluster {
     pub(crate) check_ranges_until: Duration,
     pub(crate) system: Arc<dyn SystemStateMachine>,
     pub(crate) scheduler: Scheduler,
+    pub(crate) splits: BTreeMap<u64, StoreSplits>,
+    pub(crate) timestamps: Timestamps,
     pub(crate) mailbox: Mailbox,
     pub(crate) calls: BTreeMap<u64, Call>,
     /// Calls that a running store has received and not answered, with that store.
@@ -217,7 +224,7 @@ pub struct Cluster {
     pub(crate) armed: Armed,
     /// Counts the rare situations that the run has reached.
     pub(crate) counters: Counters,
-    /// The next id of a region or peer. It rises, since of two peers of a region on one store the later
+    /// The last id from [`Cluster::take_peer_id`]. It rises, since of two peers of a region on one store the later
     /// one must have the higher id.
     pub(crate) next_id: u64,
     /// Planted faults.
@@ -259,6 +266,8 @@ impl Cluster {
             system: Arc::new(SystemMachine::new(layout.clone())),
             layout,
             scheduler: Scheduler::default(),
+            splits: BTreeMap::new(),
+            timestamps: Timestamps::default(),
             mailbox: Mailbox::default(),
             calls: BTreeMap::new(),
             unanswered: BTreeMap::new(),
@@ -487,6 +496,7 @@ impl Cluster {
             }
             ProcessEvent::RegionWork { number } => self.on_region_work(store, number),
             ProcessEvent::LogGcWork { may_wait } => self.on_log_gc_work(store, may_wait),
+            ProcessEvent::Splits => self.on_splits(store),
             ProcessEvent::SnapshotNotSent {
                 region_id,
                 to_peer_id,
@@ -545,6 +555,7 @@ impl Cluster {
             self.enqueue(store, StoreEvent::Tick);
         }
         self.schedule_tick(store);
+        self.sample_load(store);
         self.ticks += 1;
         if self.ticks.is_multiple_of(TICKS_BETWEEN_CHECKSUMS) {
             self.compare_replicas();

@@ -47,6 +47,8 @@ pub struct ClusterOptions {
     pub scheduler: bool,
     /// With these, the scheduler also moves leaders and replicas.
     pub scheduling: Option<Settings>,
+    /// The setting `store.region-split-load`.
+    pub split_load: u64,
 }
 
 impl ClusterOptions {
@@ -71,6 +73,7 @@ impl ClusterOptions {
             held_requests: None,
             scheduler: false,
             scheduling: None,
+            split_load: 0,
         }
     }
 

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use strata_proto::metapb::{Region, Store};
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::stratapb::{ClusterDecisions, RegionReports, RegionReportsReply, StoreCondition};
+use strata_proto::stratapb::{
+    ClusterDecisions, RegionReports, RegionReportsReply, StoreCondition, Version1Use,
+};
 use strata_raftstore::{Answer, KNOWN_LEVEL, RequestBody, SYSTEM_REGION_ID, StoreEvent};
 use strata_scheduler::{
     Action, Agent, Directory, Lead, SystemState, Update, read_response, set_level,
@@ -37,6 +39,8 @@ pub(crate) struct Scheduler {
     leading: BTreeMap<u64, Leading>,
     /// With the life of their store.
     agents: BTreeMap<u64, (u64, Agent)>,
+    /// What each store has learned about API v1 keys. It keeps that on disk.
+    pub(crate) v1: BTreeMap<u64, Version1Use>,
     /// Requests that the scheduler has neither finished nor refused.
     pub(crate) changes: Vec<StoreChange>,
 }
@@ -139,6 +143,7 @@ impl Cluster {
                 self.send_reports(id, up);
             }
         }
+        self.serve_timestamps();
         self.queue.push(INTERVAL, Event::Scheduler);
     }
 
@@ -195,22 +200,21 @@ impl Cluster {
             match (update, result) {
                 (None, AttemptResult::Answered(Answer::System(view))) => {
                     match SystemState::load(&*view, &self.layout) {
-                        Ok(state) => leading.lead = Some(Lead::new(id, local, down_time, state)),
+                        Ok(state) => {
+                            self.open_timestamps(id, leading.term, state.reserved_until_ms);
+                            leading.lead = Some(Lead::new(id, local, down_time, state));
+                        }
                         Err(error) => return self.store_failed(id, error.to_string()),
                     }
                 }
                 (None, _) => leading.calls.push((self.read_records(id), None)),
                 (Some(update), result) => {
-                    let mut response = match result {
+                    let response = match result {
                         AttemptResult::Answered(Answer::SystemWritten(response)) => {
                             read_response(response).ok()
                         }
                         _ => None,
                     };
-                    if let (Update::PeerIds(peers), Some(response)) = (&update, &mut response) {
-                        // Splits take their ids there, and later peers need higher ones.
-                        response.first_id = self.take_ids(peers.len() as u64).start;
-                    }
                     let lead = leading.lead.as_mut();
                     let next = lead.and_then(|lead| lead.on_response(update, response).next);
                     leading
@@ -254,7 +258,12 @@ impl Cluster {
             spare_bytes: 1 << 40,
             ..StoreCondition::default()
         };
-        let Some(message) = self.agent_of(id).next_message(local, condition, false) else {
+        let requested_v1 = match self.version1_use(id) {
+            Version1Use::Undecided => self.splits_of(id).requested_v1,
+            _ => Version1Use::Undecided,
+        };
+        let is_urgent = requested_v1 != Version1Use::Undecided;
+        let Some(message) = self.agent_of(id).next_message(local, condition, is_urgent) else {
             return;
         };
         let message = RegionReports {
@@ -264,6 +273,7 @@ impl Cluster {
                 ..record(id)
             }),
             followed_level: KNOWN_LEVEL,
+            wished_v1: requested_v1.into(),
             ..message
         };
         let members = self.store_ids();
@@ -274,19 +284,20 @@ impl Cluster {
         };
         let report = |lead: &mut Lead, now| {
             let outcome = lead.on_reports(now, message.clone(), members, &known);
-            (
-                RegionReportsReply {
-                    term,
-                    ..outcome.reply
-                },
-                outcome.updates,
-            )
+            let reply = RegionReportsReply {
+                term,
+                ..outcome.reply
+            };
+            ((reply, outcome.decisions.v1()), outcome.updates)
         };
         let arrives = up(self, &leader) && !self.network.is_cut(id, leader);
         let reply = arrives.then(|| self.with_lead(leader, report)).flatten();
-        let Some(reply) = reply.filter(|_| !self.network.is_cut(leader, id)) else {
+        let Some((reply, v1)) = reply.filter(|_| !self.network.is_cut(leader, id)) else {
             return self.agent_of(id).on_failure(message);
         };
+        if v1 != Version1Use::Undecided {
+            self.scheduler.v1.insert(id, v1);
+        }
         let interval = self.options.store.report_interval;
         for action in self.agent_of(id).on_reply(local, interval, reply) {
             self.execute_action(id, action);

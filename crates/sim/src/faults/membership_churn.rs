@@ -18,6 +18,12 @@ impl Cluster {
         self.change_members(region_id, rng);
     }
 
+    /// An id for a peer that a test adds without the scheduler.
+    pub fn take_peer_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
     /// Asks the leader of a region to change its members.
     pub(crate) fn change_members(&mut self, region_id: u64, rng: &mut ChaCha8Rng) {
         let Some(leader) = self.leader_of(region_id) else {
@@ -86,7 +92,7 @@ impl Cluster {
             return Vec::new();
         }
         let peer = Peer {
-            id: self.take_ids(1).start,
+            id: self.take_peer_id(),
             store_id: free[rng.random_range(0..free.len())],
             ..Peer::default()
         };

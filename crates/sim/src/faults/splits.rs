@@ -13,9 +13,9 @@ use bytes::Bytes;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use strata_proto::metapb::Region;
-use strata_raftstore::{MAX_SPLIT_KEYS, RequestBody, SYSTEM_REGION_ID, SplitProposal, split_ids};
+use strata_raftstore::SYSTEM_REGION_ID;
+use strata_storage::WriteBatch;
 use strata_storage::snapshot::overlaps;
-use strata_storage::{WriteBatch, keys};
 
 use crate::checks::observers::regions_written;
 use crate::checks::violation::Violation;
@@ -45,39 +45,6 @@ impl Cluster {
         cuts.dedup();
         let region_id = self.region_of(&end).id;
         self.split_region(region_id, cuts);
-    }
-
-    /// Asks a region's leader, if there is one, to split it before each of these keys.
-    pub fn split_region(&mut self, region_id: u64, keys: Vec<Bytes>) {
-        assert!(keys.len() <= MAX_SPLIT_KEYS, "{} keys", keys.len());
-        let Some(leader) = self.leader_of(region_id) else {
-            return;
-        };
-        let region = self.present_region(region_id);
-        let space = self.options.space;
-        let boundary = |key: &Bytes| Bytes::from(keys::compared_form(space, key).into_owned());
-        let body = RequestBody::Split {
-            keys: keys.iter().map(boundary).collect(),
-            ids: self.take_ids(split_ids(&region, keys.len())),
-        };
-        self.call_and_forget(leader, region_id, region.region_epoch, body);
-    }
-
-    /// A store asks for a split, since one of its regions is too large.
-    pub(crate) fn on_split_request(&mut self, store: u64, request: SplitProposal) {
-        let region = self.present_region(request.region_id);
-        let body = RequestBody::Split {
-            ids: self.take_ids(split_ids(&region, request.keys.len())),
-            keys: request.keys,
-        };
-        self.call_and_forget(store, request.region_id, request.epoch, body);
-    }
-
-    /// Reserves ids for regions and peers.
-    pub fn take_ids(&mut self, count: u64) -> std::ops::Range<u64> {
-        let first = self.next_id;
-        self.next_id += count;
-        first..self.next_id
     }
 
     /// Learns the ranges of new and changed regions from a batch that is in a kv engine.

@@ -11,6 +11,7 @@ mod membership;
 mod reads;
 mod requests;
 mod scheduling;
+mod splits;
 mod swarm;
 mod time_to_live;
 mod tinykv_2b;

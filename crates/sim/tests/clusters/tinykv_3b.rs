@@ -88,7 +88,7 @@ fn basic_conf_change() {
     let cleared = cluster.run_until(5 * SECOND, |c| stored(c, store, "k").is_none());
     assert!(cleared, "store {store} keeps the data");
     cluster.put("k", "2");
-    let id = cluster.take_ids(1).start;
+    let id = cluster.take_peer_id();
     let new = Peer { id, ..gone };
     change(&mut cluster, PeerChangeKind::AddVoter, new);
     let whole = cluster.run_until(10 * SECOND, |c| {

@@ -12,11 +12,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x03848993d4b0a372),
-    (2, 0xfed414c5969e945c),
-    (3, 0xd04fc46665203056),
-    (5, 0x94161fd9cb702289),
-    (8, 0x9d729972029cfc8a),
+    (1, 0x9ccdfd7bb83ca94b),
+    (2, 0xfd6d1e66ad471d48),
+    (3, 0x1aeb16ca14068c93),
+    (5, 0x229105ee755c166c),
+    (8, 0x2724bc1b6c060266),
 ];
 
 fn hash(seed: u64) -> u64 {

@@ -2,7 +2,7 @@
 //!
 //! Size      A leader has its region measured as it grows, and asks for a split if it is too large (`check`,
 //!           `size`).
-//! Load      The driver asks for a split if a region is busier than all others together (`load`).
+//! Load      The crate `scheduler` asks for a split if a region is busier than all others together.
 //! Request   The gate checks the form. The request waits like a membership change, one at a time per region.
 //! Propose   The leader computes the new regions (`region`), refuses an impossible split, and proposes one
 //!           command with all keys and ids. For the Raft core it is a change of the group: no other change
@@ -32,7 +32,6 @@
 
 mod apply;
 mod check;
-mod load;
 mod new;
 mod old;
 mod region;
@@ -40,7 +39,6 @@ mod size;
 
 pub(crate) use check::RegionSize;
 pub use check::{SplitCause, SplitProposal};
-pub use load::{BusyRegion, BusyRegions};
 pub use new::NewPeer;
 pub(crate) use region::check_split_keys;
 pub use region::{MAX_SPLIT_KEYS, split_ids};

@@ -1,0 +1,304 @@
+//! One split from its keys to its parts.
+//!
+//! Check     The store checks each group of keys in a request without ids. So a bad key splits nothing, uses no
+//!           ids, and has region 1 decide nothing.
+//! Decide    Transactional clients can decode only boundaries that are encoded keys. Before a split at any other
+//!           key, region 1 must have decided that API v1 keys are raw.
+//! Split     Each group gets its ids and is one atomic split. The last part is split again at the next group.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::Version1Use;
+use strata_raftstore::{
+    Answer, Error, InvalidRequest, MAX_SPLIT_KEYS, Request, RequestBody, RequestHeader, SplitFault,
+    split_ids,
+};
+use strata_storage::memcomparable::is_encoding;
+
+/// Ids that are allocated from region 1 at a time, so that a split rarely waits for it.
+const ID_BLOCK: u32 = 4096;
+/// Pause between two checks whether region 1 has decided.
+const DECISION_POLL: Duration = Duration::from_millis(50);
+/// Attempts for one group. It needs more ids if the region gains a member meanwhile.
+const ATTEMPTS: usize = 3;
+
+/// A store's unused ids. They are lost when its process ends.
+#[derive(Debug, Default)]
+pub struct IdBlock(Range<u64>);
+
+/// What the driver does next for a [`Split`].
+#[derive(Debug)]
+pub enum SplitStep {
+    /// Have the store execute the request, and call [`Split::on_response`].
+    Request(Request),
+    /// Allocate so many ids from region 1 before the deadline, and call [`Split::on_ids`].
+    AllocateIds(u32),
+    /// Ask region 1 to decide that API v1 keys are raw, and continue after this pause.
+    RequestRawKeys(Duration),
+    /// The split has ended: with all parts in the order of their keys, of which the last keeps the region's id.
+    Done(Result<Vec<Region>, Error>),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Split {
+    header: RequestHeader,
+    keys: Vec<Bytes>,
+    /// Keys that the store has checked, and those at which it has split.
+    checked: usize,
+    done: usize,
+    attempt: usize,
+    /// The size of the allocation in flight.
+    allocating: u32,
+    parts: Vec<Region>,
+    failure: Option<Error>,
+}
+
+impl Split {
+    /// A split in front of up to `limit` keys, which have the form of boundaries and are in any order. Beyond
+    /// [`MAX_SPLIT_KEYS`] keys, it may fail after some of them.
+    #[must_use]
+    pub fn new(header: RequestHeader, mut keys: Vec<Bytes>, limit: usize) -> Self {
+        let region_id = header.region_id;
+        let fault = sort_keys(&mut keys, limit).err();
+        Split {
+            header,
+            keys,
+            checked: 0,
+            done: 0,
+            attempt: 1,
+            allocating: 0,
+            parts: Vec::new(),
+            failure: fault.map(|fault| InvalidRequest::Split { region_id, fault }.into()),
+        }
+    }
+
+    /// The region and the deadline.
+    #[must_use]
+    pub fn header(&self) -> &RequestHeader {
+        &self.header
+    }
+
+    /// The next step. `region` and `v1` are as the store knows them now.
+    pub fn step(
+        &mut self,
+        now: Duration,
+        region: &Region,
+        v1: Version1Use,
+        ids: &mut IdBlock,
+    ) -> SplitStep {
+        if let Some(error) = &self.failure {
+            return SplitStep::Done(Err(error.clone()));
+        }
+        if self.checked < self.keys.len() {
+            return self.request(self.checked, 0..0);
+        }
+        if self.done == self.keys.len() {
+            return SplitStep::Done(Ok(std::mem::take(&mut self.parts)));
+        }
+        if v1 != Version1Use::Raw && self.keys[self.done..].iter().any(|key| !is_encoding(key)) {
+            return self.await_raw_keys(now, v1);
+        }
+        let count = split_ids(region, self.group(self.done).len());
+        if ids.0.end - ids.0.start < count {
+            self.allocating = ID_BLOCK.max(u32::try_from(count).unwrap_or(u32::MAX));
+            return SplitStep::AllocateIds(self.allocating);
+        }
+        ids.0.start += count;
+        self.request(self.done, ids.0.start - count..ids.0.start)
+    }
+
+    /// Takes the first allocated id, or `None` if the allocation has failed.
+    pub fn on_ids(&mut self, first: Option<u64>, ids: &mut IdBlock) {
+        let count = u64::from(self.allocating);
+        match first.and_then(|first| Some(first..first.checked_add(count)?)) {
+            Some(block) => ids.0 = block,
+            None => self.failure = Some(busy("region 1 cannot allocate IDs for new regions")),
+        }
+    }
+
+    /// Takes the result of the last request.
+    pub fn on_response(&mut self, result: Result<Answer, Error>) {
+        let is_check = self.checked < self.keys.len();
+        match result {
+            Err(error) if lacks_ids(&error) && is_check => {
+                self.checked += self.group(self.checked).len();
+            }
+            Err(error) if lacks_ids(&error) && self.attempt < ATTEMPTS => self.attempt += 1,
+            Err(error) => self.failure = Some(error),
+            Ok(Answer::Regions(parts)) if !is_check => {
+                self.parts.pop();
+                self.parts.extend(parts);
+                self.done += self.group(self.done).len();
+                (self.attempt, self.header.epoch) = (1, None);
+            }
+            Ok(other) => panic!(
+                "region {}: {other:?} is the response to a split of which {} keys are checked",
+                self.header.region_id, self.checked
+            ),
+        }
+    }
+
+    fn group(&self, first: usize) -> &[Bytes] {
+        &self.keys[first..self.keys.len().min(first + MAX_SPLIT_KEYS)]
+    }
+
+    fn request(&self, first: usize, ids: Range<u64>) -> SplitStep {
+        let keys = self.group(first).to_vec();
+        SplitStep::Request(Request {
+            header: self.header.clone(),
+            body: RequestBody::Split { keys, ids },
+        })
+    }
+
+    fn await_raw_keys(&self, now: Duration, v1: Version1Use) -> SplitStep {
+        let error = if v1 == Version1Use::Transactional {
+            let (region_id, fault) = (self.header.region_id, SplitFault::Transactional);
+            InvalidRequest::Split { region_id, fault }.into()
+        } else if now + DECISION_POLL >= self.header.deadline {
+            busy("region 1 has not decided yet that API v1 keys are raw")
+        } else {
+            return SplitStep::RequestRawKeys(DECISION_POLL);
+        };
+        SplitStep::Done(Err(error))
+    }
+}
+
+fn busy(reason: &'static str) -> Error {
+    Error::ServerIsBusy {
+        reason,
+        backoff_ms: 500,
+    }
+}
+
+/// Sorts the keys, and checks what the store cannot see in a single group of them.
+fn sort_keys(keys: &mut [Bytes], limit: usize) -> Result<(), SplitFault> {
+    match keys.len() {
+        0 => return Err(SplitFault::NoKey),
+        keys if keys > limit => return Err(SplitFault::TooMany { keys, limit }),
+        _ => keys.sort(),
+    }
+    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(pair) => Err(SplitFault::NotAscending {
+            key: pair[0].clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn lacks_ids(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Invalid(InvalidRequest::Split {
+            fault: SplitFault::Ids,
+            ..
+        })
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_proto::metapb::Peer;
+    use strata_storage::memcomparable::encode;
+
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(1);
+
+    /// Drives a split of a region with three peers. Returns the steps and the outcome.
+    fn drive(
+        keys: Vec<Bytes>,
+        v1: Version1Use,
+        first_id: Option<u64>,
+    ) -> (Vec<String>, Result<Vec<Region>, Error>) {
+        let header = RequestHeader {
+            deadline: NOW + DECISION_POLL * 2,
+            ..RequestHeader::default()
+        };
+        let region = Region {
+            peers: vec![Peer::default(); 3],
+            ..Region::default()
+        };
+        let refusal = |fault| {
+            let region_id = region.id;
+            Err(InvalidRequest::Split { region_id, fault }.into())
+        };
+        let (mut split, mut block) = (Split::new(header, keys, 100), IdBlock::default());
+        let (mut now, mut steps) = (NOW, Vec::new());
+        loop {
+            match split.step(now, &region, v1, &mut block) {
+                SplitStep::Request(request) => {
+                    let RequestBody::Split { keys, ids } = request.body else {
+                        panic!("{request:?}");
+                    };
+                    steps.push(format!("{} keys {ids:?}", keys.len()));
+                    split.on_response(match keys.iter().find(|key| *key == "outside") {
+                        Some(key) => refusal(SplitFault::NotInside { key: key.clone() }),
+                        None if ids.is_empty() => refusal(SplitFault::Ids),
+                        None => Ok(Answer::Regions(vec![region.clone(); keys.len() + 1])),
+                    });
+                }
+                SplitStep::AllocateIds(_) => {
+                    steps.push("allocate".to_owned());
+                    split.on_ids(first_id, &mut block);
+                }
+                SplitStep::RequestRawKeys(pause) => {
+                    steps.push("request raw".to_owned());
+                    now += pause;
+                }
+                SplitStep::Done(result) => return (steps, result),
+            }
+        }
+    }
+
+    fn encoded(count: u8) -> Vec<Bytes> {
+        (0..count).rev().map(|n| encode(&[n]).into()).collect()
+    }
+
+    #[test]
+    fn all_groups_are_checked_and_then_share_one_allocation() {
+        let (steps, parts) = drive(encoded(20), Version1Use::Undecided, Some(100));
+        let checks = ["16 keys 0..0", "4 keys 0..0"];
+        assert_eq!(steps[..2], checks);
+        assert_eq!(
+            steps[2..],
+            ["allocate", "16 keys 100..164", "4 keys 164..180"]
+        );
+        assert_eq!(parts.unwrap().len(), 21);
+    }
+
+    #[test]
+    fn bad_input_key_in_a_later_group_splits_and_decides_nothing() {
+        let keys = [encoded(16), vec!["outside".into()]].concat();
+        let (steps, result) = drive(keys, Version1Use::Undecided, Some(100));
+        assert_eq!(steps, ["16 keys 0..0", "1 keys 0..0"]);
+        assert!(matches!(result, Err(Error::Invalid(_))), "{result:?}");
+        for keys in [Vec::new(), encoded(101), vec!["a".into(); 2]] {
+            let (steps, result) = drive(keys, Version1Use::Raw, Some(100));
+            assert!(steps.is_empty() && result.is_err(), "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn plain_key_needs_the_decision_for_raw_keys() {
+        let drive = |v1| drive(vec!["plain".into()], v1, Some(100));
+        let (steps, result) = drive(Version1Use::Undecided);
+        assert_eq!(steps[1..], ["request raw"]);
+        assert!(matches!(result, Err(Error::ServerIsBusy { .. })));
+        let (steps, result) = drive(Version1Use::Transactional);
+        assert!(steps.len() == 1 && matches!(result, Err(Error::Invalid(_))));
+        assert_eq!(drive(Version1Use::Raw).1.unwrap().len(), 2);
+    }
+
+    #[test]
+    fn failed_allocation_ends_the_split() {
+        for first_id in [None, Some(u64::MAX)] {
+            let (steps, result) = drive(encoded(1), Version1Use::Raw, first_id);
+            assert_eq!(steps[1..], ["allocate"]);
+            assert!(matches!(result, Err(Error::ServerIsBusy { .. })));
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A client of each leader of region 1 that requests timestamps, and the check of what it gets.
+//!
+//! It keeps its oracle until a request fails, even if the store has long lost its leadership: safety must not
+//! depend on how soon a node notices that.
+//!
+//! Check  No two batches overlap, and each lies above all that were given out before it was requested.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strata_raftstore::SYSTEM_REGION_ID;
+use strata_scheduler::{TimestampOracle, TimestampRound, TimestampStep};
+
+use crate::checks::violation::Violation;
+use crate::clients::calls::{CallId, CallOptions};
+use crate::clients::client::AttemptResult;
+use crate::cluster::Cluster;
+
+/// The setting `scheduler.timestamp-window`.
+const WINDOW_MS: u64 = 1000;
+/// Pause between a response and the client's next request.
+const PAUSE: Duration = Duration::from_millis(150);
+/// Timestamps of a request.
+const COUNT: u32 = 3;
+
+/// Physical and logical part.
+type Timestamp = (i64, i64);
+
+#[derive(Default)]
+pub(crate) struct Timestamps {
+    streams: Vec<Stream>,
+    /// The last timestamp of each batch, by its first.
+    batches: BTreeMap<Timestamp, Timestamp>,
+}
+
+impl Timestamps {
+    fn highest(&self) -> Timestamp {
+        self.batches
+            .values()
+            .next_back()
+            .copied()
+            .unwrap_or_default()
+    }
+}
+
+struct Stream {
+    store: u64,
+    life: u64,
+    oracle: TimestampOracle,
+    request: Option<Request>,
+    /// True time of the next request.
+    next_at: Duration,
+}
+
+struct Request {
+    round: TimestampRound,
+    /// The highest timestamp when it arrived.
+    floor: Timestamp,
+    call: Option<CallId>,
+}
+
+impl Cluster {
+    /// A store has read the mark of region 1 in a new term.
+    pub(crate) fn open_timestamps(&mut self, store: u64, term: u64, reserved_until_ms: u64) {
+        self.timestamps.streams.push(Stream {
+            store,
+            life: self.store(store).life,
+            oracle: TimestampOracle::new(term, WINDOW_MS, reserved_until_ms),
+            request: None,
+            next_at: Duration::ZERO,
+        });
+    }
+
+    pub(crate) fn serve_timestamps(&mut self) {
+        let mut streams = std::mem::take(&mut self.timestamps.streams);
+        streams.retain_mut(|stream| {
+            let is_paused = self.store(stream.store).paused_until > self.now();
+            self.is_live(stream.store, stream.life) && (is_paused || self.serve_stream(stream))
+        });
+        self.timestamps.streams = streams;
+    }
+
+    /// False: the stream has ended.
+    fn serve_stream(&mut self, stream: &mut Stream) -> bool {
+        let now = self.now();
+        // The final checks need a log that stops growing.
+        if stream.request.is_none() && (self.healed || now < stream.next_at) {
+            return true;
+        }
+        let request = stream.request.get_or_insert_with(|| Request {
+            round: TimestampRound::default(),
+            floor: self.timestamps.highest(),
+            call: None,
+        });
+        if let Some(call) = request.call {
+            let response = match self.take_result(call) {
+                None => return true,
+                Some(AttemptResult::Answered(answer)) => Some(answer),
+                Some(_) => None,
+            };
+            let entry = self.store(stream.store).entry(SYSTEM_REGION_ID);
+            let term = entry.map_or(0, |entry| entry.view.term());
+            if (request
+                .round
+                .on_response(&mut stream.oracle, response, term))
+            .is_err()
+            {
+                return false;
+            }
+        }
+        let wall_ms = self.store(stream.store).clock.now(now).wall_ms;
+        let step = request.round.step(&mut stream.oracle, COUNT, wall_ms);
+        match step.expect("the count is valid") {
+            TimestampStep::Call(body) => {
+                let options = CallOptions::default();
+                request.call = Some(self.call(stream.store, SYSTEM_REGION_ID, body, &options));
+            }
+            TimestampStep::Respond(last) => {
+                self.check_batch(stream.store, request.floor, (last.physical, last.logical));
+                (stream.request, stream.next_at) = (None, now + PAUSE);
+            }
+        }
+        true
+    }
+
+    fn check_batch(&mut self, store: u64, floor: Timestamp, last: Timestamp) {
+        let first = (last.0, last.1 + 1 - i64::from(COUNT));
+        let before = self.timestamps.batches.range(..=last).next_back();
+        let bound = before.map_or(floor, |(_, end)| floor.max(*end));
+        if first <= bound {
+            let detail = format!("store {store} gives out {first:?} after {bound:?}");
+            self.checker.report(Violation::Timestamps(detail));
+        }
+        self.timestamps.batches.insert(first, last);
+        self.counters.timestamps += 1;
+    }
+}
