@@ -396,9 +396,7 @@ impl Engine for RocksEngine {
             written.map_err(|error| self.inner.fail(error))?;
             if let Some(plan) = &plan {
                 self.inner.empty_ranges.record_deleted(&plan.emptied, batch);
-                if deletes_data_range(batch) {
-                    self.inner.surveys.on_range_tombstone();
-                }
+                self.inner.surveys.on_written(batch);
             }
         }
         if synced && (batch.is_empty() || !self.inner.wal) {

@@ -3,7 +3,8 @@
 //! RocksDB compacts only where it is written to, and merely moves tables of ascending keys. So this module
 //! starts compactions. It never drops a file, which could revive older values beneath it.
 //!
-//! [`survey`] samples each table once and runs all the time. [`full_disk`] reads whole tables, and so also
+//! [`survey`] samples each table once, and again after a range deletion in it. It runs all the time.
+//! [`full_disk`] reads whole tables, and so also
 //! finds what samples miss; it runs only while the disk is nearly full.
 
 mod full_disk;

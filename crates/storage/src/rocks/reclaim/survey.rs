@@ -11,13 +11,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
 use super::GARBAGE_PART;
 use super::sample::{Sample, Sampler};
 use super::tables::{Table, compaction_input_bytes};
+use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction, Engine as _, EngineError, ReadView as _};
 use crate::expiry::{ExpiredRange, may_drop};
 use crate::key_range::{KeyRange, successor};
@@ -35,13 +35,15 @@ const END_ENTRIES_MAX: usize = 8;
 const END_BYTES_MAX: usize = 32 << 10;
 /// A sample ends at this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
+/// Deleted ranges that are remembered between two rounds. The last one grows to cover any further ones.
+const DELETED_RANGES_MAX: usize = 256;
 
 /// The surveys of an engine's tables: at most a few KiB for each.
 #[derive(Default)]
 pub(crate) struct Surveys {
     by_table: Mutex<BTreeMap<String, Survey>>,
-    /// A range tombstone may be in a memtable, where no survey finds it.
-    needs_flush: AtomicBool,
+    /// Ranges whose tombstones may be in a memtable, where no survey finds them.
+    deleted: Mutex<Vec<KeyRange>>,
 }
 
 impl Surveys {
@@ -50,8 +52,23 @@ impl Surveys {
         self.by_table.lock()
     }
 
-    pub fn on_range_tombstone(&self) {
-        self.needs_flush.store(true, Ordering::SeqCst);
+    /// Notes the range tombstones of a batch that was written.
+    pub fn on_written(&self, batch: &WriteBatch) {
+        let mut deleted = self.deleted.lock();
+        for change in batch.changes() {
+            let Change::DeleteRange { cf, start, end } = change else {
+                continue;
+            };
+            let range = KeyRange::new(start, end);
+            match deleted.get_mut(DELETED_RANGES_MAX - 1) {
+                _ if !cf.holds_user_data() => {}
+                Some(last) => {
+                    last.start = range.start.min(std::mem::take(&mut last.start));
+                    last.end = range.end.max(std::mem::take(&mut last.end));
+                }
+                None => deleted.push(range),
+            }
+        }
     }
 }
 
@@ -66,6 +83,8 @@ struct Survey {
     samples: Vec<Sample>,
     /// Snapshots below this number may still see the deleted data, which a compaction would then keep.
     next_snapshot: u64,
+    /// Set if a range was deleted since: its place among the tables that wait to be sampled again.
+    stale_turn: Option<u64>,
 }
 
 /// How much of each span a survey reads.
@@ -103,23 +122,37 @@ impl RocksEngine {
     ) -> Result<Vec<ExpiredRange>, EngineError> {
         let surveys = &self.inner.surveys;
         let can_flush = self.pressure().memtable_bytes <= self.free_bytes() / 2;
-        if can_flush && surveys.needs_flush.swap(false, Ordering::SeqCst) {
+        let deleted = match can_flush {
+            true => std::mem::take(&mut *surveys.deleted.lock()),
+            false => Vec::new(),
+        };
+        if !deleted.is_empty() {
             self.flush()?;
         }
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
-        let mut new = Vec::new();
-        for cf in [Cf::Raw, Cf::Raw2] {
-            for table in self.tables(cf)? {
-                match previous.remove(&table.name) {
-                    Some(survey) => drop(known.insert(table.name, survey)),
-                    None => new.push((cf, table)),
-                }
+        // The flushed table alone would not reveal them: it also spans all other recent writes.
+        let turn = previous
+            .values()
+            .filter_map(|survey| survey.stale_turn)
+            .max();
+        for survey in previous.values_mut() {
+            if deleted.iter().any(|range| range.overlaps(&survey.range)) {
+                survey.stale_turn.get_or_insert(turn.unwrap_or(0) + 1);
             }
         }
-        // Oldest first, by file number: RocksDB soon replaces many of the newest.
-        new.sort_by_cached_key(|(_, table)| (table.name.len(), table.name.clone()));
-        for (cf, table) in new.into_iter().take_while(|_| proceed()) {
+        let mut due = Vec::new();
+        for cf in [Cf::Raw, Cf::Raw2] {
+            for table in self.tables(cf)? {
+                let survey = previous.remove(&table.name);
+                let turn = survey.as_ref().map_or(Some(0), |survey| survey.stale_turn);
+                known.extend(survey.map(|survey| (table.name.clone(), survey)));
+                due.extend(turn.map(|turn| (turn, cf, table)));
+            }
+        }
+        // New tables before stale ones. Then oldest first, by file number: RocksDB soon replaces many of the newest.
+        due.sort_by_cached_key(|(turn, _, table)| (*turn, table.name.len(), table.name.clone()));
+        for (_, cf, table) in due.into_iter().take_while(|_| proceed()) {
             let survey = self.survey(cf, &table, Depth::Ends)?;
             known.insert(table.name, survey);
         }
@@ -191,6 +224,7 @@ impl RocksEngine {
             certain_bytes: 0,
             samples: Vec::new(),
             next_snapshot: self.inner.clocks.next_snapshot(),
+            stale_turn: None,
         };
         let spans = match spans {
             // RocksDB compacts such runs of point tombstones by itself (`options`).

@@ -94,6 +94,45 @@ fn deleted_range_is_reclaimed_once_no_snapshot_sees_it() {
     assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 1));
 }
 
+/// As when one region of many leaves a store that takes writes in all others.
+#[test]
+fn small_deleted_range_is_reclaimed_beside_scattered_writes() {
+    let (_directory, engine) = default_engine();
+    for table in 0..12 {
+        write_table(&engine, table * 1000..(table + 1) * 1000, 1000, |_| None);
+        let handle = engine.inner.handle(Cf::Raw).unwrap();
+        let (first, last) = (key(table * 1000), key(table * 1000 + 999));
+        engine
+            .inner
+            .db
+            .compact_range_cf(handle, Some(first), Some(last));
+    }
+    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 12));
+    write(&engine, |b| {
+        b.delete_range(Cf::Raw, key(5000), key(7000));
+        for n in [0, 11_999] {
+            b.put(Cf::Raw, key(n), raw_value::encode(b"new", None));
+        }
+    });
+    reclaim(&engine, 0);
+    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 10));
+}
+
+#[test]
+fn range_deletions_do_not_keep_new_tables_from_being_sampled() {
+    let (_directory, engine) = default_engine();
+    for table in 0..3 {
+        write_table(&engine, table * 4000..(table + 1) * 4000, 200, |_| None);
+    }
+    reclaim(&engine, 0);
+    write_table(&engine, 20_000..21_000, 1000, |_| Some(100));
+    write(&engine, |b| b.delete_range(Cf::Raw, key(3000), key(9000)));
+    let mut tables_left = 1;
+    let mut only_one = || std::mem::take(&mut tables_left) == 1;
+    let expired = engine.find_garbage(100, &mut only_one).unwrap();
+    assert_eq!(expired.len(), 1);
+}
+
 #[test]
 fn full_disk_compaction_counts_expired_values_as_garbage() {
     let (_directory, engine) = default_engine();
