@@ -56,6 +56,10 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     cluster.wait_ready().await;
     let client = cluster.client().await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
+    let early = cluster.prepare_join();
+    cluster.start_node(early);
+    assert_eq!(cluster.ended(early).await.code(), Some(3));
+    assert!(cluster.output(early).contains("upgrade all nodes first"));
     let steps = [
         (1, None),
         (2, None),
@@ -86,7 +90,8 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     }
     // With the last node the level rises: stores can be replaced, and none can be rolled back.
     cluster.wait_caught_up(1).await;
-    cluster.join().await;
+    cluster.start_node(early);
+    cluster.wait_caught_up(early).await;
     drain(&cluster, "1").await.expect(0);
     cluster.kill(1);
     cluster.spec_mut(1).program = Some(released());

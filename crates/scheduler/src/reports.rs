@@ -239,16 +239,18 @@ impl Reports {
         self.stores.get(&store_id)
     }
 
-    /// Regions that a store leads by the last reports.
-    pub fn leader_count(&self, store_id: u64) -> u64 {
-        self.regions()
-            .filter(|report| {
-                report
-                    .leader
-                    .as_ref()
-                    .is_some_and(|peer| peer.store_id == store_id)
-            })
-            .count() as u64
+    /// The number of regions that each store leads, by the last reports.
+    pub fn leader_counts(&self) -> BTreeMap<u64, u64> {
+        let mut counts = BTreeMap::new();
+        for leader in self.regions().filter_map(|report| report.leader) {
+            *counts.entry(leader.store_id).or_default() += 1;
+        }
+        counts
+    }
+
+    #[cfg(test)]
+    pub(crate) fn leader_count(&self, store_id: u64) -> u64 {
+        self.leader_counts().get(&store_id).copied().unwrap_or(0)
     }
 }
 

@@ -27,7 +27,8 @@ async fn cluster_on_slow_disks_gets_ready_and_names_them() {
         if is_logged && seconds > 0.1 && kinds.iter().any(|kind| kind == "disk-slow") {
             return Ok(());
         }
-        client.put(b"key", "more").await.unwrap();
+        // On such disks a put may time out; it has caused its syncs all the same.
+        let _ = client.put(b"key", "more").await;
         Err((is_logged, seconds, kinds))
     })
     .await;

@@ -31,11 +31,15 @@ const ASK_DELAY: Duration = Duration::from_millis(50);
 const ASK_TIME: Duration = Duration::from_millis(500);
 /// Leader transfers under way at a time.
 const TRANSFERS_AT_ONCE: usize = 64;
+/// Passes over the remaining leaders. With a single target, a region gets only one attempt in each.
+const PASSES: usize = 2;
 
-/// Transfers as many leaders as possible until `end`.
+/// Transfers as many leaders as possible until `end`. The `unfit` stores get none, unless there is no other
+/// store: they would then win the elections anyway.
 pub(crate) async fn transfer_leaders(
     cluster: &Cluster,
     store: &StoreHandle,
+    unfit: &BTreeSet<u64>,
     end: Instant,
     logger: &Logger,
 ) {
@@ -45,7 +49,11 @@ pub(crate) async fn transfer_leaders(
     sleep(ASK_DELAY).await;
     let serving = timeout_at(end, serving_stores(cluster)).await;
     let serving = serving.unwrap_or_default();
-    transfer_leaders_to(cluster, store, &serving, |_| true, end, logger).await;
+    let fit = &serving - unfit;
+    let targets = if fit.is_empty() { serving } else { fit };
+    for _ in 0..PASSES {
+        transfer_leaders_to(cluster, store, &targets, |_| true, end, logger).await;
+    }
 }
 
 /// Transfers the leaders of the `selected` regions to `targets`; returns the stores that lead one of them

@@ -425,7 +425,8 @@ impl Node {
         );
         self.health.leave();
         let store = self.store.handle();
-        transfer_leaders(&self.cluster, &store, now + time / 2, &self.logger).await;
+        let unfit = self.overview.unfit_stores();
+        transfer_leaders(&self.cluster, &store, &unfit, now + time / 2, &self.logger).await;
         self.stop.send_replace(true);
         let ended = futures::future::join_all(self.tasks);
         if timeout_at(now + time, ended).await.is_err() {

@@ -15,6 +15,7 @@ mod share;
 mod state;
 mod summary;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -180,6 +181,22 @@ impl Overview {
     pub(crate) fn state(&self) -> (MutexGuard<'_, State>, Duration) {
         let state = self.state.lock();
         (state, self.begun.elapsed())
+    }
+
+    /// Stores that lag, or whose disk is slow or full.
+    pub(crate) fn unfit_stores(&self) -> BTreeSet<u64> {
+        let kinds = [
+            Kind::DiskFull,
+            Kind::DiskHangs,
+            Kind::DiskSlow,
+            Kind::ReplicaLags,
+        ];
+        let state = self.state.lock();
+        let findings = state
+            .findings
+            .iter()
+            .filter(|one| kinds.contains(&one.kind));
+        findings.filter_map(|finding| finding.store_id).collect()
     }
 
     /// The page of the cluster, at most some seconds old.

@@ -270,13 +270,14 @@ impl Leadership {
         let stores = self.stores();
         let now = self.store.now();
         let lead = self.lead.lock();
+        let leaders = lead.reports().leader_counts();
         stores
             .into_iter()
             .map(|store| {
                 let report = lead.reports().store(store.id);
                 StoreStatus {
                     stats: report.and_then(|report| report.stats),
-                    leader_count: lead.reports().leader_count(store.id),
+                    leader_count: leaders.get(&store.id).copied().unwrap_or(0),
                     last_report_ago_ms: report
                         .map(|report| now.saturating_sub(report.at).as_millis() as u64),
                     level: level_of(&store),

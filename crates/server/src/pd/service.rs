@@ -77,12 +77,7 @@ impl PdService {
         let forwarded = is_forwarded(request.metadata());
         let message = request.into_inner();
         answer::check_header(header(&message), self.cluster_id())?;
-        if self.locator.cluster.is_removed() {
-            // Clients then ask for the members, and so learn the addresses that remain.
-            return Err(Status::unavailable(
-                "this node is not leader of the scheduler: its store was removed",
-            ));
-        }
+        self.check_not_removed()?;
         let pass_on = |_, channel: Channel, time: Duration| {
             let client = PdClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
             let answer = remote(client, forwarding(message.clone(), time));
@@ -97,6 +92,16 @@ impl PdService {
             )
             .await
             .map(Response::new)
+    }
+
+    /// After this error clients ask for the members, and so learn the addresses that remain.
+    fn check_not_removed(&self) -> Result<(), Status> {
+        match self.locator.cluster.is_removed() {
+            true => Err(Status::unavailable(
+                "this node is not leader of the scheduler: its store was removed",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// All members, and the one that leads if there is one.
@@ -181,6 +186,7 @@ impl Pd for PdService {
         &self,
         request: Request<Streaming<TsoRequest>>,
     ) -> Result<Response<TsoStream>, Status> {
+        self.check_not_removed()?;
         let deadline = self.locator.deadline(request.metadata());
         let ends_at = scheduler_time(request.metadata()).map(|time| Instant::now() + time);
         let stays =
@@ -252,11 +258,9 @@ impl Pd for PdService {
             |leadership, message, _| async move {
                 let (header, store) =
                     answer::store(cluster_id, leadership.stores(), message.store_id);
-                let stats = leadership
-                    .store_statuses()
-                    .into_iter()
-                    .find(|status| status.store.as_ref().map(|s| s.id) == Some(message.store_id))
-                    .and_then(|status| status.stats);
+                let lead = leadership.lead.lock();
+                let stats =
+                    (lead.reports().store(message.store_id)).and_then(|report| report.stats);
                 Ok(GetStoreResponse {
                     header,
                     store,
@@ -471,6 +475,7 @@ impl Pd for PdService {
         &self,
         request: Request<Streaming<QueryRegionRequest>>,
     ) -> Result<Response<QueryRegionStream>, Status> {
+        self.check_not_removed()?;
         let stream = query_region::serve(self.locator.clone(), request.into_inner());
         Ok(Response::new(stream))
     }

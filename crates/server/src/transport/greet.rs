@@ -118,6 +118,16 @@ pub(super) async fn accept_reply(
     })
 }
 
+/// Follows the decisions in a refusal if they remove this very data directory. Clusters that were bootstrapped
+/// with the same flags have the same id, so the store id alone proves nothing.
+pub(super) async fn accept_removal(cluster: Arc<Cluster>, told: ClusterDecisions) {
+    let record = (told.stores.as_ref()).and_then(|list| find_record(list, cluster.store_id));
+    if record.is_some_and(|(_, record)| record.incarnation == cluster.incarnation) {
+        // After a failure, the next refusal brings them again.
+        let _ = tokio::task::spawn_blocking(move || cluster.hear(&told)).await;
+    }
+}
+
 /// Checks another store's incarnation, and takes what it knows. Blocks while either is synced.
 fn meet(
     cluster: &Cluster,
@@ -215,6 +225,14 @@ impl Greeter {
             level: KNOWN_LEVEL,
             decisions: Some((*self.cluster.decisions().known()).clone()),
         })
+    }
+
+    /// The decisions, if they have removed the sender. Nobody connects to a removed store, so one that was down
+    /// at the time can learn of it only from a refusal.
+    pub(super) fn removal_of(&self, hello: &StoreHello) -> Option<ClusterDecisions> {
+        let known = self.cluster.decisions().known();
+        (hello.cluster_id == self.cluster.cluster_id && known.left_out.contains(&hello.store_id))
+            .then(|| (*known).clone())
     }
 
     async fn check(&self, hello: StoreHello) -> Result<(), Status> {

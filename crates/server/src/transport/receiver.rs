@@ -111,6 +111,9 @@ impl ExchangeServer {
                 let refusal = one_line(status.message());
                 let reply = StoreReply {
                     refusal,
+                    decisions: (access.limit().is_none())
+                        .then(|| self.greeter.removal_of(&hello))
+                        .flatten(),
                     ..StoreReply::default()
                 };
                 (reply, false)

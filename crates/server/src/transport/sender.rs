@@ -20,7 +20,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use super::frames::{FrameError, FrameReader, PREFACE, Ping, put_frame};
-use super::greet::{GREETING_BYTES_MAX, Lost, accept_reply, hello, one_line};
+use super::greet::{GREETING_BYTES_MAX, Lost, accept_removal, accept_reply, hello, one_line};
 use super::queue::{MessageQueue, Written};
 use super::{RaftTransport, Running};
 use crate::cluster::wall_clocks::wall_clock_ms;
@@ -211,6 +211,9 @@ async fn open(transport: &RaftTransport, running: &Running, store_id: u64) -> Re
         .map_err(|_| Lost::Broken("no handshake response".to_owned()))?
         .map_err(|error| Lost::Broken(format!("handshake: {}", one_line(&error.to_string()))))?;
     if !reply.refusal.is_empty() {
+        if let Some(told) = reply.decisions {
+            accept_removal(transport.cluster.clone(), told).await;
+        }
         return Err(Lost::Rejected(one_line(&reply.refusal)));
     }
     let (takes_wall_clock, level) = (reply.wall_ms > 0, reply.level);

@@ -106,7 +106,7 @@ async fn a_store_hands_over_all_that_it_leads() {
     let end = tokio::time::Instant::now() + Duration::from_secs(60);
     // An election may bring it a region meanwhile, on a machine that stands still.
     while led(node) > 0 {
-        transfer_leaders(&node.cluster, &node.store, end, &logger).await;
+        transfer_leaders(&node.cluster, &node.store, &[].into(), end, &logger).await;
         assert!(tokio::time::Instant::now() < end, "it still leads");
     }
     for node in nodes {

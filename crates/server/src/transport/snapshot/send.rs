@@ -19,7 +19,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::super::greet::{accept_reply, connect, hello, one_line};
+use super::super::greet::{GREETING_BYTES_MAX, accept_reply, connect, hello, one_line};
 use super::{Attached, SnapshotLink, UnderWay};
 
 /// Frames that wait in the stream itself.
@@ -27,8 +27,6 @@ const FRAMES_IN_STREAM: usize = 1;
 /// Chunks that are read, or wait for the stream, at a time: one read after the other leaves most
 /// of a disk's speed unused.
 const READS_AHEAD: usize = 4;
-/// Bytes of the largest answer: a place for each file, or a refusal.
-const REPLY_BYTES_MAX: usize = 64 << 10;
 /// A failure is reported after this pause: raft tries again at once, and what was refused
 /// will be refused again.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
@@ -368,7 +366,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         };
         let _ = frames.send(first).await;
         let mut client =
-            StoreTransportClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
+            StoreTransportClient::new(channel).max_decoding_message_size(GREETING_BYTES_MAX);
         let greet = async {
             let stream = ReceiverStream::new(stream);
             let mut replies = client.send_snapshot(stream).await?.into_inner();

@@ -1,0 +1,166 @@
+//! What a node says and does while it catches up, stops, is drained, and after its removal.
+
+use nix::sys::signal::Signal;
+use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::pdpb::{GetMembersRequest, GetRegionRequest, QueryRegionRequest, TsoRequest};
+use strata_tests::{Cluster, ClusterOptions, SmallDisk, eventually, eventually_sync};
+use tonic::codegen::tokio_stream;
+
+use super::{run, wait_for, wait_repaired};
+use crate::snapshot::{
+    KEY, MIB, last_index_of_the_dead, patient_client, reached, short_logs, write_mib,
+};
+
+async fn wait_unready(cluster: &Cluster, id: u64, reason: &str) {
+    eventually_sync(reason, || {
+        let response = cluster.page(id, "/readyz")?;
+        anyhow::ensure!(
+            response.status == 503 && response.body.contains(reason),
+            "{response:?}"
+        );
+        Ok(())
+    })
+    .await;
+}
+
+async fn transfer_leader(cluster: &Cluster, region_id: u64, to: u64) {
+    eventually_sync("a leader transfer", || {
+        let done = run(
+            cluster,
+            &format!("region transfer-leader {region_id} --to {to}"),
+        );
+        if done.code == 0 { Ok(()) } else { Err(done) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_node_is_not_ready_while_it_waits_for_a_snapshot() {
+    // At this rate the snapshot takes longer than any test.
+    let options = short_logs(&[
+        ("STRATA_SNAPSHOT_RATE_LIMIT", "8KiB"),
+        ("STRATA_SNAPSHOT_CHUNK_SIZE", "4KiB"),
+    ]);
+    let mut cluster = Cluster::start_with(options).await;
+    let client = patient_client(&cluster).await;
+    let region = cluster.region_of(&client, KEY).await.region.id;
+    cluster.kill(3);
+    let last_index = last_index_of_the_dead(&cluster, 3, region);
+    write_mib(&client, 24).await;
+    for id in [1, 2] {
+        reached(&cluster, id, region, "truncated_index", last_index + 1).await;
+    }
+    cluster.start_node(3);
+    wait_unready(&cluster, 3, &format!("catching up in region {region}")).await;
+    assert_eq!(cluster.page(3, "/healthz").unwrap().status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_gives_no_leader_to_a_full_disk() {
+    let options = ClusterOptions::default().stable();
+    let mut cluster = Cluster::start_with(options.with("STRATA_SERVER_SHUTDOWN_TIME", "1m")).await;
+    cluster.stop(2, Signal::SIGTERM).await;
+    let spec = cluster.spec_mut(2);
+    let disk = SmallDisk::mount(&spec.folder, 512 * MIB);
+    disk.copy_from(&spec.folder);
+    spec.enter = disk.enter();
+    (spec.environment).push(("STRATA_STORE_RESERVE_SPACE".into(), "1GiB".into()));
+    cluster.start_node(2);
+    cluster.wait_caught_up(2).await;
+    for region_id in 2..=7 {
+        transfer_leader(&cluster, region_id, 1).await;
+    }
+    cluster.wait_finding(1, "disk-full").await;
+    cluster.stop(1, Signal::SIGTERM).await;
+    wait_for(&cluster, "store show 3", |store| store["leaders"] == 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_can_be_left_running_and_cancelled() {
+    let mut cluster = Cluster::start_stable().await;
+    cluster.join().await;
+    run(&cluster, "operator pause").expect(0);
+    run(&cluster, "store drain 1 --no-wait").expect(0);
+    wait_for(&cluster, "store show 1", |store| {
+        store["health"] == "draining"
+    })
+    .await;
+    eventually_sync("the reason why the drain is stuck", || {
+        let why = run(&cluster, "why");
+        why.stdout
+            .contains("strata operator resume")
+            .then_some(())
+            .ok_or(why)
+    })
+    .await;
+    run(&cluster, "store drain 1 --cancel").expect(0);
+    run(&cluster, "operator resume").expect(0);
+    wait_repaired(&cluster).await;
+    wait_for(&cluster, "store show 1", |store| {
+        store["health"] == "up" && store["regions"] == 6
+    })
+    .await;
+}
+
+/// Nobody connects to it any more, and it does not know the store that runs the scheduler.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_was_drained_while_down_learns_of_it_and_redirects_clients() {
+    let mut cluster = Cluster::start().await;
+    wait_repaired(&cluster).await;
+    cluster.kill(3);
+    let new = cluster.join().await;
+    run(&cluster, "store drain 3").expect(0);
+    // No command moves the scheduler. The new node wins about every other election.
+    for elections in 0.. {
+        let client = cluster.client().await;
+        let leader = eventually("a scheduler", || async {
+            let leader = client.scheduler().members().await?.leader;
+            leader.ok_or(anyhow::anyhow!("there is none"))
+        })
+        .await;
+        if leader.member_id == new {
+            break;
+        }
+        assert!(elections < 50, "store {new} never leads region 1");
+        cluster.kill(leader.member_id);
+        cluster.wait_ready().await;
+        cluster.start_node(leader.member_id);
+        cluster.wait_caught_up(leader.member_id).await;
+    }
+    cluster.start_node(3);
+    wait_unready(&cluster, 3, "was removed").await;
+    assert_eq!(cluster.page(3, "/why").unwrap().status, 410);
+
+    let url = format!("http://{}", cluster.address(3));
+    let mut pd = PdClient::connect(url).await.unwrap();
+    let members = eventually("the new scheduler among the members", || async {
+        let response = pd.clone().get_members(GetMembersRequest::default()).await?;
+        let response = response.into_inner();
+        anyhow::ensure!(response.leader.is_some(), "{response:?}");
+        Ok(response.members)
+    })
+    .await;
+    assert!(
+        members
+            .iter()
+            .map(|member| member.member_id)
+            .eq([1, 2, new])
+    );
+    let timestamps = tokio_stream::iter([TsoRequest::default()]);
+    let lookups = tokio_stream::iter([QueryRegionRequest::default()]);
+    for status in [
+        pd.get_region(GetRegionRequest::default())
+            .await
+            .unwrap_err(),
+        pd.tso(timestamps).await.unwrap_err(),
+        pd.query_region(lookups).await.unwrap_err(),
+    ] {
+        assert!(status.message().contains("is not leader"), "{status}");
+    }
+    eventually_sync("the stale replicas to be dropped", || {
+        let left = (1..=7).filter(|id| cluster.region_state(3, *id).is_ok());
+        let left = Vec::from_iter(left);
+        left.is_empty().then_some(()).ok_or(left)
+    })
+    .await;
+}
