@@ -207,7 +207,7 @@ def expiry(run: Run) -> Table:
 PARTS: dict[str, Callable[[Run], Table]] = {
     "sizes": sizes, "etcd": etcd, "slow-disk": slow_disk, "queues": queues, "expiry": expiry,
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
-    "restart": bench_scheduling.restart}
+    "restart": bench_scheduling.restart, "policies": bench_scheduling.policies}
 
 
 def write(name: str, lines: Table, measured_commit: str) -> None:

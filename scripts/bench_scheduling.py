@@ -2,6 +2,7 @@
 import json
 import re
 import statistics
+import subprocess
 import time
 from contextlib import AbstractContextManager
 from typing import Any
@@ -111,3 +112,13 @@ def restart(run: Run) -> list[str]:
         time.sleep(30)
         row.append(leaders())
     return table(["leaders when the node is ready", "30 s later"], [row])
+
+
+def policies(_: Run) -> list[str]:
+    words = ["cargo", "test", "--locked", "--workspace", "--lib", "-q", "schedule::tests::scale",
+             "--", "--nocapture", "--test-threads", "1"]
+    printed = subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True).stdout
+    rows = [row.split(" | ") for row in re.findall(r"layout \| (.*)", printed)]
+    [milliseconds] = re.findall(r"round \| (\d+)", printed)
+    columns = ["starting layout", "replicas moved", "largest size gap, %", "largest leader gap, %"]
+    return [*table(columns, rows), "", f"One scheduling round takes {milliseconds} ms."]

@@ -4,6 +4,7 @@ mod heartbeats;
 mod load;
 mod manual;
 mod policies;
+mod scale;
 mod scatter;
 mod store_list;
 

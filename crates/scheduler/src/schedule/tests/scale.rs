@@ -1,0 +1,138 @@
+//! 100 stores with 100,000 regions. `make bench-data ONLY=policies` records what these tests print.
+
+use super::super::policy::{leaders, replicas};
+use super::super::view::{RegionView, View};
+use super::*;
+
+const STORES: u64 = 100;
+const REGIONS: u64 = 100_000;
+/// Passes over all regions within which the policies must come to rest.
+const PASSES_MAX: usize = 10;
+
+fn region_bytes(id: u64) -> u64 {
+    (1 + id * 7919 % 256) * MIB
+}
+
+/// The stores, all healthy, with a single region.
+fn idle_stores() -> Model {
+    let mut model = Model::new(STORES, 1, |_| vec![1, 2, 3]);
+    model.run(30);
+    model
+}
+
+fn region_view((region, leader): &(Region, u64)) -> RegionView<'_> {
+    RegionView {
+        region,
+        leader: *leader,
+        is_current: true,
+        pending: &[],
+        bytes: region_bytes(region.id),
+        load: 0,
+    }
+}
+
+/// Runs the policies over all regions with their leaders, and completes each plan at once: with the limits on
+/// snapshots, the same moves would take simulated days. Returns the view before, the moves and the transfers.
+fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u64) {
+    let mut view = View::new(&model.lead, model.now, &model.settings);
+    (regions.iter()).for_each(|region| view.count_region(&region_view(region)));
+    let before = Vec::from_iter(view.stores.iter().map(|store| [store.bytes, store.leaders]));
+    let (mut moves, mut transfers) = (0, 0);
+    for placed in regions {
+        let region = region_view(placed);
+        let smallest = view.stores.iter().map(|store| store.bytes).min().unwrap();
+        let plan = replicas::plan(&view, &region, smallest);
+        let Some(plan) = plan.or_else(|| leaders::by_number(&view, &region)) else {
+            continue;
+        };
+        view.count_plan(&region, &plan);
+        view.stores
+            .iter_mut()
+            .for_each(|store| store.spare_bytes = u64::MAX);
+        let (from, to) = (plan.from.unwrap(), plan.to[0]);
+        if placed.1 == from {
+            placed.1 = to;
+        }
+        if plan.moves_leader() {
+            transfers += 1;
+        } else {
+            let peer = placed.0.peers.iter_mut().find(|peer| peer.store_id == from);
+            peer.unwrap().store_id = to;
+            moves += 1;
+        }
+    }
+    (before, moves, transfers)
+}
+
+#[test]
+fn policies_balance_a_hundred_stores_and_then_make_no_move() {
+    type Layout = fn(u64) -> [u64; 3];
+    let layouts: [(&str, Layout); 3] = [
+        ("all on three stores", |_| [1, 2, 3]),
+        ("one store in every region", |id| {
+            [1, 2 + id % 9, 11 + id % 90]
+        }),
+        ("half of the stores empty", |id| {
+            [0, 1, 2].map(|n| (id + n) % 50 + 1)
+        }),
+    ];
+    let model = idle_stores();
+    for (name, layout) in layouts {
+        let mut regions = Vec::from_iter((2..REGIONS + 2).map(|id| {
+            let peers = layout(id).map(|store_id| Peer {
+                store_id,
+                ..Peer::default()
+            });
+            let region = Region {
+                id,
+                peers: peers.to_vec(),
+                ..Region::default()
+            };
+            (region, peers[0].store_id)
+        }));
+        let mut all_moves = 0;
+        let at_rest = (0..PASSES_MAX).find_map(|_| {
+            let (stores, moves, transfers) = pass(&model, &mut regions);
+            all_moves += moves;
+            (moves + transfers == 0).then_some(stores)
+        });
+        let stores = at_rest.unwrap_or_else(|| panic!("{name}: scheduling does not come to rest"));
+        let [size_gap, leader_gap] = [0, 1].map(|figure| {
+            let values = BTreeSet::from_iter(stores.iter().map(|store| store[figure]));
+            let (least, most) = (values.first().unwrap(), values.last().unwrap());
+            (most - least) * 100 / most
+        });
+        println!("layout | {name} | {all_moves} | {size_gap} | {leader_gap}");
+        assert!(size_gap <= 10 && leader_gap <= 10, "{name}: {stores:?}");
+    }
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the time is only printed")]
+fn round_over_a_hundred_stores_keeps_the_limits_on_operators() {
+    let mut model = Model::new(STORES, REGIONS, |id| {
+        let replicas = if id == SYSTEM_REGION_ID { 5 } else { 3 };
+        (id..id + replicas).map(|n| n % 50 + 1).collect()
+    });
+    model.settings.balance_delay = Duration::ZERO;
+    model.run(6);
+    let round = |_| {
+        model.lead.schedule.next_round = Duration::ZERO;
+        let started = std::time::Instant::now();
+        model.lead.run_round(model.now, &model.settings);
+        started.elapsed()
+    };
+    let mut times = Vec::from_iter((0..5).map(round));
+    times.sort();
+    println!("round | {}", times[2].as_millis());
+    let operators = model.status().operators;
+    let moves = operators
+        .iter()
+        .filter(|op| op.reason == "balance-replicas");
+    // Each of the 50 full stores sends four snapshots at a time.
+    assert!(
+        (100..=200).contains(&moves.clone().count()),
+        "{}",
+        moves.count()
+    );
+}
