@@ -1,170 +1,28 @@
-"""Runs the Dockerfile's last stage and compose.yaml without a container engine.
+"""Tests packaging/docker and packaging/kubernetes without a container engine.
 
-Start it with test-containers.sh, which provides private namespaces. This machine's /usr replaces
-the base image, a hosts file replaces Docker's DNS, and socat publishes the ports.
+Start it with test-containers.sh, which provides private namespaces.
 """
 
-import json
 import os
-import shlex
 import signal
-import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import yaml  # type: ignore[import-untyped]
-
-FILES = Path(__file__).resolve().parent.parent / "packaging" / "docker"
-WORK = Path("/run")
-IMAGE = WORK / "image"
-SUBNET = "192.0.2"
-HANG_SECONDS = 120
-# Anything else could change a container's behaviour without the test noticing.
-INSTRUCTIONS = {"FROM", "RUN", "COPY", "USER", "VOLUME", "EXPOSE", "ENV", "HEALTHCHECK",
-                "STOPSIGNAL", "ENTRYPOINT", "CMD"}
-SERVICE_KEYS = {"build", "restart", "stop_grace_period", "read_only", "cap_drop", "security_opt",
-                "command", "environment", "ports", "volumes"}
-
-Stage = dict[str, list[str]]
-
-
-def run(*command: str | Path) -> str:
-    return subprocess.check_output(command, text=True, timeout=2 * HANG_SECONDS).strip()
-
-
-def wait_for(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + HANG_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
-
-
-def read_last_stage() -> Stage:
-    stage: Stage = {}
-    for line in (FILES / "Dockerfile").read_text().replace("\\\n", "").splitlines():
-        if line and not line.startswith("#"):
-            instruction, argument = line.split(maxsplit=1)
-            if instruction == "FROM":
-                stage = {}
-            stage.setdefault(instruction, []).append(argument)
-    assert stage.keys() == INSTRUCTIONS, f"missing or unsupported: {stage.keys() ^ INSTRUCTIONS}"
-    return stage
-
-
-def build_image(stage: Stage, binary: bytes) -> None:
-    for name in ("dev", "etc", "proc"):
-        (IMAGE / name).mkdir(parents=True)
-    for name in ("usr", "bin", "sbin", "lib", "lib64"):
-        if Path("/", name).exists():
-            run("mount", "-o", "bind,ro,X-mount.mkdir", f"/{name}", IMAGE / name)
-    for name in ("etc/passwd", "etc/group", "etc/hosts"):
-        (IMAGE / name).touch()
-    (IMAGE / "etc/nsswitch.conf").write_text("hosts: files\n")
-    (IMAGE / "etc/login.defs").write_text("UID_MAX 60000\n")
-    for name in ("dev/null", "dev/urandom"):
-        (IMAGE / name).touch()
-        run("mount", "--bind", f"/{name}", IMAGE / name)
-    for command in stage["RUN"]:
-        if not command.startswith("apt-get"):
-            run("chroot", IMAGE, "sh", "-c", command)
-    [target] = [Path(f"{IMAGE}{copy.split()[-1]}") for copy in stage["COPY"] if "--from" in copy]
-    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", target.parent)
-    target.write_bytes(binary)
-    target.chmod(0o755)
-
-
-class Container:
-    """A service with its own root and, unless it has no address, its own network namespace."""
-
-    def __init__(self, name: str, stage: Stage, service: dict[str, Any], address: str = "") -> None:
-        assert service.keys() <= SERVICE_KEYS, f"unsupported: {service.keys() - SERVICE_KEYS}"
-        self.name, self.stage, self.service = name, stage, service
-        self.root = WORK / name
-        self.mount_root()
-        self.enter: list[str] = []
-        if address:
-            self.enter = ["nsenter", f"--net=/run/netns/{name}"]
-            run("ip", "netns", "add", name)
-            run("ip", "link", "add", "name", name, "type", "veth", "peer", "eth0", "netns", name)
-            run("ip", "link", "set", "dev", name, "master", "br0", "up")
-            for interface in ("lo", "eth0"):
-                run(*self.enter, "ip", "link", "set", interface, "up")
-            self.set_address(address)
-
-    def mount_root(self) -> None:
-        run("mount", "-o", "rbind,X-mount.mkdir", IMAGE, self.root)
-        if self.service.get("read_only"):
-            run("mount", "-o", "remount,bind,ro", self.root)
-        for volume in self.service.get("volumes", []):
-            source, target = volume.split(":")
-            assert target in self.stage["VOLUME"], f"{target} is not the image's volume"
-            if not (WORK / source).exists():
-                run("cp", "-a", f"{IMAGE}{target}", WORK / source)
-            run("mount", "--bind", WORK / source, f"{self.root}{target}")
-
-    def set_address(self, address: str) -> None:
-        self.address = address
-        run(*self.enter, "ip", "address", "flush", "dev", "eth0")
-        run(*self.enter, "ip", "address", "add", f"{address}/24", "dev", "eth0")
-        hosts = IMAGE / "etc/hosts"
-        others = [line for line in hosts.read_text().splitlines() if line.split()[1] != self.name]
-        hosts.write_text("\n".join([*others, f"{address} {self.name}\n"]))
-
-    def command(self, *arguments: str) -> list[str]:
-        """Wraps a command to run as PID 1 with the container's user and environment."""
-        user, group = self.stage["USER"][-1].split(":")
-        assert int(user) != 0, "the image runs as root"
-        privileges = [f"--reuid={user}", f"--regid={group}", "--clear-groups"]
-        if "ALL" in self.service.get("cap_drop", []):
-            privileges.append("--bounding-set=-all")
-        if "no-new-privileges:true" in self.service.get("security_opt", []):
-            privileges.append("--no-new-privs")
-        environment = ["PATH=/usr/local/bin:/usr/bin:/bin", *shlex.split(" ".join(self.stage["ENV"]))]
-        environment += [f"{k}={v}" for k, v in self.service.get("environment", {}).items()]
-        return [*self.enter, "unshare", "--pid", "--fork", f"--mount-proc={self.root}/proc",
-                "chroot", str(self.root), "setpriv", *privileges, "env", "-i", *environment,
-                *arguments]
-
-    def start(self) -> None:
-        entrypoint = json.loads(self.stage["ENTRYPOINT"][-1])
-        arguments = self.service.get("command", json.loads(self.stage["CMD"][-1]))
-        with (WORK / f"{self.name}.log").open("a") as log:
-            self.process = subprocess.Popen(self.command(*entrypoint, *arguments), stderr=log)
-        [ports] = self.service["ports"]
-        host, published, port = ports.split(":")
-        self.proxy = subprocess.Popen(
-            ["socat", f"TCP4-LISTEN:{published},bind={host},reuseaddr,fork",
-             f"TCP4:{self.address}:{port}"], stderr=subprocess.DEVNULL, start_new_session=True)
-
-    def stop(self) -> None:
-        wrapper = self.process.pid
-        node = int(Path(f"/proc/{wrapper}/task/{wrapper}/children").read_text())
-        os.kill(node, signal.Signals[self.stage["STOPSIGNAL"][-1]])
-        code = self.process.wait(HANG_SECONDS)
-        assert code == 0, f"{self.name} stopped with exit code {code}"
-        os.killpg(self.proxy.pid, signal.SIGKILL)
-        self.proxy.wait()
-
-    def succeeds(self, *arguments: str) -> bool:
-        return subprocess.run(self.command(*arguments), capture_output=True, check=False,
-                              timeout=HANG_SECONDS).returncode == 0
-
-    def healthy(self) -> bool:
-        assert self.process.poll() is None, f"{self.name} exited with {self.process.returncode}"
-        return self.succeeds("sh", "-c", self.stage["HEALTHCHECK"][-1].split("CMD ", 1)[1])
-
-    def reach(self, address: str) -> None:
-        wait_for(f"{self.name} to reach {address}", lambda: self.succeeds("curl", f"{address}/healthz"))
-
-    def advertised(self) -> str:
-        [flag] = [word for word in self.service["command"] if word.startswith("--advertise-addr=")]
-        return flag.split("=")[1]
-
-    def kv(self, *arguments: str) -> str:
-        return run(*self.command("strata", f"--timeout={HANG_SECONDS}", "kv", *arguments))
+from containers_kubernetes import check_kubernetes
+from containers_runtime import (
+    PACKAGING,
+    SUBNET,
+    WORK,
+    Container,
+    Stage,
+    build_image,
+    read_last_stage,
+    run,
+    set_dns,
+    wait_for,
+)
 
 
 def wait_until_healthy(*nodes: Container) -> None:
@@ -188,6 +46,8 @@ def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> No
     nodes = [Container(name, stage, service, f"{SUBNET}.{number}")
              for number, (name, service) in enumerate(services.items(), 11)]
     first, second, third = nodes
+    for node in nodes:
+        set_dns(node.name, node.address)
     endpoints = ",".join(node.advertised() for node in nodes)
     app = Container("app", stage, {"environment": {"STRATA_ENDPOINTS": endpoints}}, f"{SUBNET}.3")
 
@@ -208,6 +68,7 @@ def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> No
     first.stop()
     host.kv("append", "greeting", " again")
     first.set_address(f"{SUBNET}.21")
+    set_dns(first.name, first.address)
     first.start()
     wait_until_healthy(first)
     # Now a quorum requires the restarted node.
@@ -226,7 +87,7 @@ def main() -> None:
         signal.signal(number, signal.default_int_handler)
     os.umask(0o022)
     stage = read_last_stage()
-    services = yaml.safe_load((FILES / "compose.yaml").read_text())["services"]
+    services = yaml.safe_load((PACKAGING / "docker/compose.yaml").read_text())["services"]
     binary = Path(sys.argv[1]).read_bytes()
     run("mount", "--no-mtab", "-t", "tmpfs", "-o", "size=8g", "tmpfs", WORK)
     build_image(stage, binary)
@@ -241,11 +102,12 @@ def main() -> None:
     try:
         check_default_command(stage, host)
         check_compose(stage, services, host)
+        check_kubernetes(stage)
     except Exception:
         for log in sorted(WORK.glob("*.log")):
             print(f"--- {log.name}\n{log.read_text()}", file=sys.stderr)
         raise
-    print("containers: the single node and the Compose cluster passed")
+    print("containers: the single node, the Compose cluster and the StatefulSet passed")
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the containers of packaging/docker as local processes, with the binary in $STRATA_BIN.
+# Runs packaging/docker and packaging/kubernetes as local processes, with the binary in $STRATA_BIN.
 # Needs root or passwordless sudo. If a requirement is missing, it skips, or fails if CI is set.
 set -euo pipefail
 binary=$(realpath -e "${STRATA_BIN:?set it to the path of the strata binary}")
@@ -36,4 +36,4 @@ fi
 isolated=("${as_root[@]}" unshare --mount --net --pid --mount-proc --kill-child env -i "PATH=$PATH")
 "${isolated[@]}" sh -c 'ip link add type bridge && ip link add type veth' ||
     unavailable "namespaces with bridge and veth interfaces are required"
-exec "${isolated[@]}" python3 scripts/containers_check.py "$binary" </dev/null
+exec "${isolated[@]}" python3 -B scripts/containers_check.py "$binary" </dev/null

@@ -1,0 +1,140 @@
+# A StrataKV cluster. See docs/containers.md, in particular before you scale it down.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: strata
+  labels:
+    app.kubernetes.io/name: strata
+spec:
+  # At least 3.
+  replicas: 3
+  serviceName: strata-peers
+  # With OrderedReady, strata-0 would wait for peers that are created only after it is ready.
+  podManagementPolicy: Parallel
+  # A recreated pod has a new IP address. Let cached DNS records expire before restarting the next one.
+  minReadySeconds: 30
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: strata
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: strata
+    spec:
+      automountServiceAccountToken: false
+      # The node would warn about STRATA_PORT and similar variables as unknown settings.
+      enableServiceLinks: false
+      # Time to transfer leadership and flush, even on a slow disk.
+      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: strata
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: strata
+          # Built from packaging/docker/Dockerfile. Replace this with the name in your registry.
+          image: stratakv:0.3.0
+          command:
+            - sh
+            - -euc
+            - |
+              trap exit TERM
+              data=/var/lib/strata
+              ordinal=${POD_NAME##*-}
+              domain=strata-peers.$POD_NAMESPACE.svc:2379
+              first=strata-0.$domain second=strata-1.$domain third=strata-2.$domain
+
+              # No node is healthy until all three bootstrap nodes have initialised their volumes.
+              # So if one is healthy and this volume is empty, it replaces a volume that was lost.
+              cluster_exists() {
+                ca=${STRATA_SECURITY_CA_PATH:-}
+                for peer in "$first" "$second" "$third" "strata.$POD_NAMESPACE.svc:2379"; do
+                  curl --fail --silent --noproxy '*' --connect-timeout 5 --max-time 30 \
+                    ${ca:+--cacert "$ca"} "http${ca:+s}://$peer/healthz" >/dev/null && return
+                done
+                return 1
+              }
+
+              # The cluster assigns the ID of a store that joins, so later starts must also use --join.
+              if [ "$ordinal" -ge 3 ] || { [ ! -e "$data/IDENT" ] && cluster_exists; }; then
+                touch "$data/JOINED"
+              fi
+              if [ -e "$data/JOINED" ]; then
+                set -- --join="$first,$second,$third"
+              else
+                set -- --id=$((ordinal + 1)) --initial-cluster="1=$first,2=$second,3=$third"
+              fi
+              exec strata node "$@" --addr=0.0.0.0:2379 --advertise-addr="$POD_NAME.$domain" \
+                --data-dir="$data" --cluster-token="$POD_NAMESPACE"
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            # Settings for all nodes (docs/settings.md).
+            - name: STRATA_LOG_LEVEL
+              value: info
+          ports:
+            - name: strata
+              containerPort: 2379
+          # /metrics responds as soon as the store is open, and needs no client certificate under TLS.
+          # /healthz fails while a new node waits for its peers, which a restart does not fix.
+          startupProbe:
+            httpGet:
+              path: /metrics
+              port: strata
+            periodSeconds: 2
+            timeoutSeconds: 5
+            # At least 30 minutes to read the Raft log.
+            failureThreshold: 900
+          livenessProbe:
+            httpGet:
+              path: /metrics
+              port: strata
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: strata
+            periodSeconds: 2
+            timeoutSeconds: 5
+            # Long enough to ignore a leader election.
+            failureThreshold: 3
+          # Caches do not adapt to a memory limit. If you set one, see docs/settings.md.
+          resources:
+            requests:
+              cpu: "1"
+              memory: 1Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/strata
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 20Gi

@@ -1,0 +1,289 @@
+"""Runs the pods of packaging/kubernetes through the procedures in docs/containers.md.
+
+The test takes the place of the StatefulSet controller, the kubelet and the cluster's DNS. It sends
+the manifest's probes but ignores their periods and thresholds, which depend on machine speed.
+"""
+
+import json
+import os
+import re
+import urllib.request
+from http.client import HTTPException
+from itertools import count
+from typing import Any
+
+import yaml  # type: ignore[import-untyped]
+from containers_runtime import (
+    HANG_SECONDS,
+    PACKAGING,
+    SUBNET,
+    WORK,
+    Container,
+    Stage,
+    run,
+    set_dns,
+    wait_for,
+)
+
+NAMESPACE = "example"
+# Anything else could change a pod's behaviour without the test noticing.
+POD_KEYS = {"automountServiceAccountToken", "enableServiceLinks", "terminationGracePeriodSeconds",
+            "affinity", "securityContext", "containers"}
+CONTAINER_KEYS = {"name", "image", "command", "env", "ports", "startupProbe", "livenessProbe",
+                  "readinessProbe", "resources", "securityContext", "volumeMounts"}
+
+Manifest = dict[str, Any]
+
+
+def read_manifests() -> tuple[Manifest, Manifest]:
+    """Returns the StatefulSet and the client Service, after checking what a schema cannot."""
+    objects = {(manifest["kind"], manifest["metadata"]["name"]): manifest
+               for path in (PACKAGING / "kubernetes").glob("*.yaml")
+               for manifest in yaml.safe_load_all(path.read_text())}
+    statefulset = objects.pop(("StatefulSet", "strata"))
+    spec = statefulset["spec"]
+    peers = objects.pop(("Service", spec["serviceName"]))["spec"]
+    service = objects.pop(("Service", "strata"))
+    budget = objects.pop(("PodDisruptionBudget", "strata"))["spec"]
+    assert not objects, f"unsupported: {list(objects)}"
+
+    pod = spec["template"]["spec"]
+    [container] = pod["containers"]
+    assert pod.keys() == POD_KEYS, f"missing or unsupported: {pod.keys() ^ POD_KEYS}"
+    assert container.keys() == CONTAINER_KEYS, (
+        f"missing or unsupported: {container.keys() ^ CONTAINER_KEYS}")
+    [apart] = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    for selector in (spec["selector"]["matchLabels"], budget["selector"]["matchLabels"],
+                     apart["labelSelector"]["matchLabels"], peers["selector"],
+                     service["spec"]["selector"]):
+        assert selector == spec["template"]["metadata"]["labels"], f"{selector} selects no pod"
+    # The test starts pods and publishes their names before they are ready, and sets no service links.
+    assert spec["podManagementPolicy"] == "Parallel"
+    assert peers["clusterIP"] == "None" and peers["publishNotReadyAddresses"]
+    assert not pod["enableServiceLinks"]
+    return statefulset, service
+
+
+class Pod(Container):
+    """One ordinal of the StatefulSet with its volume, which outlives a deletion of the pod."""
+
+    def __init__(self, stage: Stage, statefulset: Manifest, ordinal: int, address: str) -> None:
+        name, spec = f"{statefulset['metadata']['name']}-{ordinal}", statefulset["spec"]
+        self.dns_name = f"{name}.{spec['serviceName']}.{NAMESPACE}.svc"
+        [self.spec] = spec["template"]["spec"]["containers"]
+        security = spec["template"]["spec"]["securityContext"] | self.spec["securityContext"]
+
+        [claim], [mount] = spec["volumeClaimTemplates"], self.spec["volumeMounts"]
+        assert mount["name"] == claim["metadata"]["name"]
+        self.volume = WORK / f"{mount['name']}-{name}"
+        # Unlike a Docker volume, a claim belongs to root and is writable only through fsGroup.
+        self.volume.mkdir()
+        os.chown(self.volume, 0, security["fsGroup"])
+        self.volume.chmod(0o2775)
+        self.replace_volume()
+
+        fields = {"metadata.name": name, "metadata.namespace": NAMESPACE}
+        environment = {variable["name"]: variable["value"] if "value" in variable
+                       else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
+                       for variable in self.spec["env"]}
+        for text in (*self.spec["command"], *environment.values()):
+            assert not re.search(r"\$\$|\$\(\w+\)", text), f"Kubernetes would expand {text}"
+        super().__init__(name, stage, {
+            "entrypoint": self.spec["command"],
+            "command": [],
+            "environment": environment,
+            "user": f"{security['runAsUser']}:{security['runAsGroup']}",
+            "read_only": security["readOnlyRootFilesystem"],
+            "cap_drop": security["capabilities"]["drop"],
+            "security_opt": [] if security["allowPrivilegeEscalation"]
+            else ["no-new-privileges:true"],
+            "volumes": [f"{self.volume.name}:{mount['mountPath']}"],
+        }, address)
+
+    def replace_volume(self) -> None:
+        """Leaves what a new ext4 volume contains."""
+        run("find", self.volume, "-mindepth", "1", "-delete")
+        (self.volume / "lost+found").mkdir(mode=0o700)
+
+    def probe(self, kind: str) -> bool:
+        assert self.process.poll() is None, f"{self.name} exited with {self.process.returncode}"
+        return self.responds(kind)
+
+    def responds(self, kind: str) -> bool:
+        request = self.spec[f"{kind}Probe"]["httpGet"]
+        [port] = [port["containerPort"] for port in self.spec["ports"]
+                  if port["name"] == request["port"]]
+        try:
+            url = f"http://{self.address}:{port}{request['path']}"
+            urllib.request.urlopen(url, timeout=HANG_SECONDS).close()
+        except (OSError, HTTPException):
+            return False
+        return True
+
+    def wait_until_started(self) -> None:
+        wait_for(f"the startup probe of {self.name}", lambda: self.probe("startup"))
+
+    def wait_until_joined(self) -> None:
+        """Restarts the container, as the kubelet would, while peers have an outdated DNS record."""
+        def started() -> bool:
+            if self.process.poll() is not None:
+                self.assert_join_failed()
+                self.start()
+            return self.responds("startup")
+        wait_for(f"{self.name} to join", started)
+
+    def assert_join_failed(self) -> None:
+        errors = [line for line in self.log().splitlines() if line.startswith("error:")]
+        assert self.process.returncode == 3 and "cannot reach the new node" in errors[-1], (
+            f"{self.name} exited with {self.process.returncode}: {errors}")
+
+    def assert_live_but_not_ready(self) -> None:
+        assert self.probe("liveness"), f"the liveness probe would kill {self.name}"
+        assert not self.probe("readiness"), f"{self.name} is ready"
+
+    def log(self) -> str:
+        return (WORK / f"{self.name}.log").read_text()
+
+
+class Cluster:
+    """The StatefulSet's pods, and a client that knows only the Service."""
+
+    def __init__(self, stage: Stage) -> None:
+        statefulset, service = read_manifests()
+        self.addresses = (f"{SUBNET}.{number}" for number in count(100))
+        self.pods = [Pod(stage, statefulset, ordinal, next(self.addresses))
+                     for ordinal in range(statefulset["spec"]["replicas"] + 1)]
+        self.running: list[Pod] = []
+        self.service = f"{service['metadata']['name']}.{NAMESPACE}.svc"
+        [port] = service["spec"]["ports"]
+        environment = {"STRATA_ENDPOINTS": f"{self.service}:{port['port']}"}
+        self.client = Container("client", stage, {"environment": environment}, f"{SUBNET}.4")
+        self.written = ""
+
+    def create(self, pod: Pod, *, publish: bool = True) -> None:
+        pod.set_address(next(self.addresses))
+        if publish:
+            set_dns(pod.dns_name, pod.address)
+        pod.start()
+        self.running.append(pod)
+
+    def delete(self, *pods: Pod) -> None:
+        set_dns(self.service, None)
+        for pod in pods:
+            pod.stop()
+            set_dns(pod.dns_name, None)
+            self.running.remove(pod)
+
+    def wait_until_ready(self, *pods: Pod) -> None:
+        for pod in pods:
+            pod.wait_until_started()
+        # Not short-circuited: a node that has exited must fail the test immediately.
+        wait_for("the readiness probes",
+                 lambda: sum(pod.probe("readiness") for pod in pods) == len(pods))
+        for pod in pods:
+            assert pod.probe("liveness"), f"the liveness probe would kill {pod.name}"
+
+    def strata(self, *arguments: str) -> str:
+        def route_to_ready_pod() -> bool:
+            ready = next((pod for pod in self.running if pod.probe("readiness")), None)
+            set_dns(self.service, ready.address if ready else None)
+            return ready is not None
+        wait_for("an endpoint of the Service", route_to_ready_pod)
+        return self.client.strata(*arguments)
+
+    def assert_serves(self) -> None:
+        """Checks that a write succeeds and that all earlier writes are still there."""
+        self.strata("kv", "append", "writes", "x")
+        self.written += "x"
+        assert self.strata("kv", "get", "writes") == self.written
+
+    def assert_stores(self, expected: dict[int, Pod]) -> None:
+        stores = json.loads(self.strata("store", "list", "--format=json"))
+        found = {store["store_id"]: store["address"].split(":")[0]
+                 for store in stores if store["health"] != "removed"}
+        assert found == {number: pod.dns_name for number, pod in expected.items()}, stores
+
+
+def check_bootstrap(cluster: Cluster) -> None:
+    first, second, third, _ = cluster.pods
+    for pod in (first, second):
+        cluster.create(pod)
+        pod.wait_until_started()
+        pod.assert_live_but_not_ready()
+    # A pod that is evicted during the bootstrap must resume it.
+    cluster.delete(first)
+    cluster.create(first)
+    cluster.create(third)
+    cluster.wait_until_ready(first, second, third)
+    cluster.assert_serves()
+    cluster.assert_stores({1: first, 2: second, 3: third})
+
+
+def check_lost_volume(cluster: Cluster) -> None:
+    first, second, third, _ = cluster.pods
+    # With all pods down, the empty one cannot tell that the cluster exists. It must do no harm.
+    cluster.delete(first, second, third)
+    first.replace_volume()
+    cluster.create(first)
+    first.wait_until_started()
+    cluster.create(second)
+    cluster.create(third)
+    cluster.wait_until_ready(second, third)
+    wait_for("the peers to refuse the empty volume", lambda: "store 1 lost its data" in first.log())
+    first.assert_live_but_not_ready()
+    cluster.assert_serves()
+
+    cluster.delete(first)
+    first.replace_volume()
+    cluster.create(first)
+    first.wait_until_joined()
+    cluster.wait_until_ready(first)
+    cluster.strata("store", "drain", "1")
+    cluster.assert_stores({4: first, 2: second, 3: third})
+
+
+def check_scale_up(cluster: Cluster) -> None:
+    first, second, third, fourth = cluster.pods
+    # Balancing avoids the regions that were just repaired, so the test moves a replica itself.
+    cluster.strata("operator", "pause")
+    # A container usually starts before its DNS record is published.
+    cluster.create(fourth, publish=False)
+    fourth.process.wait(HANG_SECONDS)
+    fourth.assert_join_failed()
+    set_dns(fourth.dns_name, fourth.address)
+    fourth.wait_until_joined()
+    cluster.wait_until_ready(fourth)
+    cluster.assert_stores({4: first, 2: second, 3: third, 5: fourth})
+    cluster.strata("region", "move-peer", "2", "--from=2", "--to=5")
+    cluster.strata("operator", "resume")
+
+
+def check_rolling_restart(cluster: Cluster) -> None:
+    for pod in reversed(cluster.pods):
+        cluster.delete(pod)
+        cluster.assert_serves()
+        cluster.create(pod)
+        cluster.wait_until_ready(pod)
+
+
+def check_scale_down(cluster: Cluster) -> None:
+    first, second, third, fourth = cluster.pods
+    cluster.strata("store", "drain", "5")
+    wait_for("the drained pod to leave the Service", lambda: not fourth.probe("readiness"))
+    assert fourth.probe("liveness"), "the liveness probe would kill a drained pod"
+    cluster.delete(fourth)
+    cluster.assert_stores({4: first, 2: second, 3: third})
+    # Now a quorum requires the pod whose volume was replaced.
+    cluster.delete(second)
+    cluster.assert_serves()
+
+
+def check_kubernetes(stage: Stage) -> None:
+    cluster = Cluster(stage)
+    check_bootstrap(cluster)
+    check_lost_volume(cluster)
+    check_scale_up(cluster)
+    # By now there are pods that bootstrapped, that replaced one of those, and that were added.
+    check_rolling_restart(cluster)
+    check_scale_down(cluster)
+    cluster.delete(*cluster.running)
