@@ -109,7 +109,7 @@ package: setup ## make a Debian package of a program that is built for speed
 test-package: build ## install the package into a root of its own, run it and remove it
 	scripts/test-package.sh
 
-test-containers: build ## run the commands of the Dockerfile and compose.yaml as local processes
+test-containers: build ## run the commands of the Docker and Kubernetes files as local processes
 	STRATA_BIN=$(STRATA_BIN) scripts/test-containers.sh
 
 bench: build ## measure StrataKV and etcd side by side; SECONDS=10 a run, QUICK=1 writes nothing
