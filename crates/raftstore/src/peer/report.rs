@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use strata_proto::metapb;
 use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_raft::Role;
 use strata_storage::Engine;
 
 use crate::directory::{LaggingPeer, find_peer};
@@ -21,7 +22,7 @@ use crate::peer::transfer_leader::LAG_ENTRIES_MAX;
 impl<E: Engine> Peer<E> {
     /// Reports the region if this peer leads it.
     pub(crate) fn report_if_leader(&mut self, context: &mut StepContext<'_>) {
-        if !self.leads() {
+        if !self.tracks_followers() {
             self.reported_at = None;
             return;
         }
@@ -37,6 +38,12 @@ impl<E: Engine> Peer<E> {
             pending_peers,
             ..RegionHeartbeatRequest::default()
         });
+    }
+
+    /// Between stepping down and the next Ready, [`Peer::leads`] is still true, but the Raft core has dropped the
+    /// progress of its followers. A report would then show all of them as caught up.
+    fn tracks_followers(&self) -> bool {
+        self.leads() && self.raft.soft_state().role == Role::Leader
     }
 
     /// True if a peer that was reported as pending responds, and so may catch up at any time.
@@ -81,7 +88,7 @@ impl<E: Engine> Peer<E> {
             self.awaits_catch_up(context.now.monotonic, context.options)
                 && self.pending_peers(context).len() < self.reported_pending.len()
         };
-        if self.leads() && (due || has_caught_up()) {
+        if self.tracks_followers() && (due || has_caught_up()) {
             self.view.set_lagging(self.lagging(context));
             self.report_if_leader(context);
         }

@@ -13,10 +13,10 @@ use strata_sim::{FaultKind, Mix, Scenario};
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
     (1, 0x9ccdfd7bb83ca94b),
-    (2, 0xfd6d1e66ad471d48),
-    (3, 0x1aeb16ca14068c93),
-    (5, 0x229105ee755c166c),
-    (8, 0x2724bc1b6c060266),
+    (2, 0xc8670bf177efcdff),
+    (3, 0x9e88b3bc353fadf1),
+    (5, 0x7e3dfbbcf1c76b03),
+    (8, 0x93bff89ccc7b9b2c),
 ];
 
 fn hash(seed: u64) -> u64 {

@@ -135,6 +135,29 @@ fn leaders_report_their_regions() {
     assert_eq!(leaders(&cluster), all, "when asked");
 }
 
+/// The scheduler would take a peer that is missing from the list for caught up, and promote it.
+#[test]
+fn leader_that_steps_down_does_not_report_all_peers_as_caught_up() {
+    let mut options = StoreOptions::default();
+    options.report_interval = options.tick_interval;
+    let mut cluster = Cluster::new(3, options);
+    cluster.run(Duration::from_secs(3));
+    let leader = cluster.leader(2).unwrap();
+    let away = leader % 3 + 1;
+    cluster.cut.insert(away);
+    cluster.run(Duration::from_secs(3));
+    cluster.reports.clear();
+    cluster.cut.insert(leader);
+    cluster.run(Duration::from_secs(3));
+    assert_eq!(cluster.leader(2), None);
+    (cluster.reports).retain(|report| report.region.as_ref().unwrap().id == 2);
+    assert!(!cluster.reports.is_empty());
+    for report in &cluster.reports {
+        let mut pending = report.pending_peers.iter();
+        assert!(pending.any(|peer| peer.store_id == away), "{report:?}");
+    }
+}
+
 #[test]
 fn store_that_is_not_admitted_keeps_silent() {
     let mut cluster = Cluster::new(
