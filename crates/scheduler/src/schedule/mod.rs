@@ -291,8 +291,13 @@ impl Schedule {
                 rest.is_some_and(|rest| now < rest.scattered && rest.scattered_to == region.leader);
             let rest = rest.map(|rest| (rest.replicas, rest.leader, rest.load));
             let (replicas_at, leader_at, load_at) = rest.unwrap_or_default();
-            let may_move =
-                !is_repairing && now >= replicas_at && repair::need(view, region).is_none();
+            // Searching for a target is the largest cost of a round, and in vain while the leader is busy.
+            let can_send =
+                view.store(region.leader).snapshots_out < SNAPSHOTS_MAX / 2 || region.is_system();
+            let may_move = can_send
+                && !is_repairing
+                && now >= replicas_at
+                && repair::need(view, region).is_none();
             if may_move
                 && replicas::plan(view, region, smallest)
                     .is_some_and(|plan| self.start(now, view, region, plan))
