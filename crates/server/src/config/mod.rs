@@ -398,24 +398,8 @@ fn line_at(text: &str, offset: usize) -> usize {
 /// The known key that needs the fewest letters changed, the first of equals.
 fn nearest_key(key: &str) -> &'static str {
     KEYS.iter()
-        .min_by_key(|known| edit_distance(known.name, key))
+        .min_by_key(|known| strsim::levenshtein(known.name, key))
         .map_or("", |known| known.name)
-}
-
-/// Letters to insert, delete or replace to make one word of the other.
-fn edit_distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != *b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
 }
 
 #[cfg(test)]

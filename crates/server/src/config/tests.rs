@@ -196,13 +196,6 @@ fn messages_that_the_port_would_refuse_are_no_setting() {
 }
 
 #[test]
-fn edit_distance_counts_letters() {
-    assert_eq!(edit_distance("", "abc"), 3);
-    assert_eq!(edit_distance("kitten", "sitting"), 3);
-    assert_eq!(edit_distance("same", "same"), 0);
-}
-
-#[test]
 fn words_are_case_insensitive() {
     let level = |word: &str| read(&format!("[log]\nlevel = \"{word}\"\n"));
     assert_eq!(level("INFO").unwrap().log.level, LogLevel::Info);

@@ -1,5 +1,7 @@
 //! CPU time, memory and writes of the servers' processes, from `/proc`.
 
+use procfs::process::Process;
+use procfs::ticks_per_second;
 use serde_json::{Value, json};
 
 /// The usage of some processes at one moment.
@@ -26,12 +28,13 @@ impl Usage {
             written_bytes: Some(0),
         };
         for pid in pids {
-            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            usage.cpu_seconds += cpu_ticks(&stat)? as f64 / ticks_per_second();
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-            usage.resident_bytes.push(resident_kib(&status)? * 1024);
-            let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
-            let written = usage.written_bytes.zip(written_bytes(&io));
+            let process = Process::new(i32::try_from(*pid).ok()?).ok()?;
+            let stat = process.stat().ok()?;
+            usage.cpu_seconds += (stat.utime + stat.stime) as f64 / ticks_per_second() as f64;
+            usage
+                .resident_bytes
+                .push(process.status().ok()?.vmrss? * 1024);
+            let written = (usage.written_bytes).zip(process.io().ok().map(|io| io.write_bytes));
             usage.written_bytes = written.map(|(before, more)| before + more);
         }
         Some(usage)
@@ -50,50 +53,14 @@ impl Usage {
     }
 }
 
-/// User and system time. The name in the second field may have spaces and brackets.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
-}
-
-fn resident_kib(status: &str) -> Option<u64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.split_whitespace().next()?.parse().ok()
-}
-
-fn written_bytes(io: &str) -> Option<u64> {
-    let line = io
-        .lines()
-        .find_map(|line| line.strip_prefix("write_bytes:"))?;
-    line.trim().parse().ok()
-}
-
-fn ticks_per_second() -> f64 {
-    // SAFETY: asks for a constant of the system and touches no memory of ours.
-    let ticks = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    // This does not fail on Linux, where the usual value is 100.
-    if ticks > 0 { ticks as f64 } else { 100.0 }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_proc_are_found() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 250 50 5 6 20 0 1 0 9 1 2 3";
-        assert_eq!(cpu_ticks(stat), Some(300));
-        assert_eq!(cpu_ticks("7"), None);
-        assert_eq!(resident_kib("VmHWM:\t9 kB\nVmRSS:\t  12 kB\n"), Some(12));
-        let io = "wchar: 5\nwrite_bytes: 4096\ncancelled_write_bytes: 1\n";
-        assert_eq!(written_bytes(io), Some(4096));
-        assert_eq!(written_bytes(""), None);
+    fn missing_processes_have_no_usage() {
         assert!(Usage::of(&[]).is_none());
+        assert!(Usage::of(&[std::process::id(), u32::MAX]).is_none());
     }
 
     #[test]
