@@ -124,6 +124,13 @@ impl Commits {
             return None;
         }
         let conf_ver = region.region_epoch.unwrap_or_default().conf_ver;
+        // A leader that has removed itself does not publish that membership. Only its last messages show it.
+        if envelope
+            .region_epoch
+            .is_some_and(|sent| sent.conf_ver > conf_ver)
+        {
+            return None;
+        }
         let key = (envelope.region_id, message.term);
         let now = LeaderCommit {
             conf_ver,

@@ -5,7 +5,7 @@
 //!
 //! | checker | checks |
 //! |---|---|
-//! | `online_checker` | leaders; applied entries; replicas; crashes and starts |
+//! | `online` | leaders; applied entries; replicas; crashes and starts |
 //! | `promises` | messages; crashes; starts |
 //! | `commits` | commit indexes of leaders against the disks of their voters |
 //! | `leases` | the first message of each leader against the leases of all others |

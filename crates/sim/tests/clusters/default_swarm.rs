@@ -65,6 +65,14 @@ fn default_swarm_of_further_seeds_is_clean() {
     play(seeds_or(SEEDS..2 * SEEDS));
 }
 
+/// 719: a leader reports while it steps down. 7581: a leader removes itself, and commits with the others.
+#[test]
+fn seeds_that_have_failed_are_clean() {
+    for seed in [719, 7581] {
+        play(seed..seed + 1);
+    }
+}
+
 #[test]
 fn default_swarm_gets_everywhere() {
     let (counters, acknowledged, seconds) = play(0..SEEDS);
