@@ -1,12 +1,14 @@
-//! What a node says and does while it catches up, stops, is drained, and after its removal.
+//! What a node says and does while it joins, catches up, stops, is drained, and after its removal.
+
+use std::os::unix::process::ExitStatusExt;
 
 use nix::sys::signal::Signal;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{GetMembersRequest, GetRegionRequest, QueryRegionRequest, TsoRequest};
-use strata_tests::{Cluster, ClusterOptions, SmallDisk, eventually, eventually_sync};
+use strata_tests::{Cluster, ClusterOptions, SmallDisk, SyncShim, eventually, eventually_sync};
 use tonic::codegen::tokio_stream;
 
-use super::{run, wait_for, wait_repaired};
+use super::{one_node, run, wait_for, wait_repaired};
 use crate::snapshot::{
     KEY, MIB, last_index_of_the_dead, patient_client, reached, short_logs, write_mib,
 };
@@ -30,6 +32,39 @@ async fn transfer_leader(cluster: &Cluster, region_id: u64, to: u64) {
             &format!("region transfer-leader {region_id} --to {to}"),
         );
         if done.code == 0 { Ok(()) } else { Err(done) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_that_is_killed_before_any_of_its_syncs_can_be_repeated() {
+    let mut cluster = Cluster::start_with(one_node().stable()).await;
+    wait_repaired(&cluster).await;
+    let id = cluster.prepare_join();
+    let log = cluster.spec(id).folder.with_extension("syncs");
+    (cluster.spec_mut(id).environment).extend(SyncShim::build().environment(&log));
+    for sync in 1.. {
+        assert!(sync < 200, "the join does not end");
+        let kill_at = ("STRATA_SYNC_KILL_AT".into(), sync.to_string());
+        cluster.spec_mut(id).environment.push(kill_at);
+        cluster.start_node(id);
+        let ended = eventually_sync("the node to be ready or killed", || {
+            let is_ready = (cluster.page(id, "/readyz")).is_ok_and(|page| page.status == 200);
+            let ended = cluster.node(id).ended();
+            (is_ready || ended.is_some())
+                .then_some(ended)
+                .ok_or("it starts")
+        })
+        .await;
+        cluster.kill(id);
+        let Some(status) = ended else {
+            assert!(sync > 5, "the node was killed only {sync} times");
+            break;
+        };
+        assert_eq!(status.signal(), Some(9), "{}", cluster.output(id));
+    }
+    wait_for(&cluster, "store list", |stores| {
+        stores.as_array().is_some_and(|stores| stores.len() == 2) && stores[1]["store_id"] == id
     })
     .await;
 }
