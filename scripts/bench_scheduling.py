@@ -15,6 +15,8 @@ NO_LOAD_SPLITS = {"STRATA_STORE_REGION_SPLIT_LOAD": "0"}
 VALUE_BYTES = 4096
 LARGE_REGIONS = 40
 MOVE_SECONDS_MAX = 1200
+# Balancing moves a region at most once in ten minutes.
+REST_SECONDS = 620
 
 
 class Growing(Strata):
@@ -56,32 +58,44 @@ class Growing(Strata):
         return any(operator["reason"] == "balance-replicas" for operator in operators)
 
 
-def growing(run: Run, regions: int) -> AbstractContextManager[Growing]:
-    return fresh(run.folder, lambda folder: Growing(folder, regions, NO_LOAD_SPLITS))
+def growing(run: Run, regions: int, **settings: str) -> AbstractContextManager[Growing]:
+    return fresh(run.folder, lambda folder: Growing(folder, regions, NO_LOAD_SPLITS | settings))
 
 
-def grow(run: Run) -> list[str]:
-    with growing(run, LARGE_REGIONS) as cluster:
+def grow_one(run: Run, rate_mib: int, waits_for_rest: bool) -> list[str]:
+    def puts() -> dict[str, Any]:
+        return cluster.bench("put", 64, run.seconds, keys=1000)
+
+    with growing(run, LARGE_REGIONS, STRATA_SNAPSHOT_RATE_LIMIT=f"{rate_mib}MiB") as cluster:
         cluster.load(run.pick(500_000, 50_000))
-        before = cluster.bench("put", 64, run.seconds, keys=1000)
+        before = puts()
         for node in (4, 5):
             cluster.start_until_ready(node)
         wait_for("the first move", cluster.is_moving_replicas)
         started = time.monotonic()
-        during = [cluster.bench("put", 64, run.seconds, keys=1000)]
+        during = [puts()]
         while cluster.is_moving_replicas():
             if time.monotonic() > started + MOVE_SECONDS_MAX:
                 raise RuntimeError("balancing does not come to rest")
-            during.append(cluster.bench("put", 64, run.seconds, keys=1000))
+            during.append(puts())
         seconds = time.monotonic() - started
-        sizes = [cluster.store_mib(node) for node in cluster.processes]
+        after = puts()
         rate = statistics.mean(row["ops_per_second"] for row in during)
-        row = [f"{seconds:.0f}", f"{min(sizes):,} to {max(sizes):,}",
-               f"{cluster.moved_mib() / (sum(sizes) * 2 / 5):.2f}",
-               f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
-               sum(row["failures"] for row in during)]
-    return table(["seconds", "MiB per store", "moved / necessary", "puts/s before",
-                  "puts/s meanwhile", "failed puts"], [row])
+        row = [str(rate_mib), f"{seconds:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
+               f"{after['ops_per_second']:,.0f}", str(sum(row["failures"] for row in during))]
+        if not waits_for_rest:
+            return [*row, "", ""]
+        time.sleep(REST_SECONDS)
+        wait_for("the last move", lambda: not cluster.is_moving_replicas(), seconds=MOVE_SECONDS_MAX)
+        sizes = [cluster.store_mib(node) for node in cluster.processes]
+        return [*row, f"{min(sizes):,} to {max(sizes):,}",
+                f"{cluster.moved_mib() / (sum(sizes) * 2 / 5):.2f}"]
+
+
+def grow(run: Run) -> list[str]:
+    rows = [grow_one(run, 8, False), grow_one(run, 100, run.pick(True, False))]
+    return table(["rate limit, MiB/s", "seconds", "puts/s before", "meanwhile", "after",
+                  "failed puts", "final MiB per store", "moved / necessary"], rows)
 
 
 def replace_one(run: Run, regions: int, keys: int) -> list[str]:
