@@ -5,7 +5,7 @@ use crate::snapshot::{
     patient_client, reached, received_names, short_logs, start_stalled, write_mib,
 };
 use std::path::Path;
-use strata_tests::{Cluster, Load, LoadOptions, eventually_sync};
+use strata_tests::{Cluster, Load, LoadOptions, eventually, eventually_sync};
 
 /// MiB written while the node is down, enough for a snapshot of more than 128 MiB.
 const WRITTEN_MIB: u64 = 136;
@@ -59,11 +59,14 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
     assert_written(&client, WRITTEN_MIB).await;
     for id in cluster.ids() {
         let logs = cluster.spec(id).raft_folder();
-        eventually_sync("old logs to be deleted", || {
-            match folder_size(&logs) / MIB {
-                size if size <= LOG_FILES_MAX_MIB => Ok(()),
-                size => Err(format!("node {id}: {size} MiB")),
+        eventually("old logs to be deleted", || async {
+            let size = folder_size(&logs) / MIB;
+            if size <= LOG_FILES_MAX_MIB {
+                return Ok(());
             }
+            // RocksDB drops deleted entries only in the compactions that further writes cause.
+            write_mib(&client, 8).await;
+            Err(format!("node {id}: {size} MiB"))
         })
         .await;
         eventually_sync("the log to be compacted", || {
