@@ -33,6 +33,14 @@ package!(
     kvrpcpb
 );
 package!(
+    /// Waits between transactions.
+    deadlock
+);
+package!(
+    /// The part of etcd's API that transactional Go clients need.
+    etcdserverpb
+);
+package!(
     /// Work that is pushed down to a store; refused.
     coprocessor
 );
