@@ -118,6 +118,36 @@ faults! {
     StepWithoutEpochCheck = "step without its epoch check",
     /// The scheduler gives out timestamps without confirming that it still leads.
     TimestampWithoutLease = "timestamp without a lease",
+    /// Changes are proposed in a later term than that of their snapshot.
+    ChangesInAnotherTerm = "changes proposed in another term",
+    /// Latches and in-flight locks are released at the caller's deadline, while the entry lives on.
+    LatchesReleasedAtDeadline = "latches released at the deadline",
+    /// A command takes its snapshot before it holds its latches.
+    SnapshotBeforeLatches = "snapshot before the latches",
+    /// A read leaves `max_ts` as it is.
+    ReadWithoutMaxTs = "read does not raise max_ts",
+    /// A read does not wait for in-flight locks.
+    ReadIgnoresInFlight = "read ignores in-flight locks",
+    /// A read takes its snapshot before it waits for in-flight locks.
+    SnapshotBeforeInFlightWait = "snapshot before the wait for in-flight locks",
+    /// A prewrite reads `max_ts` when it arrives, before it enters its locks in the table.
+    MaxTsBeforeInFlight = "max_ts read before the locks are in flight",
+    /// A new leader serves transactions without asking region 1.
+    NewLeaderNotSynced = "new leader without a timestamp or safe points",
+    /// A timestamp far in the future raises `max_ts`.
+    FutureTimestampAccepted = "future timestamp accepted",
+    /// A transaction that started before the safe point acquires a lock.
+    LockBelowSafePoint = "lock below the safe point",
+    /// A leader looks for old locks while earlier commands are in flight.
+    RoundWithoutBarrier = "locks resolved before earlier commands finish",
+    /// Versions are deleted up to the point of a round that is not complete.
+    CollectedBeforeRoundEnds = "versions deleted before the round is complete",
+    /// A delete marker is removed while an older version is kept.
+    MarkerDeletedFirst = "delete marker removed first",
+    /// A read before the GC safe point is served.
+    ReadBelowSafePoint = "read below the safe point",
+    /// The rollback of a missing lock leaves no record.
+    RollbackWithoutRecord = "rollback without a record",
 }
 
 thread_local! {
@@ -186,10 +216,10 @@ mod tests {
 
     #[test]
     fn faults_are_those_that_the_checkers_must_find() {
-        assert_eq!(Fault::ALL.len(), 33);
+        assert_eq!(Fault::ALL.len(), 48);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 33, "two faults of one name: {names:?}");
+        assert_eq!(names.len(), 48, "two faults of one name: {names:?}");
     }
 }

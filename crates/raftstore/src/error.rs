@@ -165,6 +165,9 @@ pub enum InvalidRequest {
     /// Some store may not know yet that the empty key can be written.
     #[error("the empty key can be written once every node runs this version: see `strata status`")]
     EmptyKey,
+    /// Some store may not know the command for transactional writes.
+    #[error("transactions are available once every node runs this version: see `strata status`")]
+    TransactionsNotYet,
     /// The key is longer than the store allows.
     #[error("a key of {bytes} bytes exceeds the limit of {limit_bytes}")]
     KeyTooLarge {

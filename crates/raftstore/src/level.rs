@@ -9,18 +9,21 @@
 //! | 1 | raw writes of the empty key |
 //! | 2 | splits of regions; region 1's command for several regions, with its records by key; a limit for the answers that sessions keep |
 //! | 3 | region 1's store list; stores join and leave, and replicas move, those of region 1 included |
+//! | 4 | transactions: `ChangesCommand`, the column families of API v2 in snapshots, region 1's GC state |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this program knows.
-pub const KNOWN_LEVEL: u64 = 3;
+pub const KNOWN_LEVEL: u64 = 4;
 /// From this level on the empty key can be written: earlier stores refuse it when they apply.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// From this level on regions can be split: earlier programs do not know the command.
 pub const SPLIT_LEVEL: u64 = 2;
 /// From this level on replicas move: earlier versions know only the bootstrap stores.
 pub const MEMBERSHIP_LEVEL: u64 = 3;
+/// From this level on the leader can propose changes that it has computed, which transactions need.
+pub const TRANSACTION_LEVEL: u64 = 4;
 
 /// The level as this store has heard of it. It is shared, as it rises while the store runs.
 #[derive(Clone, Debug, Default)]

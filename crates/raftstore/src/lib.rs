@@ -42,7 +42,9 @@ pub use directory::{
 };
 pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
-pub use level::{ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, SPLIT_LEVEL};
+pub use level::{
+    ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL,
+};
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,
 };
@@ -58,16 +60,17 @@ pub use options::StoreOptions;
 pub use peer::Peer;
 pub use region::change_peers::is_joint;
 pub use region::split::{MAX_SPLIT_KEYS, NewPeer, SplitCause, SplitProposal, split_ids};
+pub use request::changes::{Changes, RegionSnapshot, family_cf};
 pub use request::gate::{Gate, GateAction, ReadOutcome, serve_task};
-pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadTask};
+pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 pub use request::serve::{ReadFault, Served, serve};
 pub use request::{
     Answer, Cancellation, CommandOutcome, PeerChange, PeerChangeKind, ReadCommand, Reply, ReplyFn,
     Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
 };
 pub use runtime::{
-    Dependencies, RegionState, RegionSummary, ReportSink, StartError, Store, StoreApi, StoreHandle,
-    Transport, stop_process,
+    Dependencies, ReadJob, RegionState, RegionSummary, ReportSink, StartError, Store, StoreApi,
+    StoreHandle, Transport, stop_process,
 };
 pub use shard::Shard;
 pub use snapshot_transfer::{

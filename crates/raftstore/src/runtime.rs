@@ -37,20 +37,24 @@ use slog::Logger;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_proto::{metapb, pdpb, raft_serverpb::RaftMessage};
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
-use strata_storage::{EngineError, EnginePressure, Engines};
+use strata_storage::{Cf, EngineError, EnginePressure, Engines};
 use tokio::runtime::Handle;
 
 use crate::directory::{LaggingPeer, LogHold};
-use crate::error::DiskShortage;
+use crate::error::{DiskShortage, Error};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::region::split::SplitProposal;
+use crate::request::pending::ReadClass;
 use crate::request::{ReplyFn, Request, RequestToken};
 use crate::store::LoadError;
 use crate::system::SystemStateMachine;
 use crate::time::WallOffset;
 use running::Running;
 pub use threads::stop_process;
+
+/// Work that may wait for the disk. It is dropped if the store stops first.
+pub type ReadJob = Box<dyn FnOnce() + Send>;
 
 /// Takes raft messages to other stores.
 pub trait Transport: Send + Sync + 'static {
@@ -191,7 +195,7 @@ impl Store {
     }
 
     /// Stops all tasks and threads in order, answers what waits with
-    /// [`Error::Stopping`](crate::Error::Stopping) and makes
+    /// [`Error::Stopping`] and makes
     /// both engines durable.
     pub fn shutdown(self) {
         (self.stop)();
@@ -204,6 +208,15 @@ pub trait StoreApi: Send + Sync {
     /// one before the call returns; it must not block. Dropping the token gives the
     /// request up if it is not yet proposed.
     fn execute(&self, request: Request, reply: ReplyFn) -> RequestToken;
+
+    /// Runs a job on a thread for reads of this class.
+    ///
+    /// # Errors
+    /// `ServerIsBusy` if too many reads are waiting.
+    fn run_read(&self, class: ReadClass, job: ReadJob) -> Result<(), Error>;
+
+    /// Approximate bytes of a column family in this store's tables.
+    fn family_bytes(&self, cf: Cf) -> u64;
 
     /// The store's monotonic clock (CLOCK_BOOTTIME), by which deadlines are given.
     fn now(&self) -> Duration;

@@ -22,6 +22,7 @@
 mod agent;
 mod command;
 mod directory;
+mod gc;
 mod lead;
 mod level;
 mod loads;
@@ -40,6 +41,7 @@ pub use command::{
     report_regions, reserve_timestamps,
 };
 pub use directory::{Directory, ReportRefused, ReportVerdict};
+pub use gc::{read_gc_state, update_gc};
 pub use lead::{Lead, ReportOutcome, Update, UpdateOutcome};
 pub use level::{decisions, is_left_out, level_of, record_of, set_level};
 pub use lookup::choose_leader;

@@ -8,14 +8,16 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store, StoreState};
 use strata_proto::stratapb::{
-    StoreList, SystemRequest, SystemResponse, Version1Use, system_request::Body,
+    StoreList, SystemRequest, SystemResponse, UpdateGc, Version1Use, system_request::Body,
 };
 use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 
 use crate::directory::{Change, ReportVerdict};
+use crate::gc;
 use crate::records::{
-    FIRST_ID, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, VERSION1_KEY, has_ranges, load_directory,
-    load_neighbours, range_key, read_number, read_store_list, read_version1, region_key, store_key,
+    FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, VERSION1_KEY, has_ranges,
+    load_directory, load_neighbours, range_key, read_number, read_store_list, read_version1,
+    region_key, store_key,
 };
 
 /// The deterministic part of the scheduler.
@@ -46,6 +48,7 @@ impl SchedulerMachine {
             Some(Body::AllocateIds(command)) => allocate_ids(view, command.count, writes),
             Some(Body::ReserveTimestamps(command)) => reserve(view, command.until_ms, writes),
             Some(Body::PutStore(command)) => Ok(put_store(command.store, writes)),
+            Some(Body::UpdateGc(update)) => update_gc(view, update, writes),
             Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),
             Some(Body::ReportRegion(command)) => self.report_region(view, command.region, writes),
             Some(Body::DecideVersion1(command)) => decide_version1(view, command.wish(), writes),
@@ -196,6 +199,28 @@ fn replace_stores(
         stores,
         ..Default::default()
     })
+}
+
+fn update_gc(
+    view: &dyn SystemView,
+    update: UpdateGc,
+    writes: &mut SystemWrites,
+) -> Result<SystemResponse, SystemViewError> {
+    let Some(change) = update.change else {
+        return Ok(refused("the command holds no change"));
+    };
+    Ok(
+        match gc::apply(gc::read_gc_state(view)?, update.now_ms, change) {
+            Err(reason) => refused(reason),
+            Ok(state) => {
+                writes.put(GC_KEY, state.encode_to_vec());
+                SystemResponse {
+                    gc: Some(state),
+                    ..Default::default()
+                }
+            }
+        },
+    )
 }
 
 fn put_store(store: Option<Store>, writes: &mut SystemWrites) -> SystemResponse {

@@ -5,6 +5,7 @@
 //! | `i` | the next id to give out, 8 bytes big-endian |
 //! | `t` | the timestamp mark in milliseconds since 1970, 8 bytes big-endian |
 //! | `v` | what keys of API v1 are, 8 bytes big-endian |
+//! | `g` | the GC state, from level 4 of the cluster on |
 //! | `s` store id | metapb.Store; ignored once `m` exists |
 //! | `m` | the store list, from level 3 of the cluster on |
 //! | `r` region id | metapb.Region as reported; empty: the region is gone |
@@ -35,6 +36,7 @@ pub(crate) const NEXT_ID_KEY: &[u8] = b"i";
 pub(crate) const TIMESTAMP_KEY: &[u8] = b"t";
 pub(crate) const VERSION1_KEY: &[u8] = b"v";
 pub(crate) const STORE_LIST_KEY: &[u8] = b"m";
+pub(crate) const GC_KEY: &[u8] = b"g";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';

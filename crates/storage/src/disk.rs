@@ -172,6 +172,17 @@ macro_rules! read_view {
                 either_view!(self, engine => engine.scan(cf, start, end, direction, visit), $($view),+)
             }
 
+            fn scan_cached(
+                &self,
+                cf: Cf,
+                start: &[u8],
+                end: Option<&[u8]>,
+                direction: Direction,
+                visit: Visitor<'_>,
+            ) -> Result<(), EngineError> {
+                either_view!(self, engine => engine.scan_cached(cf, start, end, direction, visit), $($view),+)
+            }
+
             fn scan_once(
                 &self,
                 cf: Cf,

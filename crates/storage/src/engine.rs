@@ -48,6 +48,9 @@ impl EngineKind {
                 Cf::Raft,
                 Cf::Raw,
                 Cf::Raw2,
+                Cf::Default2,
+                Cf::Lock2,
+                Cf::Write2,
             ],
             Self::Raft => &[Cf::RaftLog],
         }
@@ -72,17 +75,35 @@ pub enum Cf {
     Raw,
     /// kv engine: raw keys of API v2.
     Raw2,
-    /// kv engine: values of transactions.
+    /// kv engine: long values of API v1 transactions.
     Default,
-    /// kv engine: locks of transactions.
+    /// kv engine: locks of API v1 transactions.
     Lock,
-    /// kv engine: commit records of transactions.
+    /// kv engine: commit and rollback records of API v1 transactions.
     Write,
+    /// kv engine: long values of API v2 transactions.
+    Default2,
+    /// kv engine: locks of API v2 transactions.
+    Lock2,
+    /// kv engine: commit and rollback records of API v2 transactions.
+    Write2,
     /// raft engine: its only column family, logs and hard states.
     RaftLog,
 }
 
 impl Cf {
+    /// The column families that regions divide among them by key.
+    pub const DATA: [Cf; 8] = [
+        Cf::Default,
+        Cf::Lock,
+        Cf::Write,
+        Cf::Raw,
+        Cf::Raw2,
+        Cf::Default2,
+        Cf::Lock2,
+        Cf::Write2,
+    ];
+
     /// Its name; that under which RocksDB knows those of the kv engine.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -93,6 +114,9 @@ impl Cf {
             Self::Default | Self::RaftLog => "default",
             Self::Lock => "lock",
             Self::Write => "write",
+            Self::Default2 => "default2",
+            Self::Lock2 => "lock2",
+            Self::Write2 => "write2",
         }
     }
 
@@ -101,15 +125,19 @@ impl Cf {
     pub fn engine(self) -> EngineKind {
         match self {
             Self::RaftLog => EngineKind::Raft,
-            Self::Raft | Self::Raw | Self::Raw2 | Self::Default | Self::Lock | Self::Write => {
-                EngineKind::Kv
-            }
+            _ => EngineKind::Kv,
         }
     }
 
     /// False for the column families of logs and state records.
     pub(crate) fn holds_user_data(self) -> bool {
         !matches!(self, Self::Raft | Self::RaftLog)
+    }
+
+    /// True if RocksDB gets this column family only with its first key: earlier releases cannot open a
+    /// database that has it.
+    pub(crate) fn is_created_on_demand(self) -> bool {
+        matches!(self, Self::Default2 | Self::Lock2 | Self::Write2)
     }
 
     /// Place in [`EngineKind::column_families`] of its engine.
@@ -121,6 +149,9 @@ impl Cf {
             Self::Raft => 3,
             Self::Raw => 4,
             Self::Raw2 => 5,
+            Self::Default2 => 6,
+            Self::Lock2 => 7,
+            Self::Write2 => 8,
         }
     }
 }
@@ -261,6 +292,21 @@ pub trait ReadView {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError>;
 
+    /// As [`ReadView::scan`], but a snapshot of a kv engine neither reads from disk nor skips many deleted keys.
+    ///
+    /// # Errors
+    /// As `scan`; `NotCached`, possibly after some keys were visited.
+    fn scan_cached(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.scan(cf, start, end, direction, visit)
+    }
+
     /// A forward scan of a range that is read once, as a whole: what it reads takes no place
     /// in the engine's cache, so that it neither grows nor loses what others read often.
     ///
@@ -277,23 +323,23 @@ pub trait ReadView {
     }
 }
 
-/// A view for threads that must not block: a scan, or a get that needs the disk, fails with `NotCached`.
-pub struct Cached<'a, V>(pub &'a V);
+/// A view for threads that must not block: a read that needs the disk fails with `NotCached`.
+pub struct Cached<'a, V: ?Sized>(pub &'a V);
 
-impl<V: ReadView> ReadView for Cached<'_, V> {
+impl<V: ReadView + ?Sized> ReadView for Cached<'_, V> {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.0.get_cached(cf, key)
     }
 
     fn scan(
         &self,
-        _: Cf,
-        _: &[u8],
-        _: Option<&[u8]>,
-        _: Direction,
-        _: Visitor<'_>,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
-        Err(EngineError::NotCached)
+        self.0.scan_cached(cf, start, end, direction, visit)
     }
 }
 

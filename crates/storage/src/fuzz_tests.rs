@@ -21,7 +21,6 @@ use strata_raft::Storage as _;
 
 use crate::bootstrap::{ClusterSpec, layout_of_ident, read_ident, write_bootstrap};
 use crate::error::{Error, RecordFault};
-use crate::keys::ApiVersion;
 use crate::record::{self, RecordKind};
 use crate::{
     Cf, Direction, Durability, Engine, Engines, MemEngine, PeerStorage, PeerStorageOptions,
@@ -212,7 +211,7 @@ fn fuzz_engine_keys() {
             keys::store_incarnation(id),
             keys::raw_key(RawSpace::RawV1, key),
             keys::raw_key(RawSpace::RawV2, key),
-            keys::mvcc_key(key, ApiVersion::V2, Some(index)),
+            keys::mvcc_key(key, Some(index)),
         ];
         assert_eq!(keys::parse_raft_log(&corpus[0]), Some((id, index)));
         let (one, other) = (mutator.pick(&corpus).clone(), mutator.pick(&corpus).clone());

@@ -15,7 +15,9 @@
 //! | kv, CF `raft` | 0x01 0x08 | number of the last flush that was asked for |
 //! | kv, CF `raw` | `z` + plain key | raw v1 value |
 //! | kv, CF `raw2` | `z` + enc(`r` + keyspace + key) | raw v2 value |
-//! | kv, CFs `default`, `lock`, `write` | `z` + enc(key) + API byte + inverted timestamp | MVCC |
+//! | kv, CFs `lock`, `lock2` | `z` + enc(key) | lock of API v1, v2 |
+//! | kv, CFs `write`, `write2` | `z` + enc(key) + inverted commit timestamp | commit or rollback record |
+//! | kv, CFs `default`, `default2` | `z` + enc(key) + inverted start timestamp | long value |
 //!
 //! Integers in keys are big-endian. Engine keys sort, byte for byte, as the form that is
 //! compared with region boundaries: raw v1 keys as they are, all others encoded
@@ -58,23 +60,8 @@ const DATA_END: u8 = DATA_PREFIX + 1;
 /// Bytes of a session id: region id, index, place in the entry.
 pub const SESSION_ID_BYTES: usize = 20;
 
-/// Which API wrote an MVCC key; the byte behind its encoding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ApiVersion {
-    /// API v1, byte 1.
-    V1,
-    /// API v2, byte 2.
-    V2,
-}
-
-impl ApiVersion {
-    fn byte(self) -> u8 {
-        match self {
-            Self::V1 => 1,
-            Self::V2 => 2,
-        }
-    }
-}
+/// Bytes of the timestamp at the end of a versioned key.
+pub const TIMESTAMP_BYTES: usize = 8;
 
 /// Key of the StoreIdent, in both engines.
 #[must_use]
@@ -284,11 +271,10 @@ pub fn parse_raw_key(space: RawSpace, engine_key: &[u8]) -> Option<Cow<'_, [u8]>
 /// Engine key of a transaction's key, with its timestamp in `default` and `write`,
 /// without one in `lock`. Newer versions sort first.
 #[must_use]
-pub fn mvcc_key(key: &[u8], api: ApiVersion, timestamp: Option<u64>) -> Vec<u8> {
-    let mut out = Vec::with_capacity(memcomparable::encoded_len(key.len()) + 10);
+pub fn mvcc_key(key: &[u8], timestamp: Option<u64>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(1 + memcomparable::encoded_len(key.len()) + TIMESTAMP_BYTES);
     out.push(DATA_PREFIX);
     memcomparable::encode_into(&mut out, key);
-    out.push(api.byte());
     if let Some(timestamp) = timestamp {
         out.extend_from_slice(&(!timestamp).to_be_bytes());
     }
@@ -334,7 +320,7 @@ pub fn may_be_boundary(compared: &[u8]) -> bool {
 }
 
 /// A boundary behind one key and not behind another, in compared form: an encoding where there is one, else
-/// the second key. `None` if that cannot be a boundary.
+/// the second key. `None` if that cannot be a boundary, or if both are versions of one key.
 ///
 /// # Panics
 /// If the keys are not in ascending order.
@@ -343,6 +329,10 @@ pub fn boundary_between(before: &[u8], behind: &[u8]) -> Option<Vec<u8>> {
     assert!(before < behind, "{before:?} is not in front of {behind:?}");
     if memcomparable::is_encoding(behind) {
         return Some(behind.to_vec());
+    }
+    let unversioned = &behind[..behind.len().saturating_sub(TIMESTAMP_BYTES)];
+    if memcomparable::is_encoding(unversioned) {
+        return (before < unversioned).then(|| unversioned.to_vec());
     }
     // The first eight bytes alone, as they are encoded, lie behind all that begins with them.
     let encoded = memcomparable::encode(&before[..before.len().min(8)]);

@@ -76,8 +76,8 @@ fn keys_have_the_documented_bytes() {
         b"zr\0\0\x01k\0\0\0\xfc"
     );
     assert_eq!(
-        mvcc_key(b"k", ApiVersion::V2, Some(1)),
-        b"zk\0\0\0\0\0\0\0\xf8\x02\xff\xff\xff\xff\xff\xff\xff\xfe"
+        mvcc_key(b"k", Some(1)),
+        b"zk\0\0\0\0\0\0\0\xf8\xff\xff\xff\xff\xff\xff\xff\xfe"
     );
 }
 
@@ -155,14 +155,14 @@ proptest! {
             range_contains(&start, &end, &compared_form(space, &key))
         );
         prop_assert_eq!(
-            inside(mvcc_key(&key, ApiVersion::V1, timestamp)),
+            inside(mvcc_key(&key, timestamp)),
             range_contains(&start, &end, &memcomparable::encode(&key))
         );
     }
 
     #[test]
     fn key_encoding_order_of_versions(key in user_keys(), a: u64, b: u64) {
-        let of = |timestamp| mvcc_key(&key, ApiVersion::V1, Some(timestamp));
+        let of = |timestamp| mvcc_key(&key, Some(timestamp));
         prop_assert_eq!(of(a).cmp(&of(b)), b.cmp(&a));
     }
 

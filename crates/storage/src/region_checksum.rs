@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 use crc::{CRC_64_XZ, Crc, Digest};
 use strata_proto::metapb::Region;
 
-use crate::engine::ReadView;
+use crate::engine::{ReadView, first_of};
 use crate::error::Error;
 use crate::raw_value;
 use crate::snapshot::Content;
@@ -51,6 +51,12 @@ pub fn region_checksum(
         let Some((start, end)) = content.range(region) else {
             continue;
         };
+        // Empty contents that earlier releases lack are left out, so that sums agree during an upgrade.
+        let range = (&start[..], Some(&end[..]));
+        let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
+        if content.cf().is_created_on_demand() && first()?.is_none() {
+            continue;
+        }
         sum.begin(content);
         let mut fault = None;
         let mut visit = |key: &[u8], stored: &[u8]| match sum.add(content, key, stored, clock_ms) {
@@ -102,8 +108,8 @@ impl Sum {
                 }
                 self.keys += 1;
             }
-            Content::Default | Content::Lock | Content::Write | Content::System => self.keys += 1,
             Content::Session => {}
+            _ => self.keys += 1,
         }
         for part in [key, stored] {
             self.digest.update(&(part.len() as u64).to_be_bytes());

@@ -51,6 +51,10 @@ impl BatchBudget {
 
 /// Whether a command writes its own data without reading.
 fn writes_only(command: &DataCommand) -> bool {
-    let blind = matches!(command.body, Some(Body::Write(_)));
+    let blind = match &command.body {
+        Some(Body::Write(_)) => true,
+        Some(Body::Changes(command)) => command.changes.iter().all(|one| one.end_key.is_empty()),
+        _ => false,
+    };
     blind && command.session.is_none()
 }

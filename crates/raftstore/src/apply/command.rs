@@ -8,7 +8,7 @@
 use bytes::{Bytes, BytesMut};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
-    AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, Mutation,
+    AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, EngineChange, Mutation,
     OpenSessionCommand, RawSpace, SessionOperation, SystemCommand, WriteCommand,
     data_command::Body,
 };
@@ -21,6 +21,7 @@ use crate::apply::sessions::{Admission, SessionContext, SessionTable, session_id
 use crate::directory::SYSTEM_REGION_ID;
 use crate::metrics::StoreMetrics;
 use crate::request::CommandOutcome;
+use crate::request::changes::{family_cf, fit_region};
 use crate::request::serve::{ReadFault, clip};
 use crate::system::{SystemStateMachine, SystemWrites};
 
@@ -62,6 +63,7 @@ pub(crate) fn execute<E: Engine>(
         (None, Some(Body::System(system))) if of_system => context.system(system),
         _ if of_system => Ok(CommandOutcome::Refused),
         (None, Some(Body::OpenSession(open))) => context.open_session(place, open),
+        (None, Some(Body::Changes(changes))) => Ok(context.write_changes(&changes.changes)),
         (None, body) => context.change_data(body.as_ref()),
         (Some(operation), body) => context.execute_once(operation, body.as_ref()),
     }
@@ -116,7 +118,9 @@ impl<E: Engine> CommandContext<'_, E> {
             Some(Body::DeleteRange(range)) => Ok(self.delete_range(range)),
             Some(Body::CompareAndSwap(cas)) => self.compare_and_swap(cas),
             Some(Body::Append(append)) => self.append(append),
-            Some(Body::OpenSession(_) | Body::System(_)) | None => Ok(CommandOutcome::Refused),
+            Some(Body::OpenSession(_) | Body::System(_) | Body::Changes(_)) | None => {
+                Ok(CommandOutcome::Refused)
+            }
         }
     }
 
@@ -142,6 +146,23 @@ impl<E: Engine> CommandContext<'_, E> {
                 value.as_deref(),
                 raw_value::expiry_after(self.clock_ms, *ttl_seconds),
             );
+        }
+        CommandOutcome::Done
+    }
+
+    /// All changes or none.
+    fn write_changes(&mut self, changes: &[EngineChange]) -> CommandOutcome {
+        if !fit_region(changes, self.region) {
+            return CommandOutcome::Refused;
+        }
+        let batch = self.overlay.batch_mut();
+        for change in changes {
+            let (cf, key) = (family_cf(change.family()), change.key.clone());
+            match &change.value {
+                Some(value) => batch.put(cf, key, value.clone()),
+                None if change.end_key.is_empty() => batch.delete(cf, key),
+                None => batch.delete_range(cf, key, change.end_key.clone()),
+            }
         }
         CommandOutcome::Done
     }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, RawSpace};
-use strata_storage::keys;
+use strata_storage::{keys, memcomparable};
 
 use crate::request::{ReadCommand, RequestBody};
 
@@ -47,7 +47,7 @@ impl KeySamples {
         let count = match body {
             RequestBody::Read(command) => read_keys(command),
             RequestBody::Write(commands) => commands.iter().map(written_keys).sum(),
-            _ => 0,
+            _ => return,
         };
         let first = self.keys.fetch_add(count as u64, Ordering::Relaxed);
         for place in 0..count {
@@ -72,6 +72,25 @@ impl KeySamples {
                         is_first: place == 0,
                     });
                 }
+            }
+        }
+    }
+
+    /// Counts the keys of a transactional request, which the gate does not see, and samples some.
+    pub fn note_transactional(&self, region: &Region, request_keys: &[Bytes], is_write: bool) {
+        let first = self
+            .keys
+            .fetch_add(request_keys.len() as u64, Ordering::Relaxed);
+        let places = request_keys.iter().enumerate();
+        for (place, key) in places.filter(|(place, _)| is_kept(first.wrapping_add(*place as u64))) {
+            let key = Bytes::from(memcomparable::encode(key));
+            if keys::range_contains(&region.start_key, &region.end_key, &key) {
+                self.keep(KeySample {
+                    region_id: region.id,
+                    key,
+                    is_write,
+                    is_first: place == 0,
+                });
             }
         }
     }
@@ -122,7 +141,8 @@ fn written_keys(command: &DataCommand) -> usize {
     match &command.body {
         Some(Body::Write(write)) => write.mutations.len(),
         Some(Body::CompareAndSwap(_) | Body::Append(_)) => 1,
-        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_)) | None => 0,
+        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
+        | None => 0,
     }
 }
 

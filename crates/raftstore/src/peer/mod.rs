@@ -294,8 +294,10 @@ impl<E: Engine> Peer<E> {
             Err(error) => context.out.replies.push((pending.reply, Err(error))),
             Ok(Route::NoLeader) => self.park(context, pending),
             Ok(Route::Here) => match &pending.request.body {
-                RequestBody::Read(_) | RequestBody::SystemRead => self.on_read(context, pending),
-                RequestBody::Write(_) | RequestBody::SystemWrite(_) => {
+                RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot => {
+                    self.on_read(context, pending)
+                }
+                RequestBody::Write(_) | RequestBody::SystemWrite(_) | RequestBody::Changes(_) => {
                     self.on_write(context, pending);
                 }
                 RequestBody::TransferLeader { to_store_id } => {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::stratapb::{DataCommand, EntryCommand, SystemCommand, data_command::Body};
-use strata_raft::EntryId;
+use strata_raft::{EntryId, planted};
 use strata_storage::Engine;
 
 use crate::error::Error;
@@ -44,6 +44,9 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// A write with a shorter estimated wait is accepted however close its deadline is, as the estimate may be
 /// wrong.
 const WAIT_ALWAYS: Duration = Duration::from_millis(500);
+
+/// The deadline of proposed [`Changes`](crate::Changes): their sender holds latches until it knows the outcome.
+const NO_DEADLINE: Duration = Duration::MAX;
 
 /// A proposal whose term is not known yet.
 #[derive(Debug)]
@@ -134,7 +137,8 @@ impl<E: Engine> Peer<E> {
                 break;
             }
             let pending = self.writes.pop_front().expect("looked at above");
-            if let Some(error) = pending.given_up(context.now.monotonic) {
+            let refusal = pending.given_up(context.now.monotonic);
+            if let Some(error) = refusal.or_else(|| self.check_term(&pending)) {
                 context.metrics.requests_dropped.increment();
                 context.out.replies.push((pending.reply, Err(error)));
                 continue;
@@ -145,6 +149,18 @@ impl<E: Engine> Peer<E> {
             group.push(pending);
         }
         group
+    }
+
+    /// Refuses changes that were computed in another term: its leaders may have written the same keys.
+    fn check_term(&self, pending: &PendingRequest) -> Option<Error> {
+        let RequestBody::Changes(changes) = &pending.request.body else {
+            return None;
+        };
+        let is_stale =
+            changes.term != self.raft.hard_state().term && !planted!(ChangesInAnotherTerm);
+        is_stale.then_some(Error::StaleCommand {
+            region_id: self.region.id,
+        })
     }
 
     /// Proposes one entry. False: the Raft core refused it, and the writes are back in the queue.
@@ -281,15 +297,25 @@ impl<E: Engine> Peer<E> {
                 waiting.refuse(error.clone(), &mut context.out.replies);
             }
         }
-        for waiting in self
-            .proposals
-            .iter_mut()
-            .flat_map(|proposal| &mut proposal.waiting)
-        {
-            let late = waiting
-                .take_late(now)
-                .map(|reply| (reply, Err(error.clone())));
-            context.out.replies.extend(late);
+        let leads = self.leads();
+        for proposal in &mut self.proposals {
+            // If an earlier leadership's entry was overwritten, nothing may ever be applied at its index.
+            let is_of_past_term = leads && proposal.id.term < self.term;
+            for waiting in &mut proposal.waiting {
+                let ends = is_of_past_term
+                    && matches!(
+                        waiting,
+                        Waiting::Write {
+                            deadline: NO_DEADLINE,
+                            ..
+                        }
+                    );
+                let late = waiting.take_late(if ends { NO_DEADLINE } else { now });
+                context
+                    .out
+                    .replies
+                    .extend(late.map(|reply| (reply, Err(error.clone()))));
+            }
         }
     }
 
@@ -335,10 +361,12 @@ fn needs_room(pending: &PendingRequest) -> bool {
         Some(Body::Write(write)) => write.mutations.iter().any(|one| one.value.is_some()),
         Some(Body::CompareAndSwap(swap)) => swap.value.is_some(),
         Some(Body::Append(_)) => true,
-        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_)) | None => false,
+        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
+        | None => false,
     };
     match &pending.request.body {
         RequestBody::Write(commands) => commands.iter().any(stores),
+        RequestBody::Changes(changes) => changes.needs_space,
         _ => false,
     }
 }
@@ -364,6 +392,10 @@ fn take_commands(pending: &mut PendingRequest, commands: &mut Vec<DataCommand>) 
             commands.append(own);
             count
         }
+        RequestBody::Changes(changes) => {
+            commands.push(std::mem::take(&mut changes.command));
+            1
+        }
         RequestBody::SystemWrite(request) => {
             let system = SystemCommand {
                 request: std::mem::take(request),
@@ -382,6 +414,7 @@ fn take_commands(pending: &mut PendingRequest, commands: &mut Vec<DataCommand>) 
 fn restore_commands(pending: &mut PendingRequest, commands: impl Iterator<Item = DataCommand>) {
     match &mut pending.request.body {
         RequestBody::Write(own) => own.extend(commands),
+        RequestBody::Changes(changes) => changes.command = commands.last().unwrap_or_default(),
         RequestBody::SystemWrite(request) => {
             for command in commands {
                 if let Some(Body::System(system)) = command.body {
@@ -394,7 +427,10 @@ fn restore_commands(pending: &mut PendingRequest, commands: impl Iterator<Item =
 }
 
 fn wait_for(pending: PendingRequest, commands: usize, now: Duration) -> Waiting {
-    let deadline = pending.request.header.deadline;
+    let deadline = match pending.request.body {
+        RequestBody::Changes(_) if !planted!(LatchesReleasedAtDeadline) => NO_DEADLINE,
+        _ => pending.request.header.deadline,
+    };
     let times = WriteTimes::proposed(&pending, now);
     let reply = Some(pending.reply.proposed(pending.request.header.region_id));
     match pending.request.body {

@@ -247,6 +247,10 @@ impl<E: Engine> Peer<E> {
         let body = match pending.request.body {
             RequestBody::Read(command) => ReadBody::Raw(command),
             RequestBody::SystemRead => ReadBody::System,
+            // The Ready that confirms a round may also end the leadership.
+            RequestBody::Snapshot => ReadBody::Snapshot {
+                term: if self.leads() { self.term } else { 0 },
+            },
             other => unreachable!("a read queue holds {other:?}"),
         };
         let expiry = if self.leads() {

@@ -16,7 +16,7 @@ use strata_storage::{keys, memcomparable, raw_value};
 
 use crate::directory::SYSTEM_REGION_ID;
 use crate::error::{Error, InvalidRequest, SplitFault};
-use crate::level::{EMPTY_KEY_LEVEL, SPLIT_LEVEL};
+use crate::level::{EMPTY_KEY_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL};
 use crate::options::StoreOptions;
 use crate::region::change_peers::check_changes;
 use crate::region::split::check_split_keys;
@@ -72,6 +72,15 @@ pub(crate) fn check_form(
         RequestBody::Write(commands) => {
             refuse_system(of_system, header)?;
             check_write(options, header.region_id, commands)
+        }
+        RequestBody::Snapshot => refuse_system(of_system, header).map(|()| 0),
+        RequestBody::Changes(changes) => {
+            refuse_system(of_system, header)?;
+            if options.cluster_level.get() < TRANSACTION_LEVEL {
+                return Err(InvalidRequest::TransactionsNotYet.into());
+            }
+            let bytes = command_bytes(&changes.command);
+            check_entry_size(options, header.region_id, bytes).map(|()| bytes)
         }
         RequestBody::TransferLeader { .. } => Ok(0),
         RequestBody::ChangePeers { changes } => {
@@ -208,7 +217,7 @@ fn check_command(options: &StoreOptions, command: &DataCommand) -> Result<(), In
         }
         Some(Body::Append(append)) => check_key(options, append.space(), &append.key),
         Some(Body::OpenSession(_)) => Ok(()),
-        Some(Body::System(_)) => Err(InvalidRequest::WrongKindOfRegion),
+        Some(Body::System(_) | Body::Changes(_)) => Err(InvalidRequest::WrongKindOfRegion),
     }
 }
 
@@ -381,6 +390,8 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
             .iter()
             .try_for_each(|command| check_command_keys(region, command)),
         RequestBody::Read(_)
+        | RequestBody::Snapshot
+        | RequestBody::Changes(_)
         | RequestBody::TransferLeader { .. }
         | RequestBody::ChangePeers { .. }
         | RequestBody::Split { .. }
@@ -397,7 +408,8 @@ fn check_command_keys(region: &Region, command: &DataCommand) -> Result<(), Erro
             .try_for_each(|mutation| check_in_region(region, write.space(), &mutation.key)),
         Some(Body::CompareAndSwap(cas)) => check_in_region(region, cas.space(), &cas.key),
         Some(Body::Append(append)) => check_in_region(region, append.space(), &append.key),
-        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_)) | None => Ok(()),
+        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
+        | None => Ok(()),
     }
 }
 

@@ -175,7 +175,11 @@ impl<E: Engine> Gate<E> {
         let body = match &pending.request.body {
             RequestBody::Read(command) => Some(ReadBody::Raw(command.clone())),
             RequestBody::SystemRead => Some(ReadBody::System),
+            RequestBody::Snapshot => Some(ReadBody::Snapshot {
+                term: entry.view.term(),
+            }),
             RequestBody::Write(_)
+            | RequestBody::Changes(_)
             | RequestBody::TransferLeader { .. }
             | RequestBody::ChangePeers { .. }
             | RequestBody::Split { .. }
@@ -236,6 +240,9 @@ impl<E: Engine> Gate<E> {
         }
         // The address was checked against this entry's range, perhaps before this generation.
         let version = range_version(&entry.region);
+        if matches!(body, ReadBody::Snapshot { term } if *term != entry.view.term()) {
+            return Ok(LeaseRead::ToShard);
+        }
         // Planted: the peer that was read is the one that was checked.
         let is_unchanged = || {
             let view = &entry.view;
@@ -280,7 +287,9 @@ impl<E: Engine> Gate<E> {
         let (region, bytes_max) = (&entry.region, self.options.max_answer_bytes);
         let served = match body {
             ReadBody::Raw(read) => serve_raw(&Cached(snapshot), region, read, expiry, bytes_max),
-            ReadBody::System => serve::<E>(snapshot, region, body, expiry, bytes_max),
+            ReadBody::System | ReadBody::Snapshot { .. } => {
+                serve::<E>(snapshot, region, body, expiry, bytes_max)
+            }
         };
         Ok(match served? {
             Served::Answer(answer) => LeaseRead::Answer(answer),

@@ -33,7 +33,11 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
                 append.max_value_bytes = options.max_entry_bytes as u64;
             }
             Some(
-                Body::Write(_) | Body::DeleteRange(_) | Body::CompareAndSwap(_) | Body::System(_),
+                Body::Write(_)
+                | Body::DeleteRange(_)
+                | Body::CompareAndSwap(_)
+                | Body::System(_)
+                | Body::Changes(_),
             )
             | None => {}
         }
@@ -44,7 +48,13 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
 pub(crate) fn attached_bytes(command: &DataCommand) -> usize {
     let body = match command.body {
         Some(Body::OpenSession(_) | Body::Append(_)) => LIMITS_BYTES_MAX,
-        Some(Body::Write(_) | Body::DeleteRange(_) | Body::CompareAndSwap(_) | Body::System(_))
+        Some(
+            Body::Write(_)
+            | Body::DeleteRange(_)
+            | Body::CompareAndSwap(_)
+            | Body::System(_)
+            | Body::Changes(_),
+        )
         | None => 0,
     };
     let session = command

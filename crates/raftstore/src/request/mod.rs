@@ -3,6 +3,7 @@
 //! A [`Request`] comes with a [`Reply`], which the driver delivers exactly once, with an [`Answer`] or
 //! an [`Error`]. Dropping the [`RequestToken`] cancels the request if it is not proposed yet.
 
+pub(crate) mod changes;
 pub(crate) mod check;
 pub(crate) mod gate;
 pub(crate) mod limits;
@@ -19,6 +20,7 @@ use strata_proto::metapb;
 use strata_proto::stratapb::{DataCommand, RawSpace};
 
 use crate::error::Error;
+use crate::request::changes::{Changes, RegionSnapshot};
 use crate::system::SystemView;
 
 /// One request to one region.
@@ -56,6 +58,10 @@ pub enum RequestBody {
     /// Executes the commands in order, all in one entry, which other requests may share.
     /// Answer: [`Answer::Written`] with one outcome per command.
     Write(Vec<DataCommand>),
+    /// Takes a snapshot on the leader. Answer: [`Answer::Snapshot`].
+    Snapshot,
+    /// Replicates changes that were computed from a snapshot. Answer: [`Answer::Written`].
+    Changes(Box<Changes>),
     /// Transfers the leadership to the peer on a store. Answer: [`Answer::Done`] when that peer leads.
     TransferLeader {
         /// Store of the new leader.
@@ -188,6 +194,8 @@ pub enum Answer {
     },
     /// One outcome per command, in order.
     Written(Vec<CommandOutcome>),
+    /// The region as of an engine snapshot.
+    Snapshot(RegionSnapshot),
     /// The system region as of an engine snapshot.
     System(Arc<dyn SystemView>),
     /// The response of the system region's state machine.
@@ -217,6 +225,7 @@ impl fmt::Debug for Answer {
                 .field("bytes", bytes)
                 .finish(),
             Answer::Written(outcomes) => f.debug_tuple("Written").field(outcomes).finish(),
+            Answer::Snapshot(snapshot) => write!(f, "Snapshot(term {})", snapshot.term),
             Answer::System(_) => f.write_str("System"),
             Answer::SystemWritten(bytes) => f.debug_tuple("SystemWritten").field(bytes).finish(),
             Answer::Region(region) => f.debug_tuple("Region").field(region).finish(),

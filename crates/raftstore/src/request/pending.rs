@@ -49,6 +49,11 @@ pub enum ReadBody {
     Raw(ReadCommand),
     /// The records of the system region.
     System,
+    /// A snapshot for the caller to read.
+    Snapshot {
+        /// The term in which this peer led when the read was confirmed; 0: it no longer did.
+        term: u64,
+    },
 }
 
 /// Most keys of a batch get that counts as a point read.
@@ -56,7 +61,7 @@ const POINT_KEYS_MAX: usize = 16;
 
 /// How much work a read may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadClass {
+pub enum ReadClass {
     /// A few keys. The calling thread serves it if they are in memory.
     Point,
     /// Many keys.

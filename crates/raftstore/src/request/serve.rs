@@ -10,6 +10,7 @@
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use crc::{CRC_64_XZ, Crc, Digest};
@@ -19,6 +20,7 @@ use strata_storage::{
     Cf, Direction, Engine, ReadView, RecordKind, Visitor, keys, raw_value, record,
 };
 
+use crate::request::changes::RegionSnapshot;
 use crate::request::pending::{Expiry, ReadBody};
 use crate::request::{Answer, ReadCommand};
 use crate::system::SnapshotSystemView;
@@ -79,7 +81,7 @@ impl From<strata_storage::EngineError> for ReadFault {
 /// The engine failed or holds damaged data: the process must not go on.
 pub fn serve<E: Engine>(
     snapshot: &E::Snapshot,
-    region: &Region,
+    region: &Arc<Region>,
     body: &ReadBody,
     expiry: Expiry,
     bytes_max: usize,
@@ -87,8 +89,13 @@ pub fn serve<E: Engine>(
     match body {
         ReadBody::System => {
             let view = SnapshotSystemView::new(snapshot.clone());
-            Ok(Served::Answer(Answer::System(std::sync::Arc::new(view))))
+            Ok(Served::Answer(Answer::System(Arc::new(view))))
         }
+        ReadBody::Snapshot { term } => Ok(Served::Answer(Answer::Snapshot(RegionSnapshot {
+            view: Arc::new(snapshot.clone()),
+            region: region.clone(),
+            term: *term,
+        }))),
         ReadBody::Raw(command) => serve_raw(snapshot, region, command, expiry, bytes_max),
     }
 }

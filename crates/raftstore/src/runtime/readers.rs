@@ -10,16 +10,16 @@ use crossbeam::sync::WaitGroup;
 use slog::Logger;
 use strata_storage::{Cf, Engine, Engines, LogFetch};
 
-use super::clock;
 use super::inbox::{Inbox, request_clock_entry};
 use super::pool::{Pool, PoolOptions};
 use super::threads::stop_process;
+use super::{ReadJob, clock};
 use crate::apply::prefetch::{PREFETCH_KEYS_MAX, keys_to_read};
 use crate::error::Error;
 use crate::message::apply::ApplyTask;
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::request::gate::{ReadOutcome, serve_task};
-use crate::request::pending::{ReadClass, ReadTask};
+use crate::request::pending::{ReadBody, ReadClass, ReadTask};
 
 /// Most reads of one class that wait for a thread.
 const READ_QUEUE_MAX: usize = 16 << 10;
@@ -42,11 +42,23 @@ struct Prefetch {
 /// A read, with its engine snapshot if one was taken already.
 type Read<E> = (Option<<E as Engine>::Snapshot>, Box<ReadTask>);
 
+/// A client's work for a pool.
+enum Work<E: Engine> {
+    Read(Read<E>),
+    Job(ReadJob),
+}
+
+const BUSY: Error = Error::ServerIsBusy {
+    reason: "too many reads are waiting for a read thread",
+    backoff_ms: 100,
+};
+
 pub(super) struct Readers<E: Engine> {
     kv: E,
-    points: Pool<Read<E>>,
-    batches: Pool<Read<E>>,
-    scans: Pool<Read<E>>,
+    logger: Logger,
+    points: Pool<Work<E>>,
+    batches: Pool<Work<E>>,
+    scans: Pool<Work<E>>,
     prefetches: Pool<Prefetch>,
     logs: Pool<LogFetch>,
 }
@@ -66,7 +78,10 @@ impl<E: Engine> Readers<E> {
         };
         let client_pool = |name, threads| {
             let (kv, inboxes, log) = (engines.kv.clone(), inboxes.to_vec(), logger.clone());
-            let run = move |read| serve(&kv, read, &inboxes, &log);
+            let run = move |work: Work<E>| match work {
+                Work::Read(read) => serve(&kv, read, &inboxes, &log),
+                Work::Job(job) => job(),
+            };
             Pool::start(options(name, threads, READ_QUEUE_MAX), logger, run)
         };
         let (Engines { kv, raft }, shards) = (engines.clone(), inboxes.to_vec());
@@ -85,6 +100,7 @@ impl<E: Engine> Readers<E> {
         let prefetches = options("read-apply", PREFETCH_THREADS, PREFETCH_KEYS_MAX);
         Ok(Readers {
             kv: engines.kv.clone(),
+            logger: logger.clone(),
             points: client_pool("read-point", POINT_THREADS)?,
             batches: client_pool("read-batch", read_threads)?,
             scans: client_pool("read-scan", read_threads)?,
@@ -96,16 +112,26 @@ impl<E: Engine> Readers<E> {
 
     /// Queues a client's read, or refuses it if too many wait.
     pub fn read(&self, snapshot: Option<E::Snapshot>, task: ReadTask) {
-        let pool = match task.body.class() {
+        let (class, read) = (task.body.class(), (snapshot, Box::new(task)));
+        if matches!(read.1.body, ReadBody::Snapshot { .. }) {
+            // It reads nothing, so it needs neither a thread nor a clock entry from a shard.
+            return serve(&self.kv, read, &[], &self.logger);
+        }
+        if let Err(Work::Read((_, task))) = self.pool(class).push(Work::Read(read)) {
+            task.reply.deliver(Err(BUSY));
+        }
+    }
+
+    /// Queues a job, or refuses it if too many wait.
+    pub fn run(&self, class: ReadClass, job: ReadJob) -> Result<(), Error> {
+        self.pool(class).push(Work::Job(job)).map_err(|_| BUSY)
+    }
+
+    fn pool(&self, class: ReadClass) -> &Pool<Work<E>> {
+        match class {
             ReadClass::Point => &self.points,
             ReadClass::Batch => &self.batches,
             ReadClass::Scan => &self.scans,
-        };
-        if let Err((_, task)) = pool.push((snapshot, Box::new(task))) {
-            task.reply.deliver(Err(Error::ServerIsBusy {
-                reason: "too many reads are waiting for a read thread",
-                backoff_ms: 100,
-            }));
         }
     }
 

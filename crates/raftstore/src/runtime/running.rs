@@ -11,7 +11,7 @@ use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
-use strata_storage::{Engine, EngineError, EnginePressure, Engines};
+use strata_storage::{Cf, Engine, EngineError, EnginePressure, Engines, keys};
 
 use super::applier::{Applier, ApplyMail, ApplyThread};
 use super::clock::Clock;
@@ -24,7 +24,7 @@ use super::reclaim::ReclaimThread;
 use super::region_jobs::{SnapshotPace, run_region_worker};
 use super::shard_task::{ApplyLane, ShardTask};
 use super::threads::{PanicGuard, stop_process};
-use super::{Dependencies, RegionState, RegionSummary, StartError, StoreApi, Transport};
+use super::{Dependencies, ReadJob, RegionState, RegionSummary, StartError, StoreApi, Transport};
 use crate::apply::ApplyShard;
 use crate::directory::{DirectoryEntry, find_peer};
 use crate::error::{DiskShortage, Error};
@@ -36,6 +36,7 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::region::snapshot::reservation::check_offer;
 use crate::request::gate::{Gate, GateAction};
+use crate::request::pending::ReadClass;
 use crate::request::{Reply, ReplyFn, Request, RequestToken};
 use crate::shard::Shard;
 use crate::store::{LoadedStore, StoreFsm};
@@ -402,6 +403,18 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
             GateAction::Fatal(fault) => stop_process(&self.logger, &fault.to_string()),
         }
         token
+    }
+
+    fn run_read(&self, class: ReadClass, job: ReadJob) -> Result<(), Error> {
+        self.readers.run(class, job)
+    }
+
+    fn family_bytes(&self, cf: Cf) -> u64 {
+        let (start, end) = keys::data_range(b"", b"");
+        self.engines
+            .kv
+            .approximate_bytes(cf, &start, &end)
+            .unwrap_or(0)
     }
 
     fn now(&self) -> Duration {

@@ -49,15 +49,20 @@ pub(super) fn answer(request: &Request) -> Option<Response> {
         ($command:ident, $response:ident) => {
             Response::$command($response {
                 error: Some(error()),
+                ..Default::default()
             })
         };
         ($command:ident, $response:ident, all) => {
             Response::$command($response {
                 errors: vec![error()],
+                ..Default::default()
             })
         };
         ($command:ident, $response:ident, text) => {
-            Response::$command($response { error: text() })
+            Response::$command($response {
+                error: text(),
+                ..Default::default()
+            })
         };
     }
     Some(match request {

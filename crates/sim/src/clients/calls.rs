@@ -285,11 +285,11 @@ impl Cluster {
         let deadline = store.clock.monotonic(now) + timeout;
         call.arrived_at = Some(now);
         let writes = match &request.body {
-            RequestBody::Read(_) | RequestBody::SystemRead => {
+            RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot => {
                 call.required = Some(self.freshness.required(call.region_id));
                 false
             }
-            RequestBody::Write(_) | RequestBody::SystemWrite(_) => true,
+            RequestBody::Write(_) | RequestBody::SystemWrite(_) | RequestBody::Changes(_) => true,
             RequestBody::TransferLeader { .. }
             | RequestBody::ChangePeers { .. }
             | RequestBody::Split { .. } => false,

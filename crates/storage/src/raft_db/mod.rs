@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, WriteOptions};
+use rocksdb::WriteOptions;
 
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{
@@ -204,7 +204,7 @@ impl RaftDbEngine {
     fn remove(
         &self,
         native: &mut rocksdb::WriteBatch,
-        family: &ColumnFamily,
+        family: &crate::rocks::Family,
         (start, end): (&[u8], &[u8]),
         singles: &mut u64,
     ) -> Result<(), EngineError> {

@@ -10,8 +10,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rocksdb::DB;
-
 use super::Mark;
 use super::scan::{ScannedLog, scan_logs};
 use crate::engine::EngineKind;
@@ -37,7 +35,7 @@ pub(super) fn marker_folder(folder: &Path) -> DiskFolder {
 }
 
 /// The number of the last batch that a database has; 0 if there is none.
-pub(super) fn last_number(db: &DB) -> Result<u64, String> {
+pub(super) fn last_number(db: &crate::rocks::Database) -> Result<u64, String> {
     match db.get(BATCH_NUMBER_KEY) {
         Err(error) => Err(error.into_string()),
         Ok(None) => Ok(0),

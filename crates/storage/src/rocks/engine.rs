@@ -13,10 +13,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
-    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, ErrorKind, IngestExternalFileOptions, Range,
-    ReadOptions, ReadTier, WriteOptions,
+    Cache, ColumnFamilyDescriptor, ErrorKind, IngestExternalFileOptions, Range, ReadOptions,
+    ReadTier, WriteOptions,
 };
 
+use super::families::{Database, Families, Family, to_open};
 use super::flush::FlushNumber;
 use super::opening::{OpenError, advised, check_current, check_logs};
 use super::options::EngineOptions;
@@ -55,7 +56,11 @@ pub struct RocksEngine {
 }
 
 pub(crate) struct Inner {
-    pub(crate) db: DB,
+    /// Declared before `db`, so that it is dropped first.
+    pub(super) families: Families,
+    pub(crate) db: Database,
+    /// For column families that are created later.
+    settings: (EngineOptions, Cache),
     pub(super) kind: EngineKind,
     pub(super) wal: bool,
     pub(super) clocks: ExpiryClocks,
@@ -109,8 +114,8 @@ impl RocksEngine {
             check_logs(folder)?;
         }
         let clocks = ExpiryClocks::new();
-        let families = kind.column_families().iter().map(|cf| {
-            let settings = options.column_family(*cf, with.cache, &clocks);
+        let families = to_open(kind, folder).map(|cf| {
+            let settings = options.column_family(cf, with.cache, &clocks);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
         let refused = |error| OpenError::Refused {
@@ -122,12 +127,15 @@ impl RocksEngine {
             options.add_threads().map_err(refused)?;
         }
         let database = options.database(kind, with.create);
-        let db = DB::open_cf_descriptors(&database, folder, families).map_err(refused)?;
+        let db = Database::open_cf_descriptors(&database, folder, families).map_err(refused)?;
         let flush_number = FlushNumber::in_database(&db).map_err(refused)?;
         Ok(Self {
             inner: Arc::new(Inner {
                 flush_number,
+                // SAFETY: both are fields of `Inner`, which drops the families first.
+                families: unsafe { Families::of(&db, kind) },
                 db,
+                settings: (options.clone(), with.cache.clone()),
                 kind,
                 wal: options.wal(kind),
                 clocks,
@@ -162,7 +170,7 @@ impl RocksEngine {
             ("level0_slowdown_writes_trigger", tables),
             ("level0_stop_writes_trigger", tables),
         ];
-        let handle = self.inner.db.cf_handle(cf.name()).expect("opened with it");
+        let handle = self.inner.handle(cf).expect("opened with it");
         let set = self.inner.db.set_options_cf(handle, &options);
         set.expect("options that RocksDB knows");
     }
@@ -183,7 +191,9 @@ impl RocksEngine {
     /// # Errors
     /// `ForeignColumnFamily`.
     pub fn compact(&self, cf: Cf) -> Result<(), EngineError> {
-        let handle = self.inner.handle(cf)?;
+        let Some(handle) = self.inner.existing(cf)? else {
+            return Ok(());
+        };
         let whole = None::<&[u8]>;
         self.inner.db.compact_range_cf(handle, whole, whole);
         Ok(())
@@ -193,7 +203,7 @@ impl RocksEngine {
     /// when this returns. Its keys hide earlier writes.
     pub(super) fn ingest(&self, cf: Cf, path: &Path, by_move: bool) -> Result<(), IngestError> {
         self.inner.check_writable()?;
-        let handle = self.inner.handle(cf)?;
+        let handle = self.inner.existing_or_new(cf)?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(by_move);
         let _hold = self.inner.hold();
@@ -215,8 +225,7 @@ impl RocksEngine {
     #[cfg(test)]
     pub(crate) fn data_bytes(&self) -> Result<u64, EngineError> {
         let mut sum = 0;
-        for cf in self.inner.kind.column_families() {
-            let handle = self.inner.handle(*cf)?;
+        for handle in self.inner.families.existing() {
             let found = self
                 .inner
                 .db
@@ -235,8 +244,7 @@ impl Inner {
         // These names are in RocksDB's `db.h`; an unknown one gives zero.
         let whole = |name: &str| self.db.property_int_value(name).ok().flatten().unwrap_or(0);
         let of_families = |name: &str| {
-            let handles = self.kind.column_families().iter();
-            let handles = handles.filter_map(|cf| self.handle(*cf).ok());
+            let handles = self.families.existing();
             let found = handles.map(|handle| self.db.property_int_value_cf(handle, name));
             found.map(|value| value.ok().flatten().unwrap_or(0)).sum()
         };
@@ -265,22 +273,25 @@ impl Inner {
             check_logs(folder)?;
         }
         let clocks = ExpiryClocks::new();
-        let families = kind.column_families().iter().map(|cf| {
-            let settings = options.column_family(*cf, with.cache, &clocks);
+        let families = to_open(kind, folder).map(|cf| {
+            let settings = options.column_family(cf, with.cache, &clocks);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
         let mut database = options.database(kind, false);
         if let Some(logs) = logs {
             database.set_wal_dir(logs);
         }
-        let db = DB::open_cf_descriptors_read_only(&database, folder, families, false);
+        let db = Database::open_cf_descriptors_read_only(&database, folder, families, false);
         let db = db.map_err(|error| OpenError::Refused {
             engine: kind,
             folder: folder.to_owned(),
             detail: advised(error),
         })?;
         Ok(Self {
+            // SAFETY: both are fields of `Inner`, which drops the families first.
+            families: unsafe { Families::of(&db, kind) },
             db,
+            settings: (options.clone(), with.cache.clone()),
             kind,
             wal: options.wal(kind),
             clocks,
@@ -310,15 +321,38 @@ impl Inner {
         Hold(&self.holds)
     }
 
-    pub(crate) fn handle(&self, cf: Cf) -> Result<&ColumnFamily, EngineError> {
-        let foreign = EngineError::ForeignColumnFamily {
-            engine: self.kind,
-            cf,
-        };
-        if cf.engine() != self.kind {
-            return Err(foreign);
+    /// A column family that is known to exist.
+    pub(crate) fn handle(&self, cf: Cf) -> Result<&Family, EngineError> {
+        let engine = self.kind;
+        self.existing(cf)?
+            .ok_or(EngineError::ForeignColumnFamily { engine, cf })
+    }
+
+    /// `None`: the column family is empty, as it has not been created yet.
+    pub(super) fn existing(&self, cf: Cf) -> Result<Option<&Family>, EngineError> {
+        let engine = self.kind;
+        match cf.engine() == engine {
+            true => Ok(self.families.get(cf)),
+            false => Err(EngineError::ForeignColumnFamily { engine, cf }),
         }
-        self.db.cf_handle(cf.name()).ok_or(foreign)
+    }
+
+    /// May wait for the disk.
+    fn existing_or_new(&self, cf: Cf) -> Result<&Family, EngineError> {
+        if let Some(handle) = self.existing(cf)? {
+            return Ok(handle);
+        }
+        let (options, cache) = &self.settings;
+        let options = options.column_family(cf, cache, &self.clocks);
+        let _hold = self.hold();
+        self.families
+            .create(&self.db, cf, &options)
+            .map_err(|error| self.fail(error))
+    }
+
+    fn lacks_family(&self, batch: &WriteBatch) -> bool {
+        let mut families = batch.changes().iter().map(Change::cf);
+        families.any(|cf| cf.is_created_on_demand() && matches!(self.existing(cf), Ok(None)))
     }
 
     pub(crate) fn check_writable(&self) -> Result<(), EngineError> {
@@ -360,7 +394,11 @@ impl Inner {
     fn native_batch(&self, batch: &WriteBatch) -> Result<rocksdb::WriteBatch, EngineError> {
         let mut native = rocksdb::WriteBatch::with_capacity_bytes(batch.approximate_bytes());
         for change in batch.changes() {
-            let handle = self.handle(change.cf())?;
+            let handle = match (self.existing(change.cf())?, change) {
+                (Some(handle), _) => handle,
+                (None, Change::Put { cf, .. }) => self.existing_or_new(*cf)?,
+                (None, _) => continue,
+            };
             match change {
                 Change::Put { key, value, .. } => native.put_cf(handle, key, value),
                 Change::Delete { key, .. } => native.delete_cf(handle, key),
@@ -410,7 +448,7 @@ impl Engine for RocksEngine {
         if batch.is_empty() {
             return Ok(true);
         }
-        if deletes_data_range(batch) {
+        if deletes_data_range(batch) || self.inner.lacks_family(batch) {
             return Ok(false);
         }
         let native = self.inner.native_batch(batch)?;
@@ -446,10 +484,9 @@ impl Engine for RocksEngine {
 
     /// Counts tables only.
     fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
-        let handle = self.inner.handle(cf)?;
-        if start >= end {
+        let Some(handle) = self.inner.existing(cf)?.filter(|_| start < end) else {
             return Ok(0);
-        }
+        };
         let sizes = self
             .inner
             .db
@@ -480,10 +517,9 @@ impl Engine for RocksEngine {
 
     /// Reads tables only. `None` with a log, as nothing tells which part of that was synced.
     fn get_durable(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let handle = self.inner.handle(cf)?;
-        if self.inner.wal {
+        let Some(handle) = self.inner.existing(cf)?.filter(|_| !self.inner.wal) else {
             return Ok(None);
-        }
+        };
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
         let found = self.inner.db.get_cf_opt(handle, key, &options);

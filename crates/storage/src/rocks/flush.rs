@@ -12,9 +12,10 @@
 //! The number is in the column family `raft`. Flushes are atomic, so it covers the others.
 
 use parking_lot::Mutex;
-use rocksdb::{DB, FlushOptions, WriteOptions};
+use rocksdb::{FlushOptions, WriteOptions};
 
 use super::engine::{Inner, RocksEngine};
+use super::families::Database;
 use crate::engine::{Cf, Engine, EngineError};
 use crate::keys;
 
@@ -24,9 +25,9 @@ pub(super) struct FlushNumber(Mutex<u64>);
 
 impl FlushNumber {
     /// Reads the number in a database; 0 if there is none.
-    pub(super) fn in_database(db: &DB) -> Result<Self, rocksdb::Error> {
+    pub(super) fn in_database(db: &Database) -> Result<Self, rocksdb::Error> {
         let raft = db.cf_handle(Cf::Raft.name());
-        let stored = raft.map(|raft| db.get_cf(raft, keys::FLUSH_NUMBER));
+        let stored = raft.map(|raft| db.get_cf(&raft, keys::FLUSH_NUMBER));
         let stored = stored.transpose()?.flatten();
         Ok(FlushNumber(Mutex::new(number_of(stored))))
     }
@@ -76,11 +77,11 @@ impl Inner {
     }
 
     fn flush_memtables(&self) -> Result<(), EngineError> {
-        let handles = self.kind.column_families().iter();
-        let handles: Result<Vec<_>, _> = handles.map(|cf| self.handle(*cf)).collect();
+        let _frozen = self.families.freeze();
+        let handles: Vec<_> = self.families.existing().collect();
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        let flushed = self.db.flush_cfs_opt(&handles?, &options);
+        let flushed = self.db.flush_cfs_opt(&handles, &options);
         flushed.map_err(|error| self.fail(error))
     }
 }

@@ -8,6 +8,7 @@
 //! Only RocksDB has threads here, for flushes and compaction.
 
 mod engine;
+mod families;
 mod filter;
 mod flush;
 mod opening;
@@ -32,3 +33,5 @@ pub use table::SnapshotTable;
 pub(crate) use tests::image;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use families::{Database, Family};

@@ -2,7 +2,7 @@
 //!
 //! Raft engine   A log in files of one size ([`raft_log`](crate::raft_log)), or RocksDB with one column
 //!               family and a log that is always on ([`raft_db`](crate::raft_db)).
-//! kv engine     RocksDB, six column families, flushed together or in one log. Writes lost in a crash
+//! kv engine     RocksDB, with column families that are flushed together or in one log. Writes lost in a crash
 //!               are replayed from the raft logs, and the start check finds any that cannot be; so its
 //!               own log may be recovered up to the point of damage.
 //!

@@ -3,9 +3,10 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier};
+use rocksdb::{DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier};
 
 use super::engine::{BATCH_NUMBER_KEY, Inner, RocksEngine};
+use super::families::Database;
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 impl Inner {
@@ -30,7 +31,10 @@ impl Inner {
         if self.kind == EngineKind::Raft && key == BATCH_NUMBER_KEY {
             return Ok(None);
         }
-        let found = self.db.get_pinned_cf_opt(self.handle(cf)?, key, options);
+        let Some(handle) = self.existing(cf)? else {
+            return Ok(None);
+        };
+        let found = self.db.get_pinned_cf_opt(handle, key, options);
         let found = found.map_err(|error| match error.kind() {
             ErrorKind::Incomplete => EngineError::NotCached,
             _ => self.read_error(error),
@@ -46,7 +50,9 @@ impl Inner {
         mut options: ReadOptions,
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
-        let handle = self.handle(cf)?;
+        let Some(handle) = self.existing(cf)? else {
+            return Ok(());
+        };
         let end = match self.kind {
             EngineKind::Kv => end,
             EngineKind::Raft => Some(end.unwrap_or(&BATCH_NUMBER_KEY).min(&BATCH_NUMBER_KEY)),
@@ -65,7 +71,11 @@ impl Inner {
     }
 }
 
-fn visit_all(iterator: &mut DBRawIterator<'_>, direction: Direction, visit: Visitor<'_>) {
+fn visit_all(
+    iterator: &mut DBRawIteratorWithThreadMode<'_, Database>,
+    direction: Direction,
+    visit: Visitor<'_>,
+) {
     match direction {
         Direction::Forward => iterator.seek_to_first(),
         Direction::Backward => iterator.seek_to_last(),

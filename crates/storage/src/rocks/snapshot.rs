@@ -8,10 +8,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::ReadOptions;
+use rocksdb::{ReadOptions, ReadTier, SnapshotWithThreadMode};
 
 use super::engine::Inner;
-use super::tombstones::Epoch;
+use super::families::Database;
+use super::tombstones::{Epoch, SKIPPED_MAX};
 use crate::engine::{Cf, Direction, EngineError, ReadView, Visitor};
 use crate::expiry::SnapshotGuard;
 
@@ -23,7 +24,7 @@ pub struct RocksSnapshot {
 
 /// The fields drop in this order: the snapshot before the database that it lives in.
 struct OpenSnapshot {
-    snapshot: rocksdb::Snapshot<'static>,
+    snapshot: SnapshotWithThreadMode<'static, Database>,
     /// Empty ranges that were recorded by then are empty in the snapshot.
     epoch: Epoch,
     _guard: SnapshotGuard,
@@ -40,7 +41,10 @@ impl RocksSnapshot {
         // `OpenSnapshot` holds and does not give out for change; the database neither
         // moves nor goes before the snapshot, as fields drop in the order of declaration.
         let snapshot = unsafe {
-            std::mem::transmute::<rocksdb::Snapshot<'_>, rocksdb::Snapshot<'static>>(snapshot)
+            std::mem::transmute::<
+                SnapshotWithThreadMode<'_, Database>,
+                SnapshotWithThreadMode<'static, Database>,
+            >(snapshot)
         };
         RocksSnapshot {
             open: Arc::new(OpenSnapshot {
@@ -91,6 +95,28 @@ impl ReadView for RocksSnapshot {
         self.open
             .inner
             .scan(cf, (start, end), direction, options, visit)
+    }
+
+    fn scan_cached(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        let mut options = self.read_options();
+        options.set_read_tier(ReadTier::BlockCache);
+        options.set_max_skippable_internal_keys(SKIPPED_MAX);
+        match self
+            .open
+            .inner
+            .scan(cf, (start, end), direction, options, visit)
+        {
+            // RocksDB reports a cache miss and too many deleted keys with the same status.
+            Err(EngineError::TooManyDeleted { .. }) => Err(EngineError::NotCached),
+            result => result,
+        }
     }
 
     fn scan_once(

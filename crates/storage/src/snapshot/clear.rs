@@ -35,7 +35,7 @@ pub fn clear_region<'a>(region: &Region, live: impl IntoIterator<Item = &'a Regi
 /// Adds the removal of ranges from all column families with data.
 pub(super) fn clear_data(batch: &mut WriteBatch, ranges: &[Range]) {
     for (start, end) in ranges {
-        for cf in [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw, Cf::Raw2] {
+        for cf in Cf::DATA {
             batch.delete_range(cf, start.clone(), end.clone());
         }
     }

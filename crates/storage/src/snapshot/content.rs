@@ -23,11 +23,17 @@ pub enum Content {
     Session,
     /// The system region's records.
     System,
+    /// Values of API v2 transactions.
+    Default2,
+    /// Locks of API v2 transactions.
+    Lock2,
+    /// Commit records of API v2 transactions.
+    Write2,
 }
 
 impl Content {
     /// All of them, in their order.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 10] = [
         Self::Default,
         Self::Lock,
         Self::Write,
@@ -35,6 +41,9 @@ impl Content {
         Self::Raw2,
         Self::Session,
         Self::System,
+        Self::Default2,
+        Self::Lock2,
+        Self::Write2,
     ];
 
     /// Its name in descriptions and in names of files.
@@ -48,6 +57,9 @@ impl Content {
             Self::Raw2 => "raw2",
             Self::Session => "session",
             Self::System => "system",
+            Self::Default2 => "default2",
+            Self::Lock2 => "lock2",
+            Self::Write2 => "write2",
         }
     }
 
@@ -66,6 +78,9 @@ impl Content {
             Self::Write => Cf::Write,
             Self::Raw => Cf::Raw,
             Self::Raw2 => Cf::Raw2,
+            Self::Default2 => Cf::Default2,
+            Self::Lock2 => Cf::Lock2,
+            Self::Write2 => Cf::Write2,
             Self::Session | Self::System => Cf::Raft,
         }
     }
@@ -79,9 +94,7 @@ impl Content {
         match self {
             Self::Session => Some(keys::session_range(region.id)),
             Self::System => system.then(keys::system_range),
-            Self::Default | Self::Lock | Self::Write | Self::Raw | Self::Raw2 => {
-                (!system).then(|| keys::data_range(&region.start_key, &region.end_key))
-            }
+            _ => (!system).then(|| keys::data_range(&region.start_key, &region.end_key)),
         }
     }
 }

@@ -142,6 +142,9 @@ fn data(command: &DataCommand, hex: bool) -> Value {
             "value_bytes": append.value.len(),
         }),
         Some(Body::OpenSession(_)) => json!({ "does": "open session" }),
+        Some(Body::Changes(command)) => {
+            json!({ "does": "changes", "changes": command.changes.len() })
+        }
         Some(Body::System(system)) => {
             json!({ "does": "system", "request_bytes": system.request.len() })
         }

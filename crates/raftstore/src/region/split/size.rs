@@ -6,7 +6,7 @@
 //!
 //! A split key is the encoding of a key wherever there is one between two neighbours, because clients of
 //! transactions decode it. Between two plain keys with the same first eight bytes there is none, and the key
-//! itself is used.
+//! itself is used. The versions of a transactional key are never separated.
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
@@ -14,10 +14,6 @@ use strata_storage::{Cf, Engine, EngineError, LiveSpan, keys, live_spans};
 
 use super::region::MAX_SPLIT_KEYS;
 
-/// Column families with data that regions share among them.
-const DATA: [Cf; 5] = [Cf::Raw, Cf::Raw2, Cf::Default, Cf::Lock, Cf::Write];
-/// Those whose keys are boundaries as they stand there; others have a timestamp behind them.
-const KEYED: [Cf; 2] = [Cf::Raw, Cf::Raw2];
 /// Size of the parts in percent of the limit, so that they need no further split soon.
 const PART_PERCENT: u64 = 75;
 /// No part is smaller than the intended size divided by this: regions are never merged.
@@ -50,7 +46,7 @@ pub(crate) fn measure<E: Engine>(
     };
     if bytes > bytes_max {
         let spans = parts(bytes, bytes_max) * SPANS_PER_PART;
-        match live_spans(kv, &KEYED, (&start, &end), spans) {
+        match live_spans(kv, &Cf::DATA, (&start, &end), spans) {
             Err(EngineError::TooManyDeleted { .. }) => measured.gave_up = true,
             spans => measured.cuts = find_cuts(&spans?, bytes_max),
         }
@@ -91,7 +87,8 @@ fn find_cuts(spans: &[LiveSpan], bytes_max: u64) -> Vec<Bytes> {
 }
 
 fn bytes_between<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
-    DATA.iter()
+    Cf::DATA
+        .iter()
         .map(|cf| kv.approximate_bytes(*cf, start, end))
         .sum()
 }

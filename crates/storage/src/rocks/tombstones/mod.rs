@@ -18,4 +18,4 @@ pub(super) use empty_ranges::{EmptyRanges, Epoch};
 
 /// Consecutive tombstones and overwritten values that an iterator steps over before their range is worth
 /// remembering. They cost about as much as a few seeks.
-const SKIPPED_MAX: u64 = 128;
+pub(super) const SKIPPED_MAX: u64 = 128;

@@ -1,0 +1,89 @@
+//! The interface for layers that compute their writes on the leader, as transactions do.
+//!
+//! Such a layer takes a [`RegionSnapshot`], derives [`Changes`] from it, and has them replicated. It must keep other
+//! writers away from its keys in between. The store guarantees the rest.
+//!
+//! Invariants
+//! * A snapshot holds every entry of earlier terms that is ever committed, and every write that was acknowledged.
+//! * Changes are proposed only in the term of their snapshot, and applied only in its range version. Otherwise
+//!   another leader, or another region, may have written the same keys since.
+//! * Proposed changes have no deadline. They are answered when they are applied or refused, or after this peer has
+//!   published that it lost the leadership in which it proposed them.
+
+use std::sync::Arc;
+
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::{
+    ChangedFamily, ChangesCommand, DataCommand, EngineChange, data_command::Body,
+};
+use strata_storage::{Cf, ReadView, keys};
+
+/// A linearizable snapshot on a region's leader.
+#[derive(Clone)]
+pub struct RegionSnapshot {
+    /// The data engine. Only keys within the region may be read.
+    pub view: Arc<dyn ReadView + Send + Sync>,
+    /// The region's range and epoch in the snapshot.
+    pub region: Arc<Region>,
+    /// The term in which this store led the region at some moment after the request.
+    pub term: u64,
+}
+
+/// Changes that every replica writes as given.
+#[derive(Clone, Debug)]
+pub struct Changes {
+    /// The term of the snapshot from which they were computed. The request's header names its epoch.
+    pub term: u64,
+    /// False: they are accepted even if the disk is nearly full.
+    pub needs_space: bool,
+    pub(crate) command: DataCommand,
+}
+
+impl Changes {
+    /// Changes that were computed from a snapshot of this term.
+    #[must_use]
+    pub fn new(term: u64, changes: Vec<EngineChange>, needs_space: bool) -> Self {
+        let body = Some(Body::Changes(ChangesCommand { changes }));
+        Changes {
+            term,
+            needs_space,
+            command: DataCommand {
+                session: None,
+                body,
+            },
+        }
+    }
+
+    /// The changes in their order.
+    #[must_use]
+    pub fn changes(&self) -> &[EngineChange] {
+        match &self.command.body {
+            Some(Body::Changes(command)) => &command.changes,
+            _ => &[],
+        }
+    }
+}
+
+/// The column family that a change names.
+#[must_use]
+pub fn family_cf(family: ChangedFamily) -> Cf {
+    match family {
+        ChangedFamily::Default => Cf::Default,
+        ChangedFamily::Lock => Cf::Lock,
+        ChangedFamily::Write => Cf::Write,
+        ChangedFamily::Default2 => Cf::Default2,
+        ChangedFamily::Lock2 => Cf::Lock2,
+        ChangedFamily::Write2 => Cf::Write2,
+    }
+}
+
+/// Whether all changes are well-formed and within the region.
+pub(crate) fn fit_region(changes: &[EngineChange], region: &Region) -> bool {
+    let (start, end) = keys::data_range(&region.start_key, &region.end_key);
+    changes.iter().all(|change| {
+        ChangedFamily::try_from(change.family).is_ok()
+            && start <= change.key
+            && change.key < end
+            && change.end_key <= end
+    })
+}

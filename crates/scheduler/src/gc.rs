@@ -1,0 +1,130 @@
+//! The safe points of garbage collection, as region 1 replicates them. Crate `txn` decides when they move.
+//!
+//! Invariants
+//! * Neither safe point decreases, and the GC safe point never exceeds the transaction safe point.
+//! * The transaction safe point never passes a service safe point that has not expired.
+
+use bytes::Bytes;
+use prost::Message;
+use strata_proto::stratapb::{
+    GcState, ServiceSafePoint, SystemRequest, UpdateGc, system_request::Body, update_gc::Change,
+};
+use strata_raftstore::{SystemView, SystemViewError};
+
+use crate::records::GC_KEY;
+
+/// Most service safe points.
+const SERVICES_MAX: usize = 256;
+/// Longest ID of a service, in bytes.
+const SERVICE_ID_BYTES_MAX: usize = 256;
+
+/// The command for region 1. Its response holds the state in force.
+pub fn update_gc(update: UpdateGc) -> Bytes {
+    let body = Some(Body::UpdateGc(update));
+    SystemRequest { body }.encode_to_vec().into()
+}
+
+/// Reads the state. It may list services that have expired.
+///
+/// # Errors
+/// The view failed, or the record is corrupt.
+pub fn read_gc_state(view: &dyn SystemView) -> Result<GcState, SystemViewError> {
+    GcState::decode(view.get(GC_KEY)?.unwrap_or_default())
+        .map_err(|error| SystemViewError(format!("the GC state: {error}")))
+}
+
+/// The state after a change, or why it is refused.
+pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<GcState, String> {
+    match change {
+        Change::BeginRound(target) => {
+            state.services.retain(|service| service.expires_ms > now_ms);
+            let held = state.services.iter().map(|service| service.safe_point);
+            state.txn_safe_point = state.txn_safe_point.max(held.fold(target, u64::min));
+        }
+        Change::CompleteRound(point) => {
+            state.gc_safe_point = state.gc_safe_point.max(point.min(state.txn_safe_point));
+        }
+        Change::Request(point) => state.requested = state.requested.max(point),
+        Change::Service(service) => set_service(&mut state, now_ms, service)?,
+    }
+    Ok(state)
+}
+
+fn set_service(state: &mut GcState, now_ms: u64, service: ServiceSafePoint) -> Result<(), String> {
+    if service.id.is_empty() || service.id.len() > SERVICE_ID_BYTES_MAX {
+        return Err(format!(
+            "a service ID must have 1 to {SERVICE_ID_BYTES_MAX} bytes"
+        ));
+    }
+    let is_removal = service.expires_ms <= now_ms;
+    if !is_removal && service.safe_point < state.txn_safe_point {
+        // The caller learns this from the safe point in the response. Its earlier hold stays.
+        return Ok(());
+    }
+    state
+        .services
+        .retain(|other| other.id != service.id && other.expires_ms > now_ms);
+    if is_removal {
+        return Ok(());
+    }
+    if state.services.len() >= SERVICES_MAX {
+        return Err(format!(
+            "there are already {SERVICES_MAX} service safe points"
+        ));
+    }
+    state.services.push(service);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(id: &str, safe_point: u64, expires_ms: u64) -> Change {
+        let id = id.to_owned().into();
+        Change::Service(ServiceSafePoint {
+            id,
+            safe_point,
+            expires_ms,
+        })
+    }
+
+    #[test]
+    fn services_hold_the_safe_point_until_they_expire_or_are_removed() {
+        let mut state = GcState::default();
+        for (now_ms, change, expected) in [
+            (0, service("backup", 50, 100), (0, 0, 1)),
+            (0, Change::BeginRound(80), (50, 0, 1)),
+            (0, Change::CompleteRound(80), (50, 50, 1)),
+            (0, service("late", 49, 100), (50, 50, 1)),
+            (0, service("backup", 49, 900), (50, 50, 1)),
+            (0, service("copy", 70, 900), (50, 50, 2)),
+            (100, Change::BeginRound(80), (70, 50, 1)),
+            (100, service("copy", 0, 0), (70, 50, 0)),
+            (100, Change::BeginRound(80), (80, 50, 0)),
+            (100, Change::BeginRound(10), (80, 50, 0)),
+            (100, Change::CompleteRound(10), (80, 50, 0)),
+        ] {
+            state = apply(state, now_ms, change.clone()).unwrap();
+            let found = (
+                state.txn_safe_point,
+                state.gc_safe_point,
+                state.services.len(),
+            );
+            assert_eq!(found, expected, "after {change:?}");
+        }
+    }
+
+    #[test]
+    fn bad_input_services_are_bounded() {
+        let mut state = GcState::default();
+        for id in [String::new(), "x".repeat(SERVICE_ID_BYTES_MAX + 1)] {
+            apply(state.clone(), 0, service(&id, 1, 1)).unwrap_err();
+        }
+        for id in 0..SERVICES_MAX {
+            state = apply(state, 0, service(&id.to_string(), 1, 1)).unwrap();
+        }
+        apply(state.clone(), 0, service("one more", 1, 1)).unwrap_err();
+        apply(state, 0, service("0", 2, 2)).unwrap();
+    }
+}

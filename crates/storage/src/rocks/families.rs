@@ -1,0 +1,96 @@
+//! The column families of a database, some of which are created with their first key.
+//!
+//! Earlier releases cannot open a database with a column family that they do not know. Nothing is written to
+//! such a family below its cluster level, so a node can be rolled back until then. A family that does not exist
+//! yet reads as empty.
+//!
+//! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). So none is created between the
+//! listing of the families for a flush and its end.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{RwLock, RwLockReadGuard};
+use rocksdb::{BoundColumnFamily, DBWithThreadMode, MultiThreaded, Options};
+
+use crate::engine::{Cf, EngineKind};
+
+/// A database whose column families can be created while it is shared.
+pub(crate) type Database = DBWithThreadMode<MultiThreaded>;
+
+/// A column family. It must not outlive its database.
+pub(crate) type Family = Arc<BoundColumnFamily<'static>>;
+
+/// Handles by [`Cf::position`]. RocksDB's own map would take a lock for each access.
+pub(super) struct Families {
+    handles: Vec<OnceLock<Family>>,
+    creation: RwLock<()>,
+}
+
+/// The column families with which to open the database in `folder`.
+pub(super) fn to_open(kind: EngineKind, folder: &Path) -> impl Iterator<Item = Cf> + use<> {
+    // If they cannot be listed, the database is new, or opening it reports why.
+    let existing = match kind {
+        EngineKind::Kv => Database::list_cf(&Options::default(), folder).unwrap_or_default(),
+        EngineKind::Raft => Vec::new(),
+    };
+    let all = kind.column_families().iter().copied();
+    all.filter(move |cf| {
+        !cf.is_created_on_demand() || existing.iter().any(|name| name == cf.name())
+    })
+}
+
+impl Families {
+    /// The handles of an open database.
+    ///
+    /// # Safety
+    /// The result must be dropped before `db`, and be used with no other database.
+    pub(super) unsafe fn of(db: &Database, kind: EngineKind) -> Self {
+        let all = kind.column_families();
+        let families = Families {
+            handles: all.iter().map(|_| OnceLock::new()).collect(),
+            creation: RwLock::new(()),
+        };
+        all.iter().for_each(|cf| families.adopt(db, *cf));
+        families
+    }
+
+    fn adopt(&self, db: &Database, cf: Cf) {
+        if let Some(handle) = db.cf_handle(cf.name()) {
+            // SAFETY: the handle points into RocksDB's heap, not into `db`, and the contract of `of` drops it first.
+            let handle =
+                unsafe { std::mem::transmute::<Arc<BoundColumnFamily<'_>>, Family>(handle) };
+            self.handles[cf.position()].get_or_init(|| handle);
+        }
+    }
+
+    /// `None`: it has not been created.
+    pub(super) fn get(&self, cf: Cf) -> Option<&Family> {
+        self.handles[cf.position()].get()
+    }
+
+    /// The families that exist.
+    pub(super) fn existing(&self) -> impl Iterator<Item = &Family> {
+        self.handles.iter().filter_map(OnceLock::get)
+    }
+
+    /// No family is created while the guard lives.
+    pub(super) fn freeze(&self) -> RwLockReadGuard<'_, ()> {
+        self.creation.read()
+    }
+
+    /// Creates a family unless it exists. It is durable when this returns.
+    pub(super) fn create(
+        &self,
+        db: &Database,
+        cf: Cf,
+        options: &Options,
+    ) -> Result<&Family, rocksdb::Error> {
+        let _creation = self.creation.write();
+        if self.get(cf).is_none() {
+            db.create_cf(cf.name(), options)?;
+            self.adopt(db, cf);
+        }
+        Ok(self.get(cf).expect("it was just created"))
+    }
+}
