@@ -37,6 +37,7 @@ macro_rules! unserved {
 }
 pub(super) use unserved;
 
+#[allow(clippy::needless_update)]
 /// The answer in the request's own type; `None` for a raw command, which is served.
 pub(super) fn answer(request: &Request) -> Option<Response> {
     let text = || UNSERVED.to_owned();

@@ -1,0 +1,138 @@
+//! KvCheckTxnStatus: determines a transaction's outcome from its primary key, and decides it if its lock has expired.
+//!
+//! Clients accept exactly three forms of response: live (a TTL and the lock), committed (a commit timestamp), and
+//! rolled back (neither).
+
+use strata_proto::kvrpcpb::{
+    Action, CheckTxnStatusRequest, CheckTxnStatusResponse, KeyError, PrimaryMismatch, TxnNotFound,
+};
+
+use super::rollback::{rollback_lock, rollback_missing};
+use crate::error::Result;
+use crate::mvcc::{Batch, Lock, Reader, TxnStatus};
+use crate::timestamp::{SafePoints, Timestamp};
+
+pub(crate) fn check_txn_status(
+    reader: &Reader<'_>,
+    request: &CheckTxnStatusRequest,
+    safe: SafePoints,
+) -> Result<(Batch, CheckTxnStatusResponse)> {
+    let mut batch = reader.batch();
+    let response = match reader.own_lock(&request.primary_key, Timestamp(request.lock_ts))? {
+        Some(lock) => check_lock(reader, &mut batch, request, lock, safe)?,
+        None => check_records(reader, &mut batch, request, safe)?,
+    };
+    Ok((batch, response))
+}
+
+fn check_lock(
+    reader: &Reader<'_>,
+    batch: &mut Batch,
+    request: &CheckTxnStatusRequest,
+    mut lock: Lock,
+    safe: SafePoints,
+) -> Result<CheckTxnStatusResponse> {
+    let key = &request.primary_key;
+    let (caller_ts, current_ts) = (
+        Timestamp(request.caller_start_ts),
+        Timestamp(request.current_ts),
+    );
+    // The caller met a leftover pessimistic lock that names a former primary key. Rolling this key back could undo
+    // a part of a committed transaction. If only this lock is pessimistic, it is the outdated one.
+    if lock.primary != key && (request.resolving_pessimistic_lock || !lock.is_pessimistic()) {
+        if request.verify_is_primary || !request.resolving_pessimistic_lock {
+            let lock_info = Some(lock.into_info(key.clone()));
+            return Err(KeyError {
+                primary_mismatch: Some(PrimaryMismatch { lock_info }),
+                ..KeyError::default()
+            }
+            .into());
+        }
+        // Older clients do not know that error. On this action they release the pessimistic lock, which is safe.
+        return Ok(match lock.is_expired(current_ts) {
+            true => decided(Action::LockNotExistDoNothing),
+            false => live(request, lock, Action::NoAction),
+        });
+    }
+    // Only its secondary locks can tell whether an async commit has happened.
+    if lock.use_async_commit && !request.force_sync_commit {
+        return Ok(live(request, lock, Action::NoAction));
+    }
+    if lock.is_expired(current_ts) {
+        if lock.is_pessimistic() && request.resolving_pessimistic_lock {
+            batch.unlock(key);
+            return Ok(decided(Action::TtlExpirePessimisticRollback));
+        }
+        rollback_lock(reader, batch, key, &lock, safe)?;
+        return Ok(decided(Action::TtlExpireRollback));
+    }
+    let can_push = lock.min_commit_ts != Timestamp::ZERO && caller_ts != Timestamp::MAX;
+    if can_push && lock.min_commit_ts <= caller_ts {
+        lock.min_commit_ts = caller_ts.next().max(current_ts);
+        batch.put_lock(key, lock.clone());
+    }
+    // With this action the caller may read past the transaction's locks.
+    let is_later = caller_ts == Timestamp::MAX
+        || (caller_ts != Timestamp::ZERO && lock.min_commit_ts > caller_ts);
+    Ok(live(
+        request,
+        lock,
+        if is_later {
+            Action::MinCommitTsPushed
+        } else {
+            Action::NoAction
+        },
+    ))
+}
+
+fn check_records(
+    reader: &Reader<'_>,
+    batch: &mut Batch,
+    request: &CheckTxnStatusRequest,
+    safe: SafePoints,
+) -> Result<CheckTxnStatusResponse> {
+    let (key, start_ts) = (&request.primary_key, Timestamp(request.lock_ts));
+    match reader.txn_status(key, start_ts)? {
+        TxnStatus::Committed(commit_ts) => Ok(CheckTxnStatusResponse {
+            commit_version: commit_ts.0,
+            ..CheckTxnStatusResponse::default()
+        }),
+        TxnStatus::RolledBack => Ok(decided(Action::NoAction)),
+        // The primary's prewrite may still arrive, unless the safe point refuses it.
+        TxnStatus::NotFound if !request.rollback_if_not_exist && start_ts > safe.txn => {
+            let txn_not_found = Some(TxnNotFound {
+                start_ts: start_ts.0,
+                primary_key: key.clone(),
+            });
+            Err(KeyError {
+                txn_not_found,
+                ..KeyError::default()
+            }
+            .into())
+        }
+        // The transaction may have chosen another primary key, and still be live.
+        TxnStatus::NotFound if request.resolving_pessimistic_lock => {
+            Ok(decided(Action::LockNotExistDoNothing))
+        }
+        TxnStatus::NotFound => {
+            rollback_missing(reader, batch, key, start_ts, safe)?;
+            Ok(decided(Action::LockNotExistRollback))
+        }
+    }
+}
+
+fn decided(action: Action) -> CheckTxnStatusResponse {
+    CheckTxnStatusResponse {
+        action: action.into(),
+        ..CheckTxnStatusResponse::default()
+    }
+}
+
+fn live(request: &CheckTxnStatusRequest, lock: Lock, action: Action) -> CheckTxnStatusResponse {
+    CheckTxnStatusResponse {
+        // A TTL of 0 would mean that it is rolled back.
+        lock_ttl: lock.ttl_ms.max(1),
+        lock_info: Some(lock.into_info(request.primary_key.clone())),
+        ..decided(action)
+    }
+}

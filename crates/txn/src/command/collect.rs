@@ -1,0 +1,105 @@
+//! One slice of garbage collection: deletes records that no read at or after the safe point can see.
+//!
+//! The scan runs backward, so it meets the versions of a key oldest first. A put is deleted when the next change
+//! hides it, and a delete marker after everything that it hides. So each slice leaves a correct state, wherever it
+//! ends.
+//!
+//! It needs no latches: nothing writes a record at or before the safe point.
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use bytes::Bytes;
+use strata_raft::planted;
+use strata_storage::Direction;
+use strata_storage::keys::mvcc_key;
+
+use crate::error::Result;
+use crate::mvcc::{Batch, Reader, Write, WriteKind};
+use crate::timestamp::Timestamp;
+
+/// Most records that a slice reads.
+const SLICE_RECORDS: usize = 4096;
+/// A slice ends once its deletions have this many bytes.
+const SLICE_BYTES: usize = 64 << 10;
+/// Versions after the safe point that the scan steps over before it seeks to the next key.
+const NEWER_STEPS_MAX: usize = 16;
+
+/// The progress of a pass over a region.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pass {
+    /// The engine key before which it continues; `None`: the end of the region.
+    before: Option<Vec<u8>>,
+    /// The key that it has reached, and that key's engine form.
+    key: Bytes,
+    prefix: Vec<u8>,
+    /// The key's newest put so far.
+    visible: Option<(Timestamp, Write)>,
+    /// The oldest record after the safe point: until the safe point reaches it, another pass finds nothing.
+    pub oldest_kept: Option<Timestamp>,
+    pub deleted: u64,
+    /// Keys that were left as they are, from a corrupt record on.
+    pub corrupt: u64,
+    pub is_done: bool,
+}
+
+pub(crate) fn collect(
+    reader: &Reader<'_>,
+    mut pass: Pass,
+    safe_point: Timestamp,
+) -> Result<(Batch, Pass)> {
+    let (mut batch, mut records) = (reader.batch(), 0);
+    let is_full =
+        |batch: &Batch, records: usize| records >= SLICE_RECORDS || batch.bytes >= SLICE_BYTES;
+    while !pass.is_done && !is_full(&batch, records) {
+        let mut span = reader.span(b"", b"");
+        if let Some(before) = pass.before.take() {
+            span.end = span.end.min(before);
+        }
+        let mut newer = 0;
+        reader.writes(&span, Direction::Backward, |prefix, ts, stored| {
+            records += 1;
+            if prefix != pass.prefix {
+                prefix.clone_into(&mut pass.prefix);
+                (pass.key, pass.visible, newer) = (reader.user_key(prefix)?, None, 0);
+            }
+            let skips_key = if ts > safe_point {
+                pass.oldest_kept = Some(pass.oldest_kept.map_or(ts, |oldest| oldest.min(ts)));
+                newer += 1;
+                newer > NEWER_STEPS_MAX
+            } else {
+                !pass.visit(&mut batch, ts, stored)
+            };
+            if !skips_key && !is_full(&batch, records) {
+                return Ok(Continue(()));
+            }
+            pass.before = Some(mvcc_key(&pass.key, (!skips_key).then_some(ts.0)));
+            Ok(Break(()))
+        })?;
+        pass.is_done = pass.before.is_none();
+    }
+    Ok((batch, pass))
+}
+
+impl Pass {
+    /// Takes the next newer record at or before the safe point. False: it is corrupt, and may hide or be hidden.
+    fn visit(&mut self, batch: &mut Batch, ts: Timestamp, stored: &[u8]) -> bool {
+        let Some(write) = Write::decode(stored) else {
+            self.corrupt += 1;
+            return false;
+        };
+        let keeps_hidden = planted!(MarkerDeletedFirst) && write.kind == WriteKind::Delete;
+        if let Some((hidden_ts, hidden)) =
+            self.visible.take_if(|_| write.is_change() && !keeps_hidden)
+        {
+            batch.delete_write(&self.key, hidden_ts, &hidden);
+            self.deleted += 1;
+        }
+        if write.kind == WriteKind::Put {
+            self.visible = Some((ts, write));
+        } else {
+            batch.delete_write(&self.key, ts, &write);
+            self.deleted += 1;
+        }
+        true
+    }
+}

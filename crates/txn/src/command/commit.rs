@@ -1,0 +1,69 @@
+//! KvCommit, the second phase: turns locks into write records. Committing the primary key commits a two-phase
+//! transaction.
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::{CommitTsExpired, KeyError};
+
+use crate::error::{Error, Result, lock_not_found};
+use crate::mvcc::{Batch, Lock, Reader, TxnStatus, Write};
+use crate::timestamp::{SafePoints, Timestamp};
+
+pub(crate) fn commit(
+    reader: &Reader<'_>,
+    keys: &[Bytes],
+    (start_ts, commit_ts): (Timestamp, Timestamp),
+    safe: SafePoints,
+) -> Result<Batch> {
+    let mut batch = reader.batch();
+    for key in keys {
+        if let Some(lock) = reader.own_lock(key, start_ts)? {
+            commit_lock(reader, &mut batch, key, lock, commit_ts)?;
+            continue;
+        }
+        match reader.txn_status(key, start_ts)? {
+            TxnStatus::Committed(_) => {}
+            // GC may have deleted the commit record, so the client must not retry the transaction.
+            TxnStatus::NotFound if start_ts < safe.gc => {
+                return Err(Error::abort(format!(
+                    "the outcome of transaction {start_ts} is unknown: it started before the GC safe point {}",
+                    safe.gc
+                )));
+            }
+            TxnStatus::RolledBack | TxnStatus::NotFound => {
+                return Err(lock_not_found(key, start_ts).into());
+            }
+        }
+    }
+    Ok(batch)
+}
+
+pub(crate) fn commit_lock(
+    reader: &Reader<'_>,
+    batch: &mut Batch,
+    key: &Bytes,
+    lock: Lock,
+    commit_ts: Timestamp,
+) -> Result<()> {
+    if commit_ts < lock.min_commit_ts && !lock.is_pessimistic() {
+        // A reader has relied on the transaction committing later.
+        let expired = CommitTsExpired {
+            start_ts: lock.start_ts.0,
+            attempted_commit_ts: commit_ts.0,
+            key: key.clone(),
+            min_commit_ts: lock.min_commit_ts.0,
+        };
+        return Err(KeyError {
+            commit_ts_expired: Some(expired),
+            ..KeyError::default()
+        }
+        .into());
+    }
+    let existing = reader.write_at(key, commit_ts)?;
+    // A leftover pessimistic lock changes nothing, and must not replace another transaction's record.
+    if !(lock.is_pessimistic() && existing.is_some()) {
+        let overlaps_rollback = existing.is_some_and(|write| write.marks_rollback());
+        batch.put_write(key, commit_ts, &Write::commit(lock, overlaps_rollback));
+    }
+    batch.unlock(key);
+    Ok(())
+}

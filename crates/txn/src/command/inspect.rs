@@ -1,0 +1,97 @@
+//! MvccGetByKey and MvccGetByStartTs: the records of one key, for debugging.
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::{MvccInfo, MvccLock, MvccValue, MvccWrite, Op};
+use strata_storage::Direction;
+
+use crate::error::Result;
+use crate::mvcc::{Reader, Write, WriteKind};
+use crate::timestamp::Timestamp;
+
+/// Most write records of a response: the newest ones.
+const WRITES_MAX: usize = 1024;
+/// No further long value is added once they have this many bytes. The Rust client accepts 4 MiB.
+const VALUE_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) fn by_key(reader: &Reader<'_>, key: &[u8]) -> Result<MvccInfo> {
+    let (mut info, mut long_values) = (MvccInfo::default(), Vec::new());
+    if let Some(lock) = reader.lock(key)? {
+        long_values.extend(lock.has_long_value().then_some(lock.start_ts));
+        info.lock = Some(MvccLock {
+            r#type: lock.kind.into(),
+            start_ts: lock.start_ts.0,
+            primary: lock.primary,
+            short_value: lock.short_value.unwrap_or_default(),
+            ttl: lock.ttl_ms,
+            for_update_ts: lock.for_update_ts.0,
+            txn_size: lock.txn_size,
+            use_async_commit: lock.use_async_commit,
+            secondaries: lock.secondaries,
+        });
+    }
+    reader.versions(
+        key,
+        (Timestamp::MAX, Timestamp::ZERO),
+        |commit_ts, write| {
+            long_values.extend(write.has_long_value().then_some(write.start_ts));
+            let kind = match write.kind {
+                WriteKind::Put => Op::Put,
+                WriteKind::Delete => Op::Del,
+                WriteKind::Lock => Op::Lock,
+                WriteKind::Rollback => Op::Rollback,
+            };
+            info.writes.push(MvccWrite {
+                r#type: kind.into(),
+                start_ts: write.start_ts.0,
+                commit_ts: commit_ts.0,
+                short_value: write.short_value.unwrap_or_default(),
+                has_overlapped_rollback: write.has_overlapped_rollback,
+            });
+            if info.writes.len() < WRITES_MAX {
+                Continue(())
+            } else {
+                Break(())
+            }
+        },
+    )?;
+    let mut bytes = 0;
+    for start_ts in long_values {
+        if bytes >= VALUE_BYTES_MAX {
+            break;
+        }
+        let value = reader.long_value(key, start_ts)?;
+        bytes += value.len();
+        info.values.push(MvccValue {
+            start_ts: start_ts.0,
+            value,
+        });
+    }
+    Ok(info)
+}
+
+/// The first key that a transaction has locked, or else written. This may read the whole region.
+pub(crate) fn find_key(reader: &Reader<'_>, start_ts: Timestamp) -> Result<Option<Bytes>> {
+    let (span, mut found) = (reader.span(b"", b""), None);
+    reader.locks(&span, Direction::Forward, |key, lock| {
+        found = lock
+            .is_ok_and(|lock| lock.start_ts == start_ts)
+            .then_some(key);
+        Ok(if found.is_some() {
+            Break(())
+        } else {
+            Continue(())
+        })
+    })?;
+    if found.is_none() {
+        reader.writes(&span, Direction::Forward, |prefix, _, stored| {
+            if Write::decode(stored).is_none_or(|write| write.start_ts != start_ts) {
+                return Ok(Continue(()));
+            }
+            found = Some(reader.user_key(prefix)?);
+            Ok(Break(()))
+        })?;
+    }
+    Ok(found)
+}

@@ -1,0 +1,54 @@
+//! One file per command. Each is a pure function from a snapshot and a request to a response and a
+//! [`Batch`](crate::mvcc::Batch) of changes.
+//!
+//! A command that fails changes nothing. Every command can be repeated: clients send it again when a response is lost.
+//! The service has validated the request, and holds the latches of the keys that a command writes.
+
+pub(crate) mod check_secondary_locks;
+pub(crate) mod check_txn_status;
+pub(crate) mod collect;
+pub(crate) mod commit;
+pub(crate) mod get;
+pub(crate) mod heartbeat;
+pub(crate) mod inspect;
+pub(crate) mod pessimistic_lock;
+pub(crate) mod prewrite;
+pub(crate) mod resolve_lock;
+pub(crate) mod rollback;
+pub(crate) mod scan;
+pub(crate) mod scan_lock;
+
+use crate::error::Result;
+use crate::mvcc::Reader;
+
+/// Counts the bytes of a response. Clients would take a truncated response for a complete one, so one that is too
+/// large fails. A single item always fits, so that every value can be read.
+pub(crate) struct ResponseSize {
+    region_id: u64,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl ResponseSize {
+    pub(crate) fn new(reader: &Reader<'_>, bytes_max: usize) -> Self {
+        ResponseSize {
+            region_id: reader.region.id,
+            bytes: 0,
+            bytes_max,
+        }
+    }
+
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<()> {
+        let is_first = self.bytes == 0;
+        self.bytes += bytes;
+        if is_first || self.bytes <= self.bytes_max {
+            return Ok(());
+        }
+        let (region_id, limit_bytes) = (self.region_id, self.bytes_max as u64);
+        Err(strata_raftstore::Error::AnswerTooLarge {
+            region_id,
+            limit_bytes,
+        }
+        .into())
+    }
+}

@@ -1,0 +1,357 @@
+//! KvPrewrite, the first phase of a commit: locks keys and stores their new values.
+//!
+//! [`check`] reads the snapshot and stages the locks. For async commit and 1PC, the service then enters them in its
+//! table of in-flight locks and obtains a timestamp above all reads. [`Staged::finish`] writes the locks, or with 1PC
+//! the commit records.
+//!
+//! Invariants
+//! * A transaction locks a key only if it is not rolled back there, and no other transaction has committed the key
+//!   since its snapshot or pessimistic lock. Keys that a pessimistic client exempts from that check are its concern.
+//! * A repeated request gets the same timestamps. Coordinator and lock resolvers derive an async commit's timestamp
+//!   independently, so the response is exactly the highest `min_commit_ts` of the request's locks.
+
+use bytes::Bytes;
+use prost::Message;
+use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
+use strata_proto::kvrpcpb::write_conflict::Reason;
+use strata_proto::kvrpcpb::{
+    Assertion, AssertionFailed, AssertionLevel, KeyError, Mutation, Op, PrewriteRequest,
+    PrewriteResponse,
+};
+use strata_raft::planted;
+
+use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};
+use crate::mvcc::{
+    Api, Batch, History, Lock, Reader, SHORT_VALUE_BYTES_MAX, TxnStatus, Write, WriteKind,
+};
+use crate::timestamp::{SafePoints, Timestamp};
+
+/// Most bytes of key errors in a response. The client meets the rest when it retries.
+const ERROR_BYTES_MAX: usize = 1 << 20;
+
+/// A prewrite that has passed its checks.
+#[derive(Debug, Default)]
+pub(crate) struct Staged {
+    pub keys: Vec<StagedKey>,
+    /// The lowest timestamp at which the staged keys may be committed.
+    pub floor: Timestamp,
+    /// Locks of an earlier attempt: whether all use async commit, and their highest `min_commit_ts`.
+    earlier: Option<(bool, Timestamp)>,
+    /// An earlier attempt has already led to a commit at this timestamp.
+    committed: Option<Timestamp>,
+}
+
+#[derive(Debug)]
+pub(crate) struct StagedKey {
+    pub key: Bytes,
+    /// As a two-phase commit would write it.
+    pub lock: Lock,
+    long_value: Option<Bytes>,
+    replaces_lock: bool,
+}
+
+pub(crate) fn check(
+    reader: &Reader<'_>,
+    request: &PrewriteRequest,
+    safe: SafePoints,
+) -> Result<Staged> {
+    let start_ts = Timestamp(request.start_version);
+    let mut staged = Staged {
+        floor: requested_floor(request),
+        ..Staged::default()
+    };
+    let (mut errors, mut error_bytes, mut adds_locks) = (Vec::new(), 0, false);
+    let mut constraints: Vec<_> = request
+        .for_update_ts_constraints
+        .iter()
+        .map(|one| (one.index as usize, one.expected_for_update_ts))
+        .collect();
+    constraints.sort_unstable();
+    for (index, mutation) in request.mutations.iter().enumerate() {
+        let lock = reader.lock(&mutation.key)?;
+        if let Some(own) = lock
+            .as_ref()
+            .filter(|lock| lock.start_ts == start_ts && !lock.is_pessimistic())
+        {
+            let (is_async, highest) = staged.earlier.unwrap_or((true, Timestamp::ZERO));
+            staged.earlier = Some((
+                is_async && own.use_async_commit,
+                highest.max(own.min_commit_ts),
+            ));
+            continue;
+        }
+        adds_locks |= mutation.op() != Op::CheckNotExists;
+        let history = reader.history(&mutation.key)?;
+        let status = match history.newest_ts >= start_ts {
+            true => reader.txn_status(&mutation.key, start_ts)?,
+            false => TxnStatus::NotFound,
+        };
+        if let TxnStatus::Committed(commit_ts) = status {
+            return Ok(Staged {
+                committed: Some(commit_ts),
+                ..Staged::default()
+            });
+        }
+        let constraint = constraints.binary_search_by_key(&index, |(index, _)| *index);
+        let key = KeyCheck {
+            request,
+            mutation,
+            action: action_of(request, index),
+            expected_for_update_ts: constraint.ok().map(|at| Timestamp(constraints[at].1)),
+            is_rolled_back: status == TxnStatus::RolledBack,
+            history,
+        };
+        match key.stage(reader, lock) {
+            Ok(None) => {}
+            Ok(Some(one)) => {
+                staged.floor = staged
+                    .floor
+                    .max(key.history.newest_ts.next())
+                    .max(one.lock.min_commit_ts);
+                staged.keys.push(one);
+            }
+            Err(Error::Keys(found)) if error_bytes < ERROR_BYTES_MAX => {
+                error_bytes += found.iter().map(KeyError::encoded_len).sum::<usize>();
+                errors.extend(found);
+            }
+            Err(Error::Keys(_)) => {}
+            Err(other) => return Err(other),
+        }
+    }
+    // A repeated request must succeed at any age: its first attempt may have completed an async commit.
+    let is_repeated = staged.earlier.is_some() && !adds_locks;
+    if start_ts <= safe.txn && !is_repeated && !planted!(LockBelowSafePoint) {
+        return Err(Error::too_old(start_ts, safe.txn));
+    }
+    if errors.is_empty() {
+        Ok(staged)
+    } else {
+        Err(Error::Keys(errors))
+    }
+}
+
+fn requested_floor(request: &PrewriteRequest) -> Timestamp {
+    let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
+    read_ts.next().max(Timestamp(request.min_commit_ts))
+}
+
+/// `None`: the transaction is optimistic. The Rust client sends the actions of the whole transaction with each batch.
+fn action_of(request: &PrewriteRequest, index: usize) -> Option<PessimisticAction> {
+    let action = request
+        .pessimistic_actions
+        .get(index)
+        .and_then(|action| PessimisticAction::try_from(*action).ok());
+    (request.for_update_ts != 0).then(|| action.unwrap_or(PessimisticAction::DoPessimisticCheck))
+}
+
+/// The checks of one key that the transaction has neither prewritten nor committed.
+struct KeyCheck<'a> {
+    request: &'a PrewriteRequest,
+    mutation: &'a Mutation,
+    action: Option<PessimisticAction>,
+    expected_for_update_ts: Option<Timestamp>,
+    is_rolled_back: bool,
+    history: History,
+}
+
+impl KeyCheck<'_> {
+    fn start_ts(&self) -> Timestamp {
+        Timestamp(self.request.start_version)
+    }
+
+    /// `None`: the mutation only checks.
+    fn stage(&self, reader: &Reader<'_>, lock: Option<Lock>) -> Result<Option<StagedKey>> {
+        let (request, Mutation { key, value, .. }) = (self.request, self.mutation);
+        let own = self.check_conflicts(lock)?;
+        let op = self.mutation.op();
+        let assertion = match request.assertion_level() {
+            AssertionLevel::Off => Assertion::None,
+            _ => self.mutation.assertion(),
+        };
+        let needs_change = !matches!(op, Op::Put | Op::Del) || assertion != Assertion::None;
+        let change = if needs_change {
+            reader.latest_change(key, &self.history)?
+        } else {
+            None
+        };
+        self.check_existence(assertion, change.as_ref())?;
+        let kind = match op {
+            Op::CheckNotExists => return Ok(None),
+            Op::Insert => Op::Put,
+            other => other,
+        };
+        let value = (kind == Op::Put).then(|| value.clone());
+        let is_short = |value: &Bytes| value.len() <= SHORT_VALUE_BYTES_MAX;
+        let replaces_lock = own.is_some();
+        let own = own.unwrap_or_default();
+        let lock = Lock {
+            kind,
+            primary: request.primary_lock.clone(),
+            start_ts: self.start_ts(),
+            ttl_ms: request.lock_ttl.max(own.ttl_ms),
+            short_value: value.clone().filter(is_short),
+            for_update_ts: Timestamp(request.for_update_ts),
+            txn_size: request.txn_size,
+            min_commit_ts: Timestamp(request.min_commit_ts).max(own.min_commit_ts),
+            last_change_ts: (kind == Op::Lock)
+                .then(|| change.map_or(Timestamp::ZERO, |(ts, _)| ts)),
+            ..Lock::default()
+        };
+        Ok(Some(StagedKey {
+            key: key.clone(),
+            lock,
+            long_value: value.filter(|value| !is_short(value)),
+            replaces_lock,
+        }))
+    }
+
+    /// Returns the transaction's pessimistic lock, if it holds one.
+    fn check_conflicts(&self, lock: Option<Lock>) -> Result<Option<Lock>> {
+        let (key, start_ts) = (&self.mutation.key, self.start_ts());
+        let conflict = |other, reason| {
+            Err(write_conflict(key, (start_ts, &self.request.primary_lock), other, reason).into())
+        };
+        if self.is_rolled_back {
+            return conflict((start_ts, start_ts), Reason::SelfRolledBack);
+        }
+        let expects_lock = self.action == Some(PessimisticAction::DoPessimisticCheck);
+        let lock_is_lost = || {
+            Err(Error::abort(format!(
+                "PessimisticLockNotFound: transaction {start_ts} has lost its lock on key {}",
+                shown(key)
+            )))
+        };
+        match lock {
+            Some(own) if own.start_ts == start_ts => {
+                let is_expected = self
+                    .expected_for_update_ts
+                    .is_none_or(|ts| ts == own.for_update_ts);
+                return if is_expected {
+                    Ok(Some(own))
+                } else {
+                    lock_is_lost()
+                };
+            }
+            Some(_) if expects_lock => return lock_is_lost(),
+            // TiKV reports a TTL of 0 to pessimistic transactions, which makes them roll the holder back. That
+            // assumes TiDB's row locks; here the holder may be live.
+            Some(other) => return Err(locked(other.into_info(key.clone())).into()),
+            None => {}
+        }
+        let newer = self
+            .history
+            .last_commit
+            .as_ref()
+            .filter(|(commit_ts, _)| *commit_ts > start_ts);
+        let Some(other) = newer.map(|(commit_ts, write)| (write.start_ts, *commit_ts)) else {
+            return Ok(None);
+        };
+        match self.action {
+            None if self.request.skip_constraint_check => Ok(None),
+            None => conflict(other, Reason::Optimistic),
+            Some(PessimisticAction::DoPessimisticCheck) => lock_is_lost(),
+            Some(PessimisticAction::DoConstraintCheck) => {
+                conflict(other, Reason::LazyUniquenessCheck)
+            }
+            Some(PessimisticAction::SkipPessimisticCheck) => Ok(None),
+        }
+    }
+
+    fn check_existence(
+        &self,
+        assertion: Assertion,
+        change: Option<&(Timestamp, Write)>,
+    ) -> Result<()> {
+        let key = &self.mutation.key;
+        let exists = change.is_some_and(|(_, write)| write.kind == WriteKind::Put);
+        if exists && matches!(self.mutation.op(), Op::Insert | Op::CheckNotExists) {
+            return Err(already_exists(key).into());
+        }
+        if assertion == Assertion::None || exists == (assertion == Assertion::Exist) {
+            return Ok(());
+        }
+        let failed = AssertionFailed {
+            start_ts: self.request.start_version,
+            key: key.clone(),
+            assertion: assertion.into(),
+            existing_start_ts: change.map_or(0, |(_, write)| write.start_ts.0),
+            existing_commit_ts: change.map_or(0, |(commit_ts, _)| commit_ts.0),
+        };
+        Err(KeyError {
+            assertion_failed: Some(failed),
+            ..KeyError::default()
+        }
+        .into())
+    }
+}
+
+impl Staged {
+    /// Whether the staged keys need a commit timestamp from the store.
+    pub(crate) fn needs_timestamp(&self, request: &PrewriteRequest) -> bool {
+        !self.keys.is_empty() && (self.is_one_pc(request) || self.is_async(request))
+    }
+
+    fn is_one_pc(&self, request: &PrewriteRequest) -> bool {
+        request.try_one_pc && self.earlier.is_none()
+    }
+
+    fn is_async(&self, request: &PrewriteRequest) -> bool {
+        request.use_async_commit && self.earlier.is_none_or(|(is_async, _)| is_async)
+    }
+
+    /// `computed`: at least `floor` and above all reads, if [`Staged::needs_timestamp`].
+    pub(crate) fn finish(
+        self,
+        api: Api,
+        request: &PrewriteRequest,
+        computed: Option<Timestamp>,
+    ) -> (Batch, PrewriteResponse) {
+        let mut batch = Batch {
+            needs_space: true,
+            ..Batch::new(api)
+        };
+        // Without new locks the timestamp must not depend on this attempt: no resolver could learn it.
+        let commit_ts = computed.unwrap_or(requested_floor(request));
+        let fits = computed.is_none()
+            || request.max_commit_ts == 0
+            || commit_ts.0 <= request.max_commit_ts;
+        let (is_one_pc, is_async) = (
+            fits && self.is_one_pc(request),
+            fits && self.is_async(request),
+        );
+        let earlier = self.earlier.map_or(Timestamp::ZERO, |(_, highest)| highest);
+        let reported = self.committed.unwrap_or(commit_ts.max(earlier)).0;
+        for StagedKey {
+            key,
+            mut lock,
+            long_value,
+            replaces_lock,
+        } in self.keys
+        {
+            if let Some(value) = long_value {
+                batch.put_value(&key, lock.start_ts, value);
+            }
+            if is_one_pc {
+                // `floor` lies above all records of the key, so this overwrites no rollback.
+                batch.put_write(&key, commit_ts, &Write::commit(lock, false));
+                if replaces_lock {
+                    batch.unlock(&key);
+                }
+                continue;
+            }
+            if is_async {
+                (lock.use_async_commit, lock.min_commit_ts) = (true, commit_ts);
+                if key == request.primary_lock {
+                    lock.secondaries.clone_from(&request.secondaries);
+                }
+            }
+            batch.put_lock(&key, lock);
+        }
+        let response = PrewriteResponse {
+            min_commit_ts: if is_async && !is_one_pc { reported } else { 0 },
+            one_pc_commit_ts: if is_one_pc { reported } else { 0 },
+            ..PrewriteResponse::default()
+        };
+        (batch, response)
+    }
+}

@@ -1,0 +1,105 @@
+//! KvResolveLock and KVPessimisticRollback: finish the locks of transactions whose outcome the caller knows.
+//!
+//! Without keys they cover a whole region. They then work in steps, each of which [`find`]s locks and [`resolve`]s them
+//! under their latches, so that no entry is large and other commands get their turn.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
+
+use bytes::Bytes;
+use strata_storage::Direction;
+
+use super::commit::commit_lock;
+use super::rollback::rollback_lock;
+use crate::error::Result;
+use crate::mvcc::{Batch, Lock, Reader};
+use crate::timestamp::{SafePoints, Timestamp};
+
+/// Most locks of one step.
+pub(crate) const STEP_LOCKS: usize = 256;
+/// A step takes no further lock once its keys have this many bytes.
+pub(crate) const STEP_KEY_BYTES: usize = 64 << 10;
+
+/// What to do with a transaction's locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resolution {
+    Commit(Timestamp),
+    Rollback,
+    /// Removes pessimistic locks up to this `for_update_ts`. It leaves no record: the transaction may go on.
+    Release(Timestamp),
+}
+
+/// By start timestamp.
+pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;
+
+/// The locks of one step.
+pub(crate) struct Found {
+    pub locks: Vec<(Bytes, Lock)>,
+    /// Where the next step starts; `None`: at the end of the region.
+    pub next: Option<Bytes>,
+}
+
+/// Finds the first locks from `start` on that `select` accepts. It also sees corrupt locks.
+pub(crate) fn find(
+    reader: &Reader<'_>,
+    start: &[u8],
+    select: impl Fn(Result<Lock>) -> Result<Option<Lock>>,
+) -> Result<Found> {
+    let (mut found, mut bytes) = (
+        Found {
+            locks: Vec::new(),
+            next: None,
+        },
+        0,
+    );
+    reader.locks(&reader.span(start, b""), Direction::Forward, |key, lock| {
+        if found.locks.len() >= STEP_LOCKS || bytes >= STEP_KEY_BYTES {
+            found.next = Some(key);
+            return Ok(Break(()));
+        }
+        if let Some(lock) = select(lock)? {
+            bytes += key.len();
+            // A primary lock's secondaries are large, and CheckTxnStatus returns them where they are needed.
+            let primary = Bytes::copy_from_slice(&lock.primary);
+            found.locks.push((
+                key,
+                Lock {
+                    kind: lock.kind,
+                    start_ts: lock.start_ts,
+                    primary,
+                    ..Lock::default()
+                },
+            ));
+        }
+        Ok(Continue(()))
+    })?;
+    Ok(found)
+}
+
+/// Keys without a lock of these transactions are skipped.
+pub(crate) fn resolve(
+    reader: &Reader<'_>,
+    keys: &[Bytes],
+    resolutions: &Resolutions,
+    safe: SafePoints,
+) -> Result<Batch> {
+    let mut batch = reader.batch();
+    for key in keys {
+        let Some(lock) = reader.lock(key)? else {
+            continue;
+        };
+        match resolutions.get(&lock.start_ts) {
+            Some(Resolution::Commit(commit_ts)) => {
+                commit_lock(reader, &mut batch, key, lock, *commit_ts)?
+            }
+            Some(Resolution::Rollback) => rollback_lock(reader, &mut batch, key, &lock, safe)?,
+            Some(Resolution::Release(up_to))
+                if lock.is_pessimistic() && lock.for_update_ts <= *up_to =>
+            {
+                batch.unlock(key)
+            }
+            Some(Resolution::Release(_)) | None => {}
+        }
+    }
+    Ok(batch)
+}

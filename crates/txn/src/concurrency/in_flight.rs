@@ -1,0 +1,162 @@
+//! `max_ts` and the locks that are computed but not applied yet. Together they make async commit and 1PC safe.
+//!
+//! These modes take their commit timestamp from the store, not from region 1. A read at `T` must not be followed by a
+//! commit at or before `T` that it has not seen. So either the read raises `max_ts` first, and the prewrite gets a later
+//! timestamp; or the prewrite enters its locks first, and the read waits until they are in the snapshot. One mutex
+//! covers both sides, so there is no third order.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
+use parking_lot::Mutex;
+use strata_proto::kvrpcpb::LockInfo;
+use strata_raft::planted;
+
+use crate::mvcc::Api;
+use crate::timestamp::Timestamp;
+
+/// The keys that a read covers.
+pub(crate) enum KeySet<'a> {
+    Keys(&'a [Bytes]),
+    /// `[start, end)`; an empty end is unbounded.
+    Range(&'a Bytes, &'a Bytes),
+}
+
+#[derive(Default)]
+pub(crate) struct InFlight(Arc<Mutex<Table>>);
+
+#[derive(Default)]
+struct Table {
+    /// The highest timestamp at which this store may have served a read.
+    max_ts: Timestamp,
+    /// A key has two entries only across a split: its former region's prewrite is then about to be refused.
+    locks: BTreeMap<(Api, Bytes, u64), Arc<Prewrite>>,
+    last_number: u64,
+}
+
+struct Prewrite {
+    /// Without a key.
+    lock: LockInfo,
+    ended: Shared<oneshot::Receiver<()>>,
+}
+
+/// A prewrite's locks in the table. Dropping it removes them, and wakes the reads that wait.
+pub(crate) struct Entered {
+    table: Arc<Mutex<Table>>,
+    keys: Vec<(Api, Bytes, u64)>,
+    /// Above all reads so far.
+    pub min_commit_ts: Timestamp,
+    _ended: oneshot::Sender<()>,
+}
+
+/// A lock that a read must wait for.
+pub(crate) struct Blocker {
+    pub lock: LockInfo,
+    /// Completes with an error when the lock has left the table.
+    pub ended: Shared<oneshot::Receiver<()>>,
+}
+
+impl Table {
+    fn raise(&mut self, ts: Timestamp) {
+        // A read at the maximum promises no repeatable result.
+        if ts != Timestamp::MAX {
+            self.max_ts = self.max_ts.max(ts);
+        }
+    }
+}
+
+impl InFlight {
+    pub(crate) fn raise(&self, ts: Timestamp) {
+        self.0.lock().raise(ts);
+    }
+
+    pub(crate) fn max_ts(&self) -> Timestamp {
+        self.0.lock().max_ts
+    }
+
+    /// Raises `max_ts`, and returns one lock of each prewrite that may commit these keys at or before `ts`.
+    pub(crate) fn begin_read(&self, api: Api, keys: &KeySet<'_>, ts: Timestamp) -> Vec<Blocker> {
+        let mut table = self.0.lock();
+        if !planted!(ReadWithoutMaxTs) {
+            table.raise(ts);
+        }
+        if table.locks.is_empty() || planted!(ReadIgnoresInFlight) {
+            return Vec::new();
+        }
+        let mut blockers = BTreeMap::new();
+        let mut search = |start: &Bytes, contains: &dyn Fn(&Bytes) -> bool| {
+            let later = table
+                .locks
+                .range((Bound::Included((api, start.clone(), 0)), Bound::Unbounded));
+            for ((_, key, number), prewrite) in
+                later.take_while(|((of, key, _), _)| *of == api && contains(key))
+            {
+                if prewrite.lock.min_commit_ts <= ts.0 {
+                    blockers.entry(*number).or_insert_with(|| Blocker {
+                        lock: LockInfo {
+                            key: key.clone(),
+                            ..prewrite.lock.clone()
+                        },
+                        ended: prewrite.ended.clone(),
+                    });
+                }
+            }
+        };
+        match *keys {
+            KeySet::Keys(keys) => keys
+                .iter()
+                .for_each(|key| search(key, &|other| other == key)),
+            KeySet::Range(start, end) => search(start, &|key| end.is_empty() || key < end),
+        }
+        blockers.into_values().collect()
+    }
+
+    /// Enters a prewrite's locks, and computes their `min_commit_ts`, which is at least that of `lock`. `stale_max_ts`
+    /// is for a planted fault.
+    pub(crate) fn enter(
+        &self,
+        api: Api,
+        keys: impl Iterator<Item = Bytes>,
+        lock: LockInfo,
+        stale_max_ts: Option<Timestamp>,
+    ) -> Entered {
+        let (sender, ended) = oneshot::channel();
+        let mut table = self.0.lock();
+        let min_commit_ts = stale_max_ts
+            .unwrap_or(table.max_ts)
+            .next()
+            .max(Timestamp(lock.min_commit_ts));
+        let prewrite = Arc::new(Prewrite {
+            lock: LockInfo {
+                min_commit_ts: min_commit_ts.0,
+                ..lock
+            },
+            ended: ended.shared(),
+        });
+        table.last_number += 1;
+        let keys: Vec<_> = keys.map(|key| (api, key, table.last_number)).collect();
+        table
+            .locks
+            .extend(keys.iter().map(|key| (key.clone(), prewrite.clone())));
+        Entered {
+            table: self.0.clone(),
+            keys,
+            min_commit_ts,
+            _ended: sender,
+        }
+    }
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        let mut table = self.table.lock();
+        for key in &self.keys {
+            table.locks.remove(key);
+        }
+    }
+}

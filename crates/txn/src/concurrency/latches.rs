@@ -1,0 +1,204 @@
+//! Latches keep commands that write the same key of a region apart, from before the snapshot until the changes are
+//! applied.
+//!
+//! A command joins the queues of all its keys in one step, so commands cannot deadlock, and they run in the order of
+//! their arrival. A command on a whole region waits for all earlier commands, and all later ones wait for it.
+//!
+//! Each region has its own table. That is safe across a split: changes are applied only in the range version of their
+//! snapshot.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+/// Most commands of a store that hold or wait for latches.
+const COMMANDS_MAX: usize = 16 << 10;
+/// No further command is admitted once their requests have this many bytes.
+const BYTES_MAX: usize = 64 << 20;
+
+/// What a command writes.
+pub(crate) enum Scope {
+    /// Distinct keys.
+    Keys(Vec<Bytes>),
+    Region,
+}
+
+#[derive(Default)]
+pub(crate) struct Latches(Arc<Mutex<Table>>);
+
+#[derive(Default)]
+struct Table {
+    regions: BTreeMap<u64, RegionLatches>,
+    last_ticket: u64,
+    commands: usize,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct RegionLatches {
+    /// By ticket, which is the order of arrival.
+    commands: BTreeMap<u64, Command>,
+    queues: BTreeMap<Bytes, VecDeque<u64>>,
+    /// Tickets of the commands on the whole region.
+    exclusive: BTreeSet<u64>,
+}
+
+struct Command {
+    keys: Vec<Bytes>,
+    /// It is first in the queues of this many of its keys.
+    held: usize,
+    waker: Option<Waker>,
+}
+
+/// A command's place in the queues. Dropping it releases the latches, or gives up waiting.
+pub(crate) struct Latch {
+    table: Arc<Mutex<Table>>,
+    region_id: u64,
+    ticket: u64,
+    bytes: usize,
+}
+
+impl Latches {
+    /// `None`: too many commands are waiting.
+    pub(crate) fn enqueue(&self, region_id: u64, scope: Scope, bytes: usize) -> Option<Latch> {
+        let mut table = self.0.lock();
+        if table.commands >= COMMANDS_MAX || table.bytes >= BYTES_MAX {
+            return None;
+        }
+        table.commands += 1;
+        table.bytes += bytes;
+        table.last_ticket += 1;
+        let ticket = table.last_ticket;
+        let region = table.regions.entry(region_id).or_default();
+        let keys = match scope {
+            Scope::Keys(keys) => keys,
+            Scope::Region => {
+                region.exclusive.insert(ticket);
+                Vec::new()
+            }
+        };
+        let mut held = 0;
+        for key in &keys {
+            let queue = region.queues.entry(key.clone()).or_default();
+            assert_ne!(
+                queue.back(),
+                Some(&ticket),
+                "a command latches {key:?} twice"
+            );
+            held += usize::from(queue.is_empty());
+            queue.push_back(ticket);
+        }
+        region.commands.insert(
+            ticket,
+            Command {
+                keys,
+                held,
+                waker: None,
+            },
+        );
+        Some(Latch {
+            table: self.0.clone(),
+            region_id,
+            ticket,
+            bytes,
+        })
+    }
+}
+
+impl RegionLatches {
+    fn may_run(&self, ticket: u64) -> bool {
+        let command = &self.commands[&ticket];
+        match self.exclusive.first() {
+            Some(first) if *first < ticket => false,
+            Some(first) if *first == ticket => self.commands.keys().next() == Some(&ticket),
+            _ => command.held == command.keys.len(),
+        }
+    }
+
+    /// Removes a command, and returns the wakers of those that may run now.
+    fn remove(&mut self, ticket: u64) -> Vec<Waker> {
+        let command = self
+            .commands
+            .remove(&ticket)
+            .expect("a latch is released once");
+        let mut candidates: Vec<u64> = self.commands.keys().next().copied().into_iter().collect();
+        for key in command.keys {
+            let queue = self
+                .queues
+                .get_mut(&key)
+                .expect("the command is in its keys' queues");
+            let place = queue
+                .binary_search(&ticket)
+                .expect("tickets ascend in a queue");
+            queue.remove(place);
+            match queue.front() {
+                None => drop(self.queues.remove(&key)),
+                Some(next) if place == 0 => {
+                    self.commands
+                        .get_mut(next)
+                        .expect("a queued command exists")
+                        .held += 1;
+                    candidates.push(*next);
+                }
+                Some(_) => {}
+            }
+        }
+        if self.exclusive.remove(&ticket) {
+            let next = self
+                .exclusive
+                .range(ticket..)
+                .next()
+                .copied()
+                .unwrap_or(u64::MAX);
+            candidates.extend(self.commands.range(ticket..next).map(|(later, _)| *later));
+        }
+        candidates.retain(|candidate| self.may_run(*candidate));
+        let waker = |candidate| self.commands.get_mut(&candidate)?.waker.take();
+        candidates.into_iter().filter_map(waker).collect()
+    }
+}
+
+impl Latch {
+    /// Completes when the command holds all its latches.
+    pub(crate) async fn acquired(&self) {
+        poll_fn(|context| {
+            let mut table = self.table.lock();
+            let region = table
+                .regions
+                .get_mut(&self.region_id)
+                .expect("the region has this command");
+            if region.may_run(self.ticket) {
+                return Poll::Ready(());
+            }
+            let command = region
+                .commands
+                .get_mut(&self.ticket)
+                .expect("may_run has found it");
+            command.waker = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+}
+
+impl Drop for Latch {
+    fn drop(&mut self) {
+        let mut table = self.table.lock();
+        table.commands -= 1;
+        table.bytes -= self.bytes;
+        let region = table
+            .regions
+            .get_mut(&self.region_id)
+            .expect("the region has this command");
+        let wakers = region.remove(self.ticket);
+        if region.commands.is_empty() {
+            table.regions.remove(&self.region_id);
+        }
+        drop(table);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+}

@@ -1,0 +1,9 @@
+//! A store's in-memory tables that order concurrent requests. Nothing here is replicated.
+
+mod in_flight;
+mod latches;
+mod waiters;
+
+pub(crate) use in_flight::{Entered, InFlight, KeySet};
+pub(crate) use latches::{Latch, Latches, Scope};
+pub(crate) use waiters::{Turn, Waiters};

@@ -1,0 +1,63 @@
+//! A union of key ranges, in the form of region boundaries: an empty end is unbounded.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::KeyRange;
+
+/// Ranges that neither overlap nor touch: the end of each by its start.
+#[derive(Debug, Default)]
+pub(crate) struct Coverage(BTreeMap<Bytes, Bytes>);
+
+fn reaches(end: &Bytes, key: &Bytes) -> bool {
+    end.is_empty() || end >= key
+}
+
+impl Coverage {
+    pub(crate) fn add(&mut self, mut start: Bytes, mut end: Bytes) {
+        if !end.is_empty() && end <= start {
+            return;
+        }
+        loop {
+            let last = match end.is_empty() {
+                true => self.0.last_key_value(),
+                false => self.0.range(..=end.clone()).next_back(),
+            };
+            let Some((from, to)) = last
+                .filter(|(_, to)| reaches(to, &start))
+                .map(|(from, to)| (from.clone(), to.clone()))
+            else {
+                break;
+            };
+            self.0.remove(&from);
+            start = start.min(from);
+            if !end.is_empty() && reaches(&to, &end) {
+                end = to;
+            }
+        }
+        self.0.insert(start, end);
+    }
+
+    pub(crate) fn covers(&self, start: &Bytes, end: &Bytes) -> bool {
+        let around = self.0.range(..=start.clone()).next_back();
+        around.is_some_and(|(_, to)| to.is_empty() || (!end.is_empty() && to >= end))
+    }
+
+    /// The first key that is not covered.
+    pub(crate) fn first_gap(&self) -> Option<Bytes> {
+        match self.0.get(&Bytes::new()) {
+            None => Some(Bytes::new()),
+            Some(end) => (!end.is_empty()).then(|| end.clone()),
+        }
+    }
+
+    pub(crate) fn ranges(&self) -> Vec<KeyRange> {
+        self.0
+            .iter()
+            .map(|(start, end)| KeyRange {
+                start_key: start.clone(),
+                end_key: end.clone(),
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,122 @@
+//! What the leader of region 1 does for transactions. It keeps one [`Coordinator`] per term; only the safe points are
+//! replicated.
+//!
+//! Sync      Gives a store a timestamp and the safe points.
+//! Rounds    Stores' reports drive garbage collection (`rounds`).
+//! Deadlocks Stores report waits for locks (`wait_graph`).
+
+mod coverage;
+mod rounds;
+mod wait_graph;
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use strata_proto::stratapb::coordinate_request::Body;
+use strata_proto::stratapb::update_gc::Change;
+use strata_proto::stratapb::{CoordinateResponse, GcReport, GcState, UpdateGc};
+
+pub(crate) use coverage::Coverage;
+pub use rounds::GcProgress;
+pub(crate) use wait_graph::LOCK_WAIT_MAX;
+
+use crate::gc::GcOptions;
+use crate::timestamp::Timestamp;
+use rounds::{Rounds, Step};
+use wait_graph::WaitGraph;
+
+/// Region 1 on the store that leads it. An error says why a call has failed.
+pub trait SystemHost: Send + Sync {
+    /// The store's monotonic clock.
+    fn now(&self) -> Duration;
+
+    /// A new timestamp.
+    fn timestamp(&self) -> BoxFuture<'_, Result<Timestamp, String>>;
+
+    /// Reads the state, linearizably.
+    fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>>;
+
+    /// Replicates a change, and returns the state after it.
+    fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>>;
+}
+
+/// See the module.
+pub struct Coordinator {
+    rounds: Mutex<Rounds>,
+    waits: Mutex<WaitGraph>,
+}
+
+impl Coordinator {
+    /// For a term that starts now.
+    #[must_use]
+    pub fn new(options: GcOptions, now: Duration) -> Self {
+        Coordinator {
+            rounds: Mutex::new(Rounds::new(options, now)),
+            waits: Mutex::default(),
+        }
+    }
+
+    /// Responds to a store.
+    pub fn coordinate<'a>(
+        &'a self,
+        system: &'a dyn SystemHost,
+        request: Body,
+    ) -> BoxFuture<'a, Result<CoordinateResponse, String>> {
+        Box::pin(async move {
+            let mut response = CoordinateResponse::default();
+            let state = match request {
+                Body::Sync(_) => {
+                    response.timestamp = system.timestamp().await?.0;
+                    system.read_gc_state().await?
+                }
+                Body::GcReport(report) => self.on_report(system, report).await?,
+                Body::BeginWait(entry) => {
+                    response.cycle = self.waits.lock().begin(system.now(), entry);
+                    return Ok(response);
+                }
+                Body::EndWait(entry) => {
+                    self.waits.lock().end(&entry);
+                    return Ok(response);
+                }
+            };
+            Ok(CoordinateResponse {
+                txn_safe_point: state.txn_safe_point,
+                gc_safe_point: state.gc_safe_point,
+                ..response
+            })
+        })
+    }
+
+    async fn on_report(
+        &self,
+        system: &dyn SystemHost,
+        report: GcReport,
+    ) -> Result<GcState, String> {
+        let state = system.read_gc_state().await?;
+        let step = self.rounds.lock().on_report(system.now(), report, &state);
+        let (change, now_ms) = match step {
+            Step::Wait => return Ok(state),
+            Step::Complete => (Change::CompleteRound(state.txn_safe_point), 0),
+            Step::Begin => {
+                let now_ts = system.timestamp().await?;
+                match self.rounds.lock().next_point(now_ts, &state) {
+                    Some(point) => (Change::BeginRound(point.0), now_ts.physical_ms()),
+                    None => return Ok(state),
+                }
+            }
+        };
+        system
+            .update_gc(UpdateGc {
+                now_ms,
+                change: Some(change),
+            })
+            .await
+    }
+
+    /// The state of garbage collection as of the last report.
+    #[must_use]
+    pub fn gc_progress(&self, now: Duration) -> GcProgress {
+        self.rounds.lock().progress(now)
+    }
+}

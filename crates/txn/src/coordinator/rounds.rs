@@ -1,0 +1,178 @@
+//! Decides when the safe points move.
+//!
+//! Begin     The transaction safe point rises to the life time ago, or to the point that a client has requested. Live
+//!           transactions and services hold it back.
+//! Complete  When the stores' reports cover all keys, no lock up to that point is left, and the GC safe point follows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_proto::stratapb::{GcReport, GcState};
+
+use super::Coverage;
+use crate::gc::GcOptions;
+use crate::timestamp::{SafePoints, Timestamp};
+
+/// Longest that heartbeats hold the safe point back.
+const HEARTBEAT_HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Report intervals for which a report counts, and for which a new leader waits to hear of live transactions.
+const REPORT_INTERVALS: u32 = 5;
+
+/// The state of garbage collection, for operators.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GcProgress {
+    /// Zero until a store has reported in this term.
+    pub safe_points: SafePoints,
+    /// For how long the open round has waited in this term, and the first key that no store has reported.
+    pub open_round: Option<(Duration, Bytes)>,
+    /// Why a store cannot resolve a region's locks; empty: none has failed.
+    pub failure: String,
+    /// The service or transaction that kept the last round from reaching its point; empty: none did.
+    pub held_by: String,
+}
+
+pub(super) enum Step {
+    Wait,
+    Complete,
+    /// Get a timestamp, and ask [`Rounds::next_point`].
+    Begin,
+}
+
+struct Heard {
+    at: Duration,
+    oldest_live: Option<Timestamp>,
+    failure: String,
+}
+
+pub(super) struct Rounds {
+    options: GcOptions,
+    started: Duration,
+    safe: SafePoints,
+    /// Of the round at `safe.txn`.
+    resolved: Coverage,
+    opened: Duration,
+    attempted: Option<Duration>,
+    stores: BTreeMap<u64, Heard>,
+    held_by: String,
+}
+
+impl Rounds {
+    pub(super) fn new(options: GcOptions, now: Duration) -> Self {
+        Rounds {
+            options,
+            started: now,
+            safe: SafePoints::default(),
+            resolved: Coverage::default(),
+            opened: now,
+            attempted: None,
+            stores: BTreeMap::new(),
+            held_by: String::new(),
+        }
+    }
+
+    pub(super) fn on_report(&mut self, now: Duration, report: GcReport, state: &GcState) -> Step {
+        let (interval, txn_point) = (
+            self.options.report_interval(),
+            Timestamp(state.txn_safe_point),
+        );
+        let oldest_live =
+            Some(Timestamp(report.oldest_live_ts)).filter(|ts| *ts != Timestamp::ZERO);
+        self.stores.insert(
+            report.store_id,
+            Heard {
+                at: now,
+                oldest_live,
+                failure: report.failure,
+            },
+        );
+        self.stores
+            .retain(|_, heard| now < heard.at + interval * REPORT_INTERVALS);
+        if txn_point < self.safe.txn {
+            // Another report has overtaken this one since it read the state.
+            return Step::Wait;
+        }
+        if txn_point > self.safe.txn {
+            (self.safe.txn, self.resolved, self.opened) = (txn_point, Coverage::default(), now);
+        }
+        self.safe.gc = self.safe.gc.max(Timestamp(state.gc_safe_point));
+        if self.safe.gc < txn_point {
+            for range in report
+                .resolved
+                .into_iter()
+                .filter(|_| report.round == txn_point.0)
+            {
+                self.resolved.add(range.start_key, range.end_key);
+            }
+            return if self.resolved.first_gap().is_none() {
+                Step::Complete
+            } else {
+                Step::Wait
+            };
+        }
+        let pause = if state.requested > txn_point.0 {
+            interval
+        } else {
+            self.options.round_interval()
+        };
+        if now < self.started + interval * REPORT_INTERVALS
+            || self.attempted.is_some_and(|at| now < at + pause)
+        {
+            return Step::Wait;
+        }
+        self.attempted = Some(now);
+        Step::Begin
+    }
+
+    /// The point of the next round; `None`: it would not be later than the last one.
+    pub(super) fn next_point(&mut self, now_ts: Timestamp, state: &GcState) -> Option<Timestamp> {
+        let ago = |age: Duration| {
+            Timestamp::compose(
+                now_ts.physical_ms().saturating_sub(age.as_millis() as u64),
+                0,
+            )
+        };
+        let mut point = ago(self.options.life_time).max(Timestamp(state.requested));
+        self.held_by.clear();
+        let live = self.stores.values().filter_map(|heard| heard.oldest_live);
+        if let Some(start_ts) = live.filter(|ts| ts.0 > state.txn_safe_point).min() {
+            let hold = start_ts.previous().max(ago(HEARTBEAT_HOLD_MAX));
+            if hold < point {
+                (point, self.held_by) = (
+                    hold,
+                    format!("transaction {start_ts}, which still sends heartbeats"),
+                );
+            }
+        }
+        // The state machine enforces these, too: one may be set before this command is applied.
+        for service in &state.services {
+            if service.expires_ms > now_ts.physical_ms() && service.safe_point < point.0 {
+                point = Timestamp(service.safe_point);
+                self.held_by = format!(
+                    "the safe point of service \"{}\"",
+                    service.id.escape_ascii()
+                );
+            }
+        }
+        (point.0 > state.txn_safe_point).then_some(point)
+    }
+
+    pub(super) fn progress(&self, now: Duration) -> GcProgress {
+        let gap = self
+            .resolved
+            .first_gap()
+            .filter(|_| self.safe.gc < self.safe.txn);
+        let failed = self
+            .stores
+            .iter()
+            .find(|(_, heard)| !heard.failure.is_empty());
+        GcProgress {
+            safe_points: self.safe,
+            open_round: gap.map(|key| (now.saturating_sub(self.opened), key)),
+            failure: failed
+                .map(|(id, heard)| format!("store {id}, {}", heard.failure))
+                .unwrap_or_default(),
+            held_by: self.held_by.clone(),
+        }
+    }
+}

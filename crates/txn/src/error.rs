@@ -1,0 +1,167 @@
+//! Why a command has no result, and the key errors in the form that clients match on.
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::write_conflict::Reason;
+use strata_proto::kvrpcpb::{AlreadyExist, KeyError, LockInfo, TxnLockNotFound, WriteConflict};
+use strata_storage::EngineError;
+
+use crate::timestamp::Timestamp;
+
+/// Longest part of a key that a message shows, in bytes.
+const SHOWN_KEY_BYTES: usize = 128;
+
+/// A call was not served. Unless the store's error is `Undetermined`, it has had no effect.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Refusal {
+    /// A region error: most make the client look the region up again and retry.
+    Store(Box<strata_raftstore::Error>),
+    /// Region 1 cannot be reached, or has not decided yet. The client retries.
+    Unavailable(String),
+    /// Stale reads are not served. The client retries with an ordinary read.
+    StaleRead,
+    /// Retrying the call does not help.
+    Abort(String),
+}
+
+#[derive(Debug)]
+pub(crate) enum Error {
+    Refused(Refusal),
+    /// Outcomes of the protocol, such as locks and conflicts. At least one.
+    Keys(Vec<KeyError>),
+    /// The command must be repeated on a thread that may wait for the disk.
+    NotCached,
+}
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+impl From<strata_raftstore::Error> for Error {
+    fn from(error: strata_raftstore::Error) -> Self {
+        match error {
+            strata_raftstore::Error::Invalid(invalid) => Error::abort(invalid.to_string()),
+            other => Error::Refused(Refusal::Store(Box::new(other))),
+        }
+    }
+}
+
+impl From<EngineError> for Error {
+    fn from(error: EngineError) -> Self {
+        match error {
+            EngineError::NotCached => Error::NotCached,
+            other => Error::abort(other.to_string()),
+        }
+    }
+}
+
+impl From<KeyError> for Error {
+    fn from(error: KeyError) -> Self {
+        Error::Keys(vec![error])
+    }
+}
+
+impl std::fmt::Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Error::Refused(Refusal::Store(error)) => error.fmt(f),
+            Error::Refused(Refusal::Unavailable(text) | Refusal::Abort(text)) => f.write_str(text),
+            Error::Refused(Refusal::StaleRead) => f.write_str("stale reads are not supported"),
+            Error::Keys(errors) => write!(f, "{:?}", errors.first()),
+            Error::NotCached => EngineError::NotCached.fmt(f),
+        }
+    }
+}
+
+impl Error {
+    pub(crate) fn abort(text: impl Into<String>) -> Self {
+        Error::Refused(Refusal::Abort(text.into()))
+    }
+
+    pub(crate) fn unavailable(text: impl Into<String>) -> Self {
+        Error::Refused(Refusal::Unavailable(text.into()))
+    }
+
+    pub(crate) fn corrupt(what: &str, key: &[u8]) -> Self {
+        Error::abort(format!("the {what} of key {} is corrupt", shown(key)))
+    }
+
+    pub(crate) fn too_old(start_ts: Timestamp, safe_point: Timestamp) -> Self {
+        Error::abort(format!(
+            "timestamp {start_ts} is too old for the GC safe point {safe_point}: start a new transaction, or raise gc.life-time"
+        ))
+    }
+
+    /// For calls whose response has only a text for errors.
+    pub(crate) fn into_refusal(self) -> Refusal {
+        match self {
+            Error::Refused(refusal) => refusal,
+            other => Refusal::Abort(other.to_string()),
+        }
+    }
+}
+
+/// A key for a message.
+pub(crate) fn shown(key: &[u8]) -> String {
+    let rest = if key.len() > SHOWN_KEY_BYTES {
+        "..."
+    } else {
+        ""
+    };
+    format!(
+        "\"{}{rest}\"",
+        key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii()
+    )
+}
+
+pub(crate) fn locked(lock: LockInfo) -> KeyError {
+    KeyError {
+        locked: Some(lock),
+        ..KeyError::default()
+    }
+}
+
+pub(crate) fn already_exists(key: &Bytes) -> KeyError {
+    KeyError {
+        already_exist: Some(AlreadyExist { key: key.clone() }),
+        ..KeyError::default()
+    }
+}
+
+/// Applications retry on the words "write conflict". `other`: the start and commit timestamps of the conflicting
+/// record.
+pub(crate) fn write_conflict(
+    key: &Bytes,
+    (start_ts, primary): (Timestamp, &Bytes),
+    other: (Timestamp, Timestamp),
+    reason: Reason,
+) -> KeyError {
+    let cause = match reason {
+        Reason::SelfRolledBack => "it has been rolled back".to_owned(),
+        _ => format!("transaction {} committed it at {}", other.0, other.1),
+    };
+    KeyError {
+        retryable: format!(
+            "write conflict: transaction {start_ts} cannot write key {}: {cause}",
+            shown(key)
+        ),
+        conflict: Some(WriteConflict {
+            start_ts: start_ts.0,
+            conflict_ts: other.0.0,
+            key: key.clone(),
+            primary: primary.clone(),
+            conflict_commit_ts: other.1.0,
+            reason: reason.into(),
+        }),
+        ..KeyError::default()
+    }
+}
+
+/// Applications retry on the word "TxnLockNotFound".
+pub(crate) fn lock_not_found(key: &Bytes, start_ts: Timestamp) -> KeyError {
+    KeyError {
+        retryable: format!(
+            "TxnLockNotFound: transaction {start_ts} holds no lock on key {}; it may have been rolled back",
+            shown(key)
+        ),
+        txn_lock_not_found: Some(TxnLockNotFound { key: key.clone() }),
+        ..KeyError::default()
+    }
+}

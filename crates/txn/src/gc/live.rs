@@ -1,0 +1,45 @@
+//! The transactions that send heartbeats to this store. They hold the safe point back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::timestamp::Timestamp;
+
+/// How long one heartbeat counts at most, whatever TTL it asks for. Clients send one every ten seconds.
+const HOLD_MAX: Duration = Duration::from_secs(60);
+/// Most transactions that are tracked. The oldest ones matter.
+const TRANSACTIONS_MAX: usize = 64 << 10;
+
+/// Until when each transaction counts as live, by start timestamp.
+#[derive(Default)]
+pub(crate) struct LiveTransactions(Mutex<BTreeMap<Timestamp, Duration>>);
+
+impl LiveTransactions {
+    /// `recent_ts`: a timestamp that region 1 has given out. If it is old, the hold only gets longer.
+    pub(crate) fn on_heartbeat(
+        &self,
+        now: Duration,
+        start_ts: Timestamp,
+        ttl_ms: u64,
+        recent_ts: Timestamp,
+    ) {
+        let left_ms = start_ts
+            .physical_ms()
+            .saturating_add(ttl_ms)
+            .saturating_sub(recent_ts.physical_ms());
+        let mut live = self.0.lock();
+        live.insert(start_ts, now + HOLD_MAX.min(Duration::from_millis(left_ms)));
+        if live.len() > TRANSACTIONS_MAX {
+            live.pop_last();
+        }
+    }
+
+    /// The oldest live transaction that the safe point has not passed.
+    pub(crate) fn oldest(&self, now: Duration, safe_point: Timestamp) -> Option<Timestamp> {
+        let mut live = self.0.lock();
+        live.retain(|start_ts, until| *until > now && *start_ts > safe_point);
+        live.keys().next().copied()
+    }
+}

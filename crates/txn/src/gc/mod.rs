@@ -1,0 +1,219 @@
+//! A store's part in garbage collection. The [`Coordinator`](crate::Coordinator) runs the rounds.
+//!
+//! Report   The store tells region 1 its progress and its oldest live transaction, and learns the safe points.
+//! Resolve  While a round is open, it resolves the older locks of each region that it leads (`resolve`).
+//! Collect  It deletes the versions that are hidden at the GC safe point, through the log. A compaction filter would
+//!          be cheaper, but the data engine has no WAL: after a crash, replay would meet data that depends on it.
+//!
+//! Invariant: versions are deleted only up to a point at which no lock is left anywhere. Otherwise a secondary lock
+//! could outlive the primary's commit record, and be rolled back.
+
+mod live;
+mod resolve;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join};
+use parking_lot::Mutex;
+use strata_proto::stratapb::GcReport;
+use strata_proto::stratapb::coordinate_request::Body;
+use strata_raft::planted;
+use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
+
+pub(crate) use live::LiveTransactions;
+
+use crate::command::collect::{Pass, collect};
+use crate::coordinator::Coverage;
+use crate::error::Result;
+use crate::mvcc::Api;
+use crate::service::{Target, TxnService};
+use crate::timestamp::Timestamp;
+
+/// Time for one report, one step of lock resolution, or one slice.
+const STEP_TIME: Duration = Duration::from_secs(5);
+
+/// Settings of garbage collection.
+#[derive(Clone, Copy, Debug)]
+pub struct GcOptions {
+    /// How long old versions stay readable, and transactions without heartbeats may run.
+    pub life_time: Duration,
+}
+
+impl GcOptions {
+    /// Time between two rounds: ten minutes at the default life time of three hours.
+    #[must_use]
+    pub fn round_interval(self) -> Duration {
+        (self.life_time / 18).clamp(self.report_interval(), Duration::from_secs(600))
+    }
+
+    /// Time between two reports of a store: 30 seconds at the default life time.
+    #[must_use]
+    pub fn report_interval(self) -> Duration {
+        (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
+    }
+}
+
+/// What this store has done in the latest round that it knows.
+#[derive(Default)]
+struct Progress {
+    round: Timestamp,
+    resolved: Coverage,
+    failure: String,
+}
+
+impl TxnService {
+    /// Collects garbage for as long as the future is polled.
+    pub fn collect_garbage(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let progress = Mutex::new(Progress::default());
+            // Separate, so that a long pass does not delay the reports of live transactions.
+            let reporting = async {
+                loop {
+                    self.pause().await;
+                    self.report(&progress).await;
+                }
+            };
+            let working = async {
+                loop {
+                    self.pause().await;
+                    self.resolve_regions(&progress).await;
+                    self.collect_regions(&progress).await;
+                }
+            };
+            join(reporting, working).await.0
+        })
+    }
+
+    async fn pause(&self) {
+        self.host
+            .sleep_until(self.host.now() + self.options.gc.report_interval())
+            .await;
+    }
+
+    async fn report(&self, progress: &Mutex<Progress>) {
+        if self.host.cluster_level() < TRANSACTION_LEVEL {
+            return;
+        }
+        let oldest_live = self.live.oldest(self.host.now(), self.safe_points().txn);
+        let report = {
+            let progress = progress.lock();
+            GcReport {
+                store_id: self.host.store_id(),
+                round: progress.round.0,
+                resolved: progress.resolved.ranges(),
+                oldest_live_ts: oldest_live.unwrap_or_default().0,
+                failure: progress.failure.clone(),
+            }
+        };
+        // After a failure, the next report says the same.
+        if let Ok(response) = self
+            .host
+            .coordinate(Body::GcReport(report), self.host.now() + STEP_TIME)
+            .await
+        {
+            self.synced.learn(&response);
+        }
+    }
+
+    async fn resolve_regions(&self, progress: &Mutex<Progress>) {
+        let safe = self.safe_points();
+        if safe.txn == safe.gc {
+            progress.lock().failure.clear();
+            return;
+        }
+        if progress.lock().round != safe.txn {
+            *progress.lock() = Progress {
+                round: safe.txn,
+                ..Progress::default()
+            };
+        }
+        let (mut failure, mut has_news) = (String::new(), false);
+        for region in self.host.led_regions() {
+            if progress
+                .lock()
+                .resolved
+                .covers(&region.start_key, &region.end_key)
+            {
+                continue;
+            }
+            match self.resolve_region(region.id, safe.txn).await {
+                Ok(resolved) => {
+                    progress
+                        .lock()
+                        .resolved
+                        .add(resolved.start_key.clone(), resolved.end_key.clone());
+                    has_news = true;
+                }
+                Err(error) => failure = format!("region {}: {error}", region.id),
+            }
+        }
+        progress.lock().failure = failure;
+        if has_news {
+            self.report(progress).await;
+        }
+    }
+
+    async fn collect_regions(&self, progress: &Mutex<Progress>) {
+        let led: BTreeSet<u64> = self
+            .host
+            .led_regions()
+            .iter()
+            .map(|region| region.id)
+            .collect();
+        self.synced
+            .retain_regions(|region_id| led.contains(&region_id));
+        for region_id in led {
+            let safe = self.safe_points();
+            let safe_point = match planted!(CollectedBeforeRoundEnds) {
+                true => progress.lock().round,
+                false => safe.gc,
+            };
+            // A region that has not been synchronized in its term is collected after the next round has done that.
+            if safe_point == Timestamp::ZERO || !self.synced.begin_pass(region_id, safe_point) {
+                continue;
+            }
+            self.metrics.gc_passes.increment();
+            for api in Api::ALL {
+                // After a failure the pass starts again.
+                let kept = self
+                    .collect_region(region_id, api, safe_point)
+                    .await
+                    .unwrap_or(Some(Timestamp::ZERO));
+                if let Some(ts) = kept {
+                    self.synced.note_record(region_id, ts);
+                }
+            }
+        }
+    }
+
+    /// Returns the timestamp of the oldest record after the safe point.
+    async fn collect_region(
+        &self,
+        region_id: u64,
+        api: Api,
+        safe_point: Timestamp,
+    ) -> Result<Option<Timestamp>> {
+        let mut pass = Pass::default();
+        while !pass.is_done {
+            let target = Target::local(region_id, api, self.host.now() + STEP_TIME);
+            let snapshot = self.snapshot(&target).await?;
+            let slice = self.compute(
+                &snapshot,
+                ReadClass::Scan,
+                target.deadline(),
+                move |reader| collect(reader, pass.clone(), safe_point),
+            );
+            let batch;
+            (batch, pass) = slice.await?;
+            self.replicate(&target, snapshot, batch, ()).await?;
+            self.metrics
+                .gc_deleted_versions
+                .add(std::mem::take(&mut pass.deleted));
+            self.metrics
+                .gc_corrupt_keys
+                .add(std::mem::take(&mut pass.corrupt));
+        }
+        Ok(pass.oldest_kept)
+    }
+}

@@ -1,0 +1,96 @@
+//! What transactions need from the node around them.
+
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use strata_proto::metapb::{Peer, Region};
+use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
+/// A command of `BatchCommands`. Unary calls use the same form.
+pub use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
+/// The response to a [`Request`].
+pub use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
+use strata_raftstore::{ReadClass, ReadJob, ReplyFn};
+
+/// A node's clock, store and connections. Times and deadlines are those of the store's monotonic clock. A future
+/// that takes a deadline must complete soon after it.
+pub trait Host: Send + Sync + 'static {
+    /// This store's ID.
+    fn store_id(&self) -> u64;
+
+    /// The current time.
+    fn now(&self) -> Duration;
+
+    /// Completes at or after this time.
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()>;
+
+    /// Has the store execute a request. `reply` is called exactly once, on any thread.
+    fn execute(&self, request: strata_raftstore::Request, reply: ReplyFn);
+
+    /// Runs a job on a thread that may wait for the disk.
+    ///
+    /// # Errors
+    /// Too many jobs are waiting.
+    fn run_read(&self, class: ReadClass, job: ReadJob) -> Result<(), strata_raftstore::Error>;
+
+    /// Counts a request's keys towards its region's load.
+    fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
+
+    /// The user regions that this store believes it leads.
+    fn led_regions(&self) -> Vec<Region>;
+
+    /// The cluster level in use.
+    fn cluster_level(&self) -> u64;
+
+    /// A store whose version does not support transactions, if one can be found.
+    fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>>;
+
+    /// What API v1 keys are, as far as this store knows.
+    fn v1_use(&self) -> Version1Use;
+
+    /// Approximate bytes of raw API v1 data in the cluster, without replication.
+    fn raw_v1_bytes(&self) -> u64;
+
+    /// Asks region 1 to make API v1 keys transactional, unless their use is decided.
+    fn request_transactional_v1(&self);
+
+    /// Calls the [`Coordinator`](crate::Coordinator) on the leader of region 1. The error says why that has failed.
+    fn coordinate(
+        &self,
+        request: coordinate_request::Body,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<CoordinateResponse, String>>;
+
+    /// The region that holds a key, given in the form of region boundaries, and its leader. Both may be stale.
+    fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>>;
+
+    /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to a store, which may be this one. `None`: there
+    /// was a region error, or no response.
+    fn send(
+        &self,
+        store_id: u64,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Option<Response>>;
+}
+
+/// The future's output, or `None` at the deadline. Most futures here are ready at once, and then cost no timer.
+pub(crate) async fn within<T>(
+    host: &dyn Host,
+    deadline: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let (mut future, mut timer) = (pin!(future), None);
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => timer
+            .get_or_insert_with(|| host.sleep_until(deadline))
+            .as_mut()
+            .poll(context)
+            .map(|()| None),
+    })
+    .await
+}

@@ -1,0 +1,36 @@
+//! A store's counters of transactional events.
+
+use strata_raftstore::Counter;
+
+/// Counters since the store started. They count requests, of which a transaction may send several.
+#[derive(Debug, Default)]
+pub struct TxnMetrics {
+    /// Prewrites that committed their transaction in one phase.
+    pub one_pc_prewrites: Counter,
+    /// Prewrites of async commits.
+    pub async_prewrites: Counter,
+    /// Prewrites of two-phase commits.
+    pub two_phase_prewrites: Counter,
+    /// Prewrites and pessimistic locks that failed with a write conflict.
+    pub write_conflicts: Counter,
+    /// Requests that returned another transaction's lock.
+    pub locks_met: Counter,
+    /// Waits of pessimistic lock requests.
+    pub lock_waits: Counter,
+    /// Microseconds spent in them.
+    pub lock_wait_micros: Counter,
+    /// Those that timed out.
+    pub lock_wait_timeouts: Counter,
+    /// Those that would have closed a cycle.
+    pub deadlocks: Counter,
+    /// Reads that waited for an in-flight lock.
+    pub in_flight_waits: Counter,
+    /// Locks that GC has resolved.
+    pub gc_resolved_locks: Counter,
+    /// Write records that GC has deleted.
+    pub gc_deleted_versions: Counter,
+    /// Passes of GC over a region's records.
+    pub gc_passes: Counter,
+    /// Keys that a pass has skipped because of a corrupt record.
+    pub gc_corrupt_keys: Counter,
+}

@@ -1,0 +1,98 @@
+//! The changes of one command, which are replicated and written atomically.
+
+use bytes::Bytes;
+use strata_proto::stratapb::{ChangedFamily, EngineChange};
+use strata_storage::keys::mvcc_key;
+
+use super::{Api, Lock, Span, Write};
+use crate::timestamp::Timestamp;
+
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub api: Api,
+    pub changes: Vec<EngineChange>,
+    /// Of keys and values.
+    pub bytes: usize,
+    /// Keys whose locks are removed: their waiters are woken.
+    pub unlocked: Vec<Bytes>,
+    /// The lowest timestamp of a new write record: GC has work once its safe point reaches that.
+    pub oldest_write_ts: Option<Timestamp>,
+    /// False: it finishes or removes something, so it is accepted on a nearly full disk.
+    pub needs_space: bool,
+}
+
+impl Batch {
+    pub(crate) fn new(api: Api) -> Self {
+        Batch {
+            api,
+            changes: Vec::new(),
+            bytes: 0,
+            unlocked: Vec::new(),
+            oldest_write_ts: None,
+            needs_space: false,
+        }
+    }
+
+    pub(crate) fn put_lock(&mut self, key: &[u8], lock: Lock) {
+        self.push(
+            self.api.locks(),
+            mvcc_key(key, None),
+            Some(lock.encode().into()),
+        );
+    }
+
+    pub(crate) fn unlock(&mut self, key: &Bytes) {
+        self.push(self.api.locks(), mvcc_key(key, None), None);
+        self.unlocked.push(key.clone());
+    }
+
+    pub(crate) fn put_write(&mut self, key: &[u8], ts: Timestamp, write: &Write) {
+        self.push(
+            self.api.writes(),
+            mvcc_key(key, Some(ts.0)),
+            Some(write.encode().into()),
+        );
+        self.oldest_write_ts = Some(self.oldest_write_ts.map_or(ts, |oldest| oldest.min(ts)));
+    }
+
+    /// Deletes a write record, and its long value if it has one.
+    pub(crate) fn delete_write(&mut self, key: &[u8], ts: Timestamp, write: &Write) {
+        self.push(self.api.writes(), mvcc_key(key, Some(ts.0)), None);
+        if write.has_long_value() {
+            self.delete_value(key, write.start_ts);
+        }
+    }
+
+    pub(crate) fn put_value(&mut self, key: &[u8], start_ts: Timestamp, value: Bytes) {
+        self.push(
+            self.api.values(),
+            mvcc_key(key, Some(start_ts.0)),
+            Some(value),
+        );
+    }
+
+    pub(crate) fn delete_value(&mut self, key: &[u8], start_ts: Timestamp) {
+        self.push(self.api.values(), mvcc_key(key, Some(start_ts.0)), None);
+    }
+
+    /// Deletes all records of a span.
+    pub(crate) fn delete_span(&mut self, span: &Span) {
+        self.changes
+            .extend(self.api.families().map(|family| EngineChange {
+                family: family.into(),
+                key: span.start.clone().into(),
+                value: None,
+                end_key: span.end.clone().into(),
+            }));
+    }
+
+    fn push(&mut self, family: ChangedFamily, key: Vec<u8>, value: Option<Bytes>) {
+        self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.changes.push(EngineChange {
+            family: family.into(),
+            key: key.into(),
+            value,
+            end_key: Bytes::new(),
+        });
+    }
+}

@@ -1,0 +1,145 @@
+//! Lock records, and which reads they block.
+
+use bytes::Bytes;
+use prost::Message;
+use strata_proto::kvrpcpb::{LockInfo, Op};
+use strata_proto::stratapb::LockRecord;
+
+use crate::timestamp::Timestamp;
+
+/// A transaction's claim on a key.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Lock {
+    /// `Put`, `Del` or `Lock` after a prewrite; `PessimisticLock` before it.
+    pub kind: Op,
+    /// The key whose record decides the transaction's outcome.
+    pub primary: Bytes,
+    pub start_ts: Timestamp,
+    /// Counted from the start timestamp.
+    pub ttl_ms: u64,
+    /// `None` in a put: the value is long.
+    pub short_value: Option<Bytes>,
+    /// Not zero in a pessimistic transaction.
+    pub for_update_ts: Timestamp,
+    pub txn_size: u64,
+    /// The transaction commits at or after this timestamp. Zero: readers cannot push it.
+    pub min_commit_ts: Timestamp,
+    pub use_async_commit: bool,
+    /// The other keys, in the primary lock of an async commit.
+    pub secondaries: Vec<Bytes>,
+    /// See [`Write::last_change_ts`](super::Write::last_change_ts).
+    pub last_change_ts: Option<Timestamp>,
+}
+
+/// A read's timestamp, and what its client knows about other transactions.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadAt {
+    pub ts: Timestamp,
+    /// Read committed: locks do not block.
+    pub ignores_locks: bool,
+    /// Start timestamps of transactions that are rolled back, or commit after `ts`. Ascending.
+    pub resolved: Vec<u64>,
+    /// Start timestamps of transactions that are committed at or before `ts`. Ascending.
+    pub committed: Vec<u64>,
+}
+
+/// What a lock means for a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Visibility {
+    /// It cannot change what the read sees.
+    Ignored,
+    /// Its value is the one to read.
+    Committed,
+    /// It may be committed at or before the read's timestamp.
+    Blocks,
+}
+
+impl Lock {
+    /// `None`: the record is corrupt.
+    pub(crate) fn decode(stored: Bytes) -> Option<Lock> {
+        let record = LockRecord::decode(stored).ok()?;
+        let kind = Op::try_from(record.kind).ok()?;
+        let is_valid = matches!(kind, Op::Put | Op::Del | Op::Lock | Op::PessimisticLock)
+            && record.start_ts != 0
+            && !record.primary.is_empty();
+        is_valid.then(|| Lock {
+            kind,
+            primary: record.primary,
+            start_ts: Timestamp(record.start_ts),
+            ttl_ms: record.ttl_ms,
+            short_value: record.short_value,
+            for_update_ts: Timestamp(record.for_update_ts),
+            txn_size: record.txn_size,
+            min_commit_ts: Timestamp(record.min_commit_ts),
+            use_async_commit: record.use_async_commit,
+            secondaries: record.secondaries,
+            last_change_ts: record.last_change_ts.map(Timestamp),
+        })
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let record = LockRecord {
+            kind: self.kind.into(),
+            primary: self.primary,
+            start_ts: self.start_ts.0,
+            ttl_ms: self.ttl_ms,
+            short_value: self.short_value,
+            for_update_ts: self.for_update_ts.0,
+            txn_size: self.txn_size,
+            min_commit_ts: self.min_commit_ts.0,
+            use_async_commit: self.use_async_commit,
+            secondaries: self.secondaries,
+            last_change_ts: self.last_change_ts.map(|ts| ts.0),
+        };
+        record.encode_to_vec()
+    }
+
+    pub(crate) fn is_pessimistic(&self) -> bool {
+        self.kind == Op::PessimisticLock
+    }
+
+    pub(crate) fn has_long_value(&self) -> bool {
+        self.kind == Op::Put && self.short_value.is_none()
+    }
+
+    pub(crate) fn is_expired(&self, current_ts: Timestamp) -> bool {
+        current_ts == Timestamp::MAX
+            || self.start_ts.physical_ms().saturating_add(self.ttl_ms) < current_ts.physical_ms()
+    }
+
+    pub(crate) fn visibility(&self, key: &[u8], read: &ReadAt) -> Visibility {
+        let lists = |transactions: &[u64]| transactions.binary_search(&self.start_ts.0).is_ok();
+        // While its primary key is locked, a two-phase commit has not happened, and the latest version is older.
+        let is_uncommitted =
+            read.ts == Timestamp::MAX && self.primary == key && !self.use_async_commit;
+        if read.ignores_locks
+            || !matches!(self.kind, Op::Put | Op::Del)
+            || self.start_ts > read.ts
+            || self.min_commit_ts > read.ts
+            || is_uncommitted
+            || lists(&read.resolved)
+        {
+            Visibility::Ignored
+        } else if lists(&read.committed) {
+            Visibility::Committed
+        } else {
+            Visibility::Blocks
+        }
+    }
+
+    /// The lock as clients see it.
+    pub(crate) fn into_info(self, key: Bytes) -> LockInfo {
+        LockInfo {
+            primary_lock: self.primary,
+            lock_version: self.start_ts.0,
+            key,
+            lock_ttl: self.ttl_ms,
+            txn_size: self.txn_size,
+            lock_type: self.kind.into(),
+            lock_for_update_ts: self.for_update_ts.0,
+            use_async_commit: self.use_async_commit,
+            min_commit_ts: self.min_commit_ts.0,
+            secondaries: self.secondaries,
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Versions and locks in three column families, as in Percolator.
+//!
+//! | family | key | value |
+//! |---|---|---|
+//! | `lock` | key | the [`Lock`] of the transaction that is writing the key |
+//! | `write` | key, commit timestamp | a [`Write`]: what a transaction has committed, or that it was rolled back |
+//! | `default` | key, start timestamp | a value that is too long for its lock and write records |
+//!
+//! A [`Reader`] reads them from a snapshot, and a [`Batch`] collects changes. `strata_storage::keys` defines the
+//! engine keys.
+
+mod batch;
+mod lock;
+mod reader;
+mod scanner;
+mod write;
+
+pub(crate) use batch::Batch;
+pub(crate) use lock::{Lock, ReadAt, Visibility};
+pub(crate) use reader::{History, Reader, Span, TxnStatus};
+pub(crate) use scanner::scan_versions;
+pub(crate) use write::{Write, WriteKind};
+
+use strata_proto::stratapb::ChangedFamily;
+
+/// Longest value that is stored in its lock and write records, which saves a lookup.
+pub(crate) const SHORT_VALUE_BYTES_MAX: usize = 255;
+
+/// Each API version has its own column families, so that no range of one reaches the keys of the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Api {
+    V1,
+    V2,
+}
+
+impl Api {
+    pub(crate) const ALL: [Api; 2] = [Api::V1, Api::V2];
+
+    fn locks(self) -> ChangedFamily {
+        match self {
+            Api::V1 => ChangedFamily::Lock,
+            Api::V2 => ChangedFamily::Lock2,
+        }
+    }
+
+    fn writes(self) -> ChangedFamily {
+        match self {
+            Api::V1 => ChangedFamily::Write,
+            Api::V2 => ChangedFamily::Write2,
+        }
+    }
+
+    fn values(self) -> ChangedFamily {
+        match self {
+            Api::V1 => ChangedFamily::Default,
+            Api::V2 => ChangedFamily::Default2,
+        }
+    }
+
+    fn families(self) -> [ChangedFamily; 3] {
+        [self.locks(), self.writes(), self.values()]
+    }
+}

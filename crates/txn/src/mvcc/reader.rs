@@ -1,0 +1,338 @@
+//! Reads locks, write records and values from a snapshot of one region.
+
+use std::cell::Cell;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use bytes::Bytes;
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::ChangedFamily;
+use strata_raftstore::family_cf;
+use strata_storage::keys::{self, TIMESTAMP_BYTES, mvcc_key};
+use strata_storage::{Direction, ReadView, memcomparable};
+
+use super::{Api, Batch, Lock, Write, WriteKind};
+use crate::error::{Error, Result, shown};
+use crate::timestamp::Timestamp;
+
+/// Lock records that a read steps over before it jumps to their last change.
+const LOCK_RUN_MAX: usize = 8;
+
+/// The engine keys in `[start, end)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub start: Vec<u8>,
+    pub end: Vec<u8>,
+}
+
+impl Span {
+    /// Keeps the part that a scan reaches after all versions of `key`.
+    pub(crate) fn skip_past(&mut self, key: &[u8], direction: Direction) {
+        match direction {
+            Direction::Forward => self.start = after_versions(key),
+            Direction::Backward => self.end = mvcc_key(key, None),
+        }
+    }
+
+    /// Keeps the part that a scan covers up to and including `key`.
+    pub(crate) fn stop_at(&mut self, key: &[u8], direction: Direction) {
+        match direction {
+            Direction::Forward => self.end = after_versions(key),
+            Direction::Backward => self.start = mvcc_key(key, None),
+        }
+    }
+}
+
+/// An engine key after all records of `key`, and before those of the next key.
+fn after_versions(key: &[u8]) -> Vec<u8> {
+    let mut after = mvcc_key(key, Some(0));
+    after.push(0);
+    after
+}
+
+/// What a key's write records say about one transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TxnStatus {
+    Committed(Timestamp),
+    RolledBack,
+    NotFound,
+}
+
+/// The newest records of a key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    /// Of the newest record of any kind; zero if there is none.
+    pub newest_ts: Timestamp,
+    /// The newest record that is not a rollback, with its commit timestamp.
+    pub last_commit: Option<(Timestamp, Write)>,
+}
+
+pub(crate) struct Reader<'a> {
+    view: &'a dyn ReadView,
+    api: Api,
+    pub region: &'a Region,
+    /// Records that scans may still visit before they fail with `NotCached`.
+    steps_left: Cell<usize>,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(
+        view: &'a dyn ReadView,
+        api: Api,
+        region: &'a Region,
+        steps_max: usize,
+    ) -> Self {
+        Reader {
+            view,
+            api,
+            region,
+            steps_left: Cell::new(steps_max),
+        }
+    }
+
+    pub(crate) fn batch(&self) -> Batch {
+        Batch::new(self.api)
+    }
+
+    /// The part of `[start, end)` in the region. An empty `end` is unbounded.
+    pub(crate) fn span(&self, start: &[u8], end: &[u8]) -> Span {
+        let (first, last) = keys::data_range(&self.region.start_key, &self.region.end_key);
+        Span {
+            start: first.max(mvcc_key(start, None)),
+            end: if end.is_empty() {
+                last
+            } else {
+                last.min(mvcc_key(end, None))
+            },
+        }
+    }
+
+    pub(crate) fn lock(&self, key: &[u8]) -> Result<Option<Lock>> {
+        let stored = self
+            .view
+            .get(family_cf(self.api.locks()), &mvcc_key(key, None))?;
+        stored
+            .map(|stored| Lock::decode(stored).ok_or_else(|| Error::corrupt("lock", key)))
+            .transpose()
+    }
+
+    /// The key's lock if this transaction holds it.
+    pub(crate) fn own_lock(&self, key: &[u8], start_ts: Timestamp) -> Result<Option<Lock>> {
+        Ok(self.lock(key)?.filter(|lock| lock.start_ts == start_ts))
+    }
+
+    /// Visits the locks of a span. A corrupt one is passed as an error.
+    pub(crate) fn locks(
+        &self,
+        span: &Span,
+        direction: Direction,
+        mut visit: impl FnMut(Bytes, Result<Lock>) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        self.scan(self.api.locks(), span, direction, |engine_key, stored| {
+            let key = user_key(engine_key)?;
+            let lock = Lock::decode(Bytes::copy_from_slice(stored))
+                .ok_or_else(|| Error::corrupt("lock", &key));
+            visit(key, lock)
+        })
+    }
+
+    /// Visits the write records of a span: the engine key without its timestamp, the timestamp and the record.
+    pub(crate) fn writes(
+        &self,
+        span: &Span,
+        direction: Direction,
+        mut visit: impl FnMut(&[u8], Timestamp, &[u8]) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        self.scan(self.api.writes(), span, direction, |engine_key, stored| {
+            let split = engine_key.split_last_chunk::<TIMESTAMP_BYTES>();
+            let (prefix, inverted) =
+                split.ok_or_else(|| Error::corrupt("engine key", engine_key))?;
+            visit(prefix, Timestamp(!u64::from_be_bytes(*inverted)), stored)
+        })
+    }
+
+    /// Visits a key's write records from `from` back to `to`, both inclusive.
+    pub(crate) fn versions(
+        &self,
+        key: &[u8],
+        (from, to): (Timestamp, Timestamp),
+        mut visit: impl FnMut(Timestamp, Write) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let mut span = Span {
+            start: mvcc_key(key, Some(from.0)),
+            end: mvcc_key(key, Some(to.0)),
+        };
+        span.end.push(0);
+        self.writes(&span, Direction::Forward, |_, ts, stored| {
+            Ok(visit(
+                ts,
+                Write::decode(stored).ok_or_else(|| Error::corrupt("write record", key))?,
+            ))
+        })
+    }
+
+    /// The write record at exactly this timestamp.
+    pub(crate) fn write_at(&self, key: &[u8], ts: Timestamp) -> Result<Option<Write>> {
+        let stored = self
+            .view
+            .get(family_cf(self.api.writes()), &mvcc_key(key, Some(ts.0)))?;
+        stored
+            .map(|stored| Write::decode(&stored).ok_or_else(|| Error::corrupt("write record", key)))
+            .transpose()
+    }
+
+    /// The last put or deletion that was committed at or before `ts`, with its commit timestamp.
+    pub(crate) fn last_change(
+        &self,
+        key: &[u8],
+        ts: Timestamp,
+    ) -> Result<Option<(Timestamp, Write)>> {
+        let (mut found, mut from, mut locks) = (None, Some(ts), 0);
+        while let Some(ts) = from.take() {
+            self.versions(key, (ts, Timestamp::ZERO), |commit_ts, write| {
+                if write.is_change() {
+                    found = Some((commit_ts, write));
+                    return Break(());
+                }
+                locks += 1;
+                from = write
+                    .last_change_ts
+                    .filter(|last| locks > LOCK_RUN_MAX && *last < commit_ts);
+                if from.is_some() {
+                    Break(())
+                } else {
+                    Continue(())
+                }
+            })?;
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn history(&self, key: &[u8]) -> Result<History> {
+        let mut history = History::default();
+        self.versions(key, (Timestamp::MAX, Timestamp::ZERO), |ts, write| {
+            history.newest_ts = history.newest_ts.max(ts);
+            if write.kind == WriteKind::Rollback {
+                return Continue(());
+            }
+            history.last_commit = Some((ts, write));
+            Break(())
+        })?;
+        Ok(history)
+    }
+
+    /// As [`Reader::last_change`] at the latest timestamp, which the history usually has already.
+    pub(crate) fn latest_change(
+        &self,
+        key: &[u8],
+        history: &History,
+    ) -> Result<Option<(Timestamp, Write)>> {
+        match &history.last_commit {
+            Some((ts, write)) if !write.is_change() => {
+                self.last_change(key, write.last_change_ts.unwrap_or(*ts))
+            }
+            last => Ok(last.clone()),
+        }
+    }
+
+    pub(crate) fn is_rolled_back(&self, key: &[u8], ts: Timestamp) -> Result<bool> {
+        Ok(self
+            .write_at(key, ts)?
+            .is_some_and(|write| write.marks_rollback()))
+    }
+
+    pub(crate) fn txn_status(&self, key: &[u8], start_ts: Timestamp) -> Result<TxnStatus> {
+        if self.is_rolled_back(key, start_ts)? {
+            return Ok(TxnStatus::RolledBack);
+        }
+        let mut status = TxnStatus::NotFound;
+        self.versions(key, (Timestamp::MAX, start_ts), |commit_ts, write| {
+            if write.start_ts != start_ts {
+                return Continue(());
+            }
+            status = TxnStatus::Committed(commit_ts);
+            Break(())
+        })?;
+        Ok(status)
+    }
+
+    /// The value that a put or deletion leaves.
+    pub(crate) fn value_of(&self, key: &[u8], write: Write) -> Result<Option<Bytes>> {
+        match write.has_long_value() {
+            true => self.long_value(key, write.start_ts).map(Some),
+            false => Ok(write.short_value),
+        }
+    }
+
+    pub(crate) fn long_value(&self, key: &[u8], start_ts: Timestamp) -> Result<Bytes> {
+        let stored = self.view.get(
+            family_cf(self.api.values()),
+            &mvcc_key(key, Some(start_ts.0)),
+        )?;
+        stored.ok_or_else(|| {
+            Error::abort(format!(
+                "the value that transaction {start_ts} wrote to key {} is missing",
+                shown(key)
+            ))
+        })
+    }
+
+    /// Whether a span holds any record.
+    pub(crate) fn holds_records(&self, span: &Span) -> Result<bool> {
+        let mut found = false;
+        for family in self.api.families() {
+            if !found {
+                self.scan(family, span, Direction::Forward, |_, _| {
+                    found = true;
+                    Ok(Break(()))
+                })?;
+            }
+        }
+        Ok(found)
+    }
+
+    fn scan(
+        &self,
+        family: ChangedFamily,
+        span: &Span,
+        direction: Direction,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        if span.start >= span.end {
+            return Ok(());
+        }
+        let mut outcome = Ok(());
+        self.view.scan(
+            family_cf(family),
+            &span.start,
+            Some(&span.end),
+            direction,
+            &mut |key, stored| {
+                let flow = match self.steps_left.get().checked_sub(1) {
+                    None => Err(Error::NotCached),
+                    Some(left) => {
+                        self.steps_left.set(left);
+                        visit(key, stored)
+                    }
+                };
+                flow.unwrap_or_else(|error| {
+                    outcome = Err(error);
+                    Break(())
+                })
+            },
+        )?;
+        outcome
+    }
+
+    /// The client's key for an engine key without a timestamp.
+    pub(crate) fn user_key(&self, engine_key: &[u8]) -> Result<Bytes> {
+        user_key(engine_key)
+    }
+}
+
+fn user_key(engine_key: &[u8]) -> Result<Bytes> {
+    let encoded = keys::parse_data_key(engine_key).unwrap_or_default();
+    match memcomparable::decode(encoded) {
+        Ok((key, length)) if length == encoded.len() => Ok(key.into()),
+        _ => Err(Error::corrupt("engine key", engine_key)),
+    }
+}

@@ -1,0 +1,132 @@
+//! Write records: commits and rollbacks.
+//!
+//! Scans decode one per version, so the format is fixed instead of protobuf:
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 1 | the kind: `P`, `D`, `L` or `R` |
+//! | 1 | flags: 1 an overlapped rollback, 2 a short value follows, 4 the last change follows |
+//! | 8 | the start timestamp, big-endian |
+//! | rest | the short value of a put, or the last change of a lock in 8 bytes |
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::Op;
+
+use super::Lock;
+use crate::timestamp::Timestamp;
+
+const OVERLAPPED_ROLLBACK: u8 = 1;
+const SHORT_VALUE: u8 = 2;
+const LAST_CHANGE: u8 = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum WriteKind {
+    Put = b'P',
+    Delete = b'D',
+    /// The transaction locked the key and left it unchanged.
+    Lock = b'L',
+    /// Stored at the transaction's start timestamp, so that a late prewrite fails.
+    Rollback = b'R',
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Write {
+    pub kind: WriteKind,
+    pub start_ts: Timestamp,
+    /// `None` in a put: the value is long.
+    pub short_value: Option<Bytes>,
+    /// The transaction that *started* at this commit timestamp is rolled back. Async commit and 1PC compute commit
+    /// timestamps, so the two records can have the same key.
+    pub has_overlapped_rollback: bool,
+    /// In a lock: the commit timestamp of the last put or deletion, or zero. Reads jump there instead of stepping
+    /// over a long run of locks.
+    pub last_change_ts: Option<Timestamp>,
+}
+
+impl Write {
+    pub(crate) fn rollback(start_ts: Timestamp) -> Write {
+        Write {
+            kind: WriteKind::Rollback,
+            start_ts,
+            short_value: None,
+            has_overlapped_rollback: false,
+            last_change_ts: None,
+        }
+    }
+
+    /// The record that commits a lock.
+    pub(crate) fn commit(lock: Lock, has_overlapped_rollback: bool) -> Write {
+        let kind = match lock.kind {
+            Op::Put => WriteKind::Put,
+            Op::Del => WriteKind::Delete,
+            _ => WriteKind::Lock,
+        };
+        Write {
+            kind,
+            start_ts: lock.start_ts,
+            short_value: lock.short_value.filter(|_| kind == WriteKind::Put),
+            has_overlapped_rollback,
+            last_change_ts: lock.last_change_ts.filter(|_| kind == WriteKind::Lock),
+        }
+    }
+
+    /// `None`: the record is corrupt.
+    pub(crate) fn decode(stored: &[u8]) -> Option<Write> {
+        let (&[kind, flags], rest) = stored.split_first_chunk()?;
+        let (start_ts, rest) = rest.split_first_chunk()?;
+        let kinds = [
+            WriteKind::Put,
+            WriteKind::Delete,
+            WriteKind::Lock,
+            WriteKind::Rollback,
+        ];
+        let kind = kinds.into_iter().find(|known| *known as u8 == kind)?;
+        let (short_value, last_change_ts) = match (kind, flags & !OVERLAPPED_ROLLBACK) {
+            (_, 0) if rest.is_empty() => (None, None),
+            (WriteKind::Put, SHORT_VALUE) => (Some(Bytes::copy_from_slice(rest)), None),
+            (WriteKind::Lock, LAST_CHANGE) => (
+                None,
+                Some(Timestamp(u64::from_be_bytes(rest.try_into().ok()?))),
+            ),
+            _ => return None,
+        };
+        Some(Write {
+            kind,
+            start_ts: Timestamp(u64::from_be_bytes(*start_ts)),
+            short_value,
+            has_overlapped_rollback: flags & OVERLAPPED_ROLLBACK != 0,
+            last_change_ts,
+        })
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let last_change = self.last_change_ts.map(|ts| ts.0.to_be_bytes());
+        let (flag, rest): (u8, &[u8]) = match (&self.short_value, &last_change) {
+            (Some(value), _) => (SHORT_VALUE, value),
+            (None, Some(last_change)) => (LAST_CHANGE, last_change),
+            (None, None) => (0, &[]),
+        };
+        let flags = flag | (u8::from(self.has_overlapped_rollback) * OVERLAPPED_ROLLBACK);
+        [
+            &[self.kind as u8, flags][..],
+            &self.start_ts.0.to_be_bytes(),
+            rest,
+        ]
+        .concat()
+    }
+
+    /// True for a put or a deletion.
+    pub(crate) fn is_change(&self) -> bool {
+        matches!(self.kind, WriteKind::Put | WriteKind::Delete)
+    }
+
+    /// True if the transaction that started at this record's timestamp is rolled back.
+    pub(crate) fn marks_rollback(&self) -> bool {
+        self.kind == WriteKind::Rollback || self.has_overlapped_rollback
+    }
+
+    pub(crate) fn has_long_value(&self) -> bool {
+        self.kind == WriteKind::Put && self.short_value.is_none()
+    }
+}

@@ -1,0 +1,265 @@
+//! Decides whether a request is served: the cluster's level, the use of API v1, and the form of keys.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::{ApiVersion, Context, IsolationLevel};
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::Version1Use;
+use strata_raftstore::{InvalidRequest, RequestHeader, TRANSACTION_LEVEL};
+use strata_storage::{keys, memcomparable};
+
+use super::TxnService;
+use crate::error::{Error, Refusal, Result, shown};
+use crate::mvcc::{Api, ReadAt};
+use crate::timestamp::Timestamp;
+
+/// With more raw API v1 data than this, only an operator can make API v1 transactional: from then on, raw keys with
+/// the same first eight bytes cannot be split apart.
+pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
+/// Pause between two checks whether region 1 has decided.
+const DECISION_POLL: Duration = Duration::from_millis(10);
+/// Longest wait for a decision. The client then retries.
+const DECISION_WAIT: Duration = Duration::from_millis(1500);
+/// Bytes of a change in an entry, beside the client's key and value.
+const CHANGE_OVERHEAD_BYTES: usize = 24;
+
+/// Where and until when a request runs.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub header: RequestHeader,
+    pub api: Api,
+    /// Without a timestamp.
+    pub read: ReadAt,
+}
+
+impl Target {
+    /// For this store's own work: the region with whatever range it has.
+    pub(crate) fn local(region_id: u64, api: Api, deadline: Duration) -> Self {
+        Target {
+            header: RequestHeader {
+                region_id,
+                deadline,
+                ..RequestHeader::default()
+            },
+            api,
+            read: ReadAt::default(),
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Duration {
+        self.header.deadline
+    }
+}
+
+impl TxnService {
+    pub(super) async fn admit(&self, mut context: Context, deadline: Duration) -> Result<Target> {
+        let api = match ApiVersion::try_from(context.api_version) {
+            Ok(ApiVersion::V1 | ApiVersion::V1ttl) => Api::V1,
+            Ok(ApiVersion::V2) => Api::V2,
+            _ => {
+                return Err(Error::abort(format!(
+                    "API version {} is not supported; use V1 or V2",
+                    context.api_version
+                )));
+            }
+        };
+        let ignores_locks = match IsolationLevel::try_from(context.isolation_level) {
+            Ok(IsolationLevel::Si) => false,
+            Ok(IsolationLevel::Rc) => true,
+            _ => {
+                return Err(Error::abort(
+                    "only the isolation levels SI and RC are supported",
+                ));
+            }
+        };
+        if context.stale_read {
+            return Err(Error::Refused(Refusal::StaleRead));
+        }
+        if self.host.cluster_level() < TRANSACTION_LEVEL {
+            Box::pin(self.await_level(deadline)).await?;
+        }
+        if api == Api::V1 && self.host.v1_use() == Version1Use::Raw {
+            return Err(v1_is_raw());
+        }
+        context.resolved_locks.sort_unstable();
+        context.committed_locks.sort_unstable();
+        Ok(Target {
+            // Without `replica_read`, so that a follower responds with NotLeader.
+            header: RequestHeader {
+                region_id: context.region_id,
+                peer: context.peer,
+                epoch: context.region_epoch,
+                term: context.term,
+                replica_read: false,
+                deadline,
+            },
+            api,
+            read: ReadAt {
+                ts: Timestamp::ZERO,
+                ignores_locks,
+                resolved: context.resolved_locks,
+                committed: context.committed_locks,
+            },
+        })
+    }
+
+    /// A new or just upgraded cluster reaches the level within moments, so only an outdated store is final.
+    async fn await_level(&self, deadline: Duration) -> Result<()> {
+        let until = deadline.min(self.host.now() + DECISION_WAIT);
+        if let Some(store_id) = self.host.outdated_store(until).await {
+            return Err(Error::abort(format!(
+                "transactions are not available: store {store_id} runs an earlier version; upgrade it, or remove it if it is lost"
+            )));
+        }
+        match self
+            .poll(until, || self.host.cluster_level() >= TRANSACTION_LEVEL)
+            .await
+        {
+            true => Ok(()),
+            false => Err(Error::unavailable(
+                InvalidRequest::TransactionsNotYet.to_string(),
+            )),
+        }
+    }
+
+    /// Before the first API v1 record is written, region 1 must rule out region boundaries that are not encoded keys.
+    pub(super) async fn await_transactional_keys(&self, target: &Target) -> Result<()> {
+        let is_decided = || self.host.v1_use() != Version1Use::Undecided;
+        if target.api == Api::V2 {
+            return Ok(());
+        }
+        if !is_decided() {
+            let raw_bytes = self.host.raw_v1_bytes();
+            if raw_bytes > RAW_V1_BYTES_MAX {
+                return Err(Error::abort(format!(
+                    "this cluster holds about {} MiB of raw API v1 data. API v1 transactions would prevent splits between raw keys that share their first eight bytes. Use API v2, or accept that with `strata cluster set api-v1 transactional`",
+                    raw_bytes >> 20
+                )));
+            }
+            self.host.request_transactional_v1();
+            self.poll(
+                target.deadline().min(self.host.now() + DECISION_WAIT),
+                is_decided,
+            )
+            .await;
+        }
+        match self.host.v1_use() {
+            Version1Use::Transactional => Ok(()),
+            Version1Use::Raw => Err(v1_is_raw()),
+            Version1Use::Undecided => Err(Error::unavailable(
+                "region 1 has not decided yet that API v1 keys are transactional",
+            )),
+        }
+    }
+
+    async fn poll(&self, until: Duration, condition: impl Fn() -> bool) -> bool {
+        while !condition() && self.host.now() < until {
+            self.host
+                .sleep_until(until.min(self.host.now() + DECISION_POLL))
+                .await;
+        }
+        condition()
+    }
+
+    pub(super) fn check_key(&self, api: Api, key: &[u8]) -> Result<()> {
+        let (bytes, limit_bytes) = (key.len(), self.options.max_key_bytes);
+        if bytes > limit_bytes {
+            return Err(Error::abort(
+                InvalidRequest::KeyTooLarge { bytes, limit_bytes }.to_string(),
+            ));
+        }
+        // Only in these keyspaces are region boundaries always encoded keys (`keys::may_be_boundary`).
+        if api == Api::V2 && !matches!(key, [b'x', 0, _, _, ..]) {
+            return Err(Error::abort(format!(
+                "{} is not an API v2 transactional key: it must start with `x` and a keyspace ID below 65536",
+                shown(key)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks the keys that a command writes, and returns them sorted and distinct. Each becomes a change with at least
+    /// `record_bytes` more, which bounds the memory of a request that could never be replicated.
+    pub(super) fn written_keys(
+        &self,
+        target: &Target,
+        mut keys: Vec<Bytes>,
+        record_bytes: usize,
+    ) -> Result<Vec<Bytes>> {
+        keys.iter()
+            .try_for_each(|key| self.check_key(target.api, key))?;
+        keys.sort_unstable();
+        keys.dedup();
+        let bytes: usize = keys
+            .iter()
+            .map(|key| key.len() + record_bytes + CHANGE_OVERHEAD_BYTES)
+            .sum();
+        if bytes > self.options.max_entry_bytes {
+            return Err(strata_raftstore::Error::RaftEntryTooLarge {
+                region_id: target.header.region_id,
+                entry_bytes: bytes as u64,
+                limit_bytes: self.options.max_entry_bytes as u64,
+            }
+            .into());
+        }
+        Ok(keys)
+    }
+
+    /// As [`TxnService::written_keys`], for a request that creates locks.
+    pub(super) fn locked_keys<'a>(
+        &self,
+        target: &Target,
+        keys: impl ExactSizeIterator<Item = &'a Bytes>,
+        primary: &[u8],
+    ) -> Result<Vec<Bytes>> {
+        if primary.is_empty() {
+            return Err(Error::abort("primary_lock is empty"));
+        }
+        self.check_key(target.api, primary)?;
+        let count = keys.len();
+        let keys = self.written_keys(target, keys.cloned().collect(), primary.len())?;
+        match keys.len() == count {
+            true => Ok(keys),
+            false => Err(Error::abort("the request has several mutations of one key")),
+        }
+    }
+}
+
+fn v1_is_raw() -> Error {
+    Error::abort(
+        "API v1 keys are raw in this cluster, so API v1 transactions are not available: use API v2 (keyspace DEFAULT) or another cluster",
+    )
+}
+
+pub(super) fn check_in_region(region: &Region, keys: &[Bytes]) -> Result<()> {
+    let is_outside = |key: &&Bytes| {
+        !keys::range_contains(
+            &region.start_key,
+            &region.end_key,
+            &memcomparable::encode(key),
+        )
+    };
+    keys.iter()
+        .find(is_outside)
+        .map_or(Ok(()), |key| Err(not_in_region(region, key)))
+}
+
+pub(super) fn not_in_region(region: &Region, key: &Bytes) -> Error {
+    strata_raftstore::Error::KeyNotInRegion {
+        key: key.clone(),
+        region_id: region.id,
+        start_key: region.start_key.clone(),
+        end_key: region.end_key.clone(),
+    }
+    .into()
+}
+
+pub(super) fn check_commit_order(start_ts: Timestamp, commit_ts: Timestamp) -> Result<()> {
+    match commit_ts > start_ts {
+        true => Ok(()),
+        false => Err(Error::abort(format!(
+            "commit timestamp {commit_ts} is not after start timestamp {start_ts}"
+        ))),
+    }
+}

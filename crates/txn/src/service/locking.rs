@@ -1,0 +1,196 @@
+//! Pessimistic locks: acquiring them, waiting for them, and detecting deadlocks.
+//!
+//! A waiter that is woken tries again here, instead of returning an error: the Rust client would not retry it.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use strata_proto::deadlock::WaitForEntry;
+use strata_proto::kvrpcpb::{
+    Deadlock, KeyError, LockInfo, PessimisticLockRequest, PessimisticLockResponse,
+};
+use strata_proto::stratapb::coordinate_request::Body;
+
+use super::steps::class_of;
+use super::{Target, TxnService};
+use crate::command::pessimistic_lock::pessimistic_lock;
+use crate::concurrency::Turn;
+use crate::coordinator::LOCK_WAIT_MAX;
+use crate::error::{Error, Result, locked};
+use crate::host::within;
+use crate::timestamp::Timestamp;
+
+/// Most waits end sooner than this, and are never reported to region 1.
+const DETECTION_DELAY: Duration = Duration::from_millis(20);
+/// Time for region 1 to forget a wait. It also expires there.
+const END_WAIT_TIME: Duration = Duration::from_millis(100);
+
+impl TxnService {
+    pub(super) async fn pessimistic_lock(
+        &self,
+        target: &Target,
+        request: PessimisticLockRequest,
+    ) -> Result<PessimisticLockResponse> {
+        if request.wake_up_mode != 0 {
+            return Err(Error::abort("only the normal wake_up_mode is supported"));
+        }
+        if request.lock_only_if_exists && !request.return_values {
+            return Err(Error::abort("lock_only_if_exists requires return_values"));
+        }
+        if request.for_update_ts < request.start_version {
+            return Err(Error::abort(format!(
+                "for_update_ts {} is before start timestamp {}",
+                request.for_update_ts, request.start_version
+            )));
+        }
+        let keys = self.locked_keys(
+            target,
+            request.mutations.iter().map(|mutation| &mutation.key),
+            &request.primary_lock,
+        )?;
+        self.check_not_future(
+            Timestamp(request.for_update_ts.max(request.min_commit_ts)),
+            target.deadline(),
+        )
+        .await?;
+        // It may return values and existence as of this timestamp.
+        self.in_flight.raise(Timestamp(request.for_update_ts));
+        let mut reported = None;
+        let result = self
+            .acquire(target, Arc::new(request), &keys, &mut reported)
+            .await;
+        self.end_wait(target, reported).await;
+        result
+    }
+
+    /// `reported`: the wait that region 1 may know of.
+    async fn acquire(
+        &self,
+        target: &Target,
+        request: Arc<PessimisticLockRequest>,
+        keys: &[Bytes],
+        reported: &mut Option<WaitForEntry>,
+    ) -> Result<PessimisticLockResponse> {
+        let patience = match u64::try_from(request.wait_timeout) {
+            Ok(0) => LOCK_WAIT_MAX,
+            Ok(ms) => LOCK_WAIT_MAX.min(Duration::from_millis(ms)),
+            Err(_) => Duration::ZERO,
+        };
+        let until = target.deadline().min(self.host.now() + patience);
+        let mut turn: Option<Turn> = None;
+        loop {
+            let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
+            // The next waiter may queue for the latch now: it is behind this one.
+            drop(turn.take());
+            let (safe, bytes_max, attempt) = (
+                latched.snapshot.safe,
+                self.options.max_response_bytes,
+                request.clone(),
+            );
+            let computed = self.compute(
+                &latched.snapshot,
+                class_of(keys.len()),
+                target.deadline(),
+                move |reader| pessimistic_lock(reader, &attempt, safe, bytes_max),
+            );
+            let lock = match computed.await {
+                Ok((batch, response)) => {
+                    self.host
+                        .sample_keys(&latched.snapshot.store.region, keys, true);
+                    return self
+                        .replicate_latched(target, latched, batch, None)
+                        .await
+                        .map(|()| response);
+                }
+                Err(Error::Keys(mut errors)) if errors[0].locked.is_some() => {
+                    errors.swap_remove(0).locked.unwrap_or_default()
+                }
+                Err(other) => return Err(other),
+            };
+            let (since, entry) = (self.host.now(), wait_entry(request.start_version, &lock));
+            let wait =
+                (since < until).then(|| self.waiters.enqueue(target.api, entry.clone(), since));
+            let Some(mut wait) = wait.flatten() else {
+                return Err(locked(lock).into());
+            };
+            drop(latched);
+            self.metrics.lock_waits.increment();
+            let mut woken = within(
+                &*self.host,
+                until.min(since + DETECTION_DELAY),
+                &mut wait.woken,
+            )
+            .await;
+            if woken.is_none() && !request.is_first_lock && self.host.now() < until {
+                self.end_wait(
+                    target,
+                    reported.take_if(|earlier| earlier.key_hash != entry.key_hash),
+                )
+                .await;
+                *reported = Some(entry.clone());
+                self.detect_deadlock(entry, until).await?;
+            }
+            if woken.is_none() {
+                woken = within(&*self.host, until, &mut wait.woken).await;
+            }
+            self.metrics
+                .lock_wait_micros
+                .add(self.host.now().saturating_sub(since).as_micros() as u64);
+            let Some(woken) = woken else {
+                self.metrics.lock_wait_timeouts.increment();
+                return Err(locked(lock).into());
+            };
+            turn = woken.ok();
+        }
+    }
+
+    /// If region 1 cannot be reached, the wait just times out.
+    async fn detect_deadlock(&self, entry: WaitForEntry, until: Duration) -> Result<()> {
+        let response = self
+            .host
+            .coordinate(Body::BeginWait(entry.clone()), until)
+            .await;
+        let mut wait_chain = response.unwrap_or_default().cycle;
+        let Some(last) = wait_chain.last().cloned() else {
+            return Ok(());
+        };
+        self.metrics.deadlocks.increment();
+        wait_chain.push(entry.clone());
+        let deadlock = Deadlock {
+            lock_ts: entry.wait_for_txn,
+            lock_key: entry.key,
+            deadlock_key_hash: last.key_hash,
+            deadlock_key: last.key,
+            wait_chain,
+        };
+        Err(KeyError {
+            deadlock: Some(deadlock),
+            ..KeyError::default()
+        }
+        .into())
+    }
+
+    /// Before the response, or the client's next request could be taken for part of a cycle.
+    async fn end_wait(&self, target: &Target, reported: Option<WaitForEntry>) {
+        if let Some(entry) = reported {
+            let deadline = target.deadline().min(self.host.now() + END_WAIT_TIME);
+            drop(self.host.coordinate(Body::EndWait(entry), deadline).await);
+        }
+    }
+}
+
+fn wait_entry(txn: u64, lock: &LockInfo) -> WaitForEntry {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&lock.key);
+    // A copy: the key shares its memory with the whole request.
+    WaitForEntry {
+        txn,
+        wait_for_txn: lock.lock_version,
+        key_hash: hasher.finish(),
+        key: Bytes::copy_from_slice(&lock.key),
+        wait_time: 0,
+    }
+}

@@ -1,0 +1,169 @@
+//! Runs commands on a store.
+//!
+//! Read    Check the timestamp, raise `max_ts`, wait for in-flight locks, take a snapshot, check the safe point, read
+//!         (`reads`).
+//! Write   Acquire latches, take a snapshot, compute changes, replicate them; release the latches when the outcome is
+//!         known (`writes`, `locking`, `ranges`). The steps are in `steps`.
+//!
+//! A caller may drop a future at any point: what must outlive it belongs to the store's reply callback.
+//!
+//! Elsewhere: which requests are served (`admit`), what the store learns from region 1 (`sync`), the responses that
+//! carry errors (`wire`), calls to other stores (`remote`).
+
+mod admit;
+mod locking;
+mod ranges;
+mod reads;
+mod remote;
+mod steps;
+mod sync;
+mod wire;
+mod writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use strata_proto::deadlock::WaitForEntry;
+
+pub use admit::RAW_V1_BYTES_MAX;
+pub(crate) use admit::Target;
+pub use wire::{Refused, call_name, context_of};
+
+use crate::concurrency::{InFlight, Latches, Waiters};
+use crate::error::{Error, Result};
+use crate::gc::{GcOptions, LiveTransactions};
+use crate::host::{Host, Request, Response};
+use crate::metrics::TxnMetrics;
+use crate::timestamp::SafePoints;
+use sync::Synced;
+
+/// A store's settings for transactions.
+#[derive(Clone, Debug)]
+pub struct TxnOptions {
+    /// Longest key, in bytes.
+    pub max_key_bytes: usize,
+    /// Largest Raft entry, in bytes.
+    pub max_entry_bytes: usize,
+    /// Largest response, in bytes.
+    pub max_response_bytes: usize,
+    /// Garbage collection.
+    pub gc: GcOptions,
+}
+
+/// The transactional calls of one store, for one run of its process.
+pub struct TxnService {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) options: TxnOptions,
+    pub(crate) metrics: TxnMetrics,
+    pub(crate) synced: Arc<Synced>,
+    pub(crate) live: LiveTransactions,
+    latches: Latches,
+    in_flight: InFlight,
+    waiters: Waiters,
+}
+
+impl TxnService {
+    /// The driver also runs [`TxnService::collect_garbage`].
+    #[must_use]
+    pub fn new(host: Arc<dyn Host>, options: TxnOptions) -> Self {
+        TxnService {
+            host,
+            options,
+            metrics: TxnMetrics::default(),
+            synced: Arc::default(),
+            live: LiveTransactions::default(),
+            latches: Latches::default(),
+            in_flight: InFlight::default(),
+            waiters: Waiters::default(),
+        }
+    }
+
+    /// Executes a command for which [`call_name`] has a name. Locks, conflicts and other outcomes of the protocol are
+    /// part of the response.
+    ///
+    /// # Panics
+    /// If the command is not transactional.
+    pub fn execute(
+        &self,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Response, Refused>> {
+        let respond = wire::error_responder(&request);
+        let running = self.dispatch(request, deadline);
+        Box::pin(async move {
+            match running.await {
+                Ok(response) => Ok(response),
+                Err(Error::Keys(errors)) => {
+                    if errors.iter().any(|error| error.conflict.is_some()) {
+                        self.metrics.write_conflicts.increment();
+                    } else if errors.iter().any(|error| error.locked.is_some()) {
+                        self.metrics.locks_met.increment();
+                    }
+                    Ok(respond(None, errors))
+                }
+                Err(other) => Err(Refused {
+                    refusal: other.into_refusal(),
+                    respond,
+                }),
+            }
+        })
+    }
+
+    /// Each command has its own allocation: one future for all would be as large as the largest.
+    fn dispatch(&self, request: Request, deadline: Duration) -> BoxFuture<'_, Result<Response>> {
+        macro_rules! dispatch {
+            ($($command:ident => $method:ident,)*) => {
+                match request {
+                    $(Request::$command(mut request) => Box::pin(async move {
+                        let context = request.context.take().unwrap_or_default();
+                        let target = self.admit(context, deadline).await?;
+                        self.$method(&target, request).await.map(Response::$command)
+                    }),)*
+                    other => panic!("{other:?} is not a transactional command"),
+                }
+            };
+        }
+        dispatch! {
+            Get => get,
+            BatchGet => batch_get,
+            Scan => scan,
+            ScanLock => scan_lock,
+            Prewrite => prewrite,
+            Commit => commit,
+            BatchRollback => batch_rollback,
+            Cleanup => cleanup,
+            CheckTxnStatus => check_txn_status,
+            CheckSecondaryLocks => check_secondary_locks,
+            TxnHeartBeat => heartbeat,
+            PessimisticLock => pessimistic_lock,
+            PessimisticRollback => pessimistic_rollback,
+            ResolveLock => resolve_lock,
+            DeleteRange => delete_range,
+        }
+    }
+
+    /// Counters.
+    #[must_use]
+    pub fn metrics(&self) -> &TxnMetrics {
+        &self.metrics
+    }
+
+    /// The safe points as this store last learned them.
+    #[must_use]
+    pub fn safe_points(&self) -> SafePoints {
+        self.synced.safe_points()
+    }
+
+    /// The requests that wait for a lock on this store.
+    #[must_use]
+    pub fn lock_waiters(&self) -> Vec<WaitForEntry> {
+        self.waiters.list(self.host.now())
+    }
+
+    /// Their number.
+    #[must_use]
+    pub fn lock_waiter_count(&self) -> usize {
+        self.waiters.len()
+    }
+}

@@ -1,0 +1,209 @@
+//! Commands on many keys that the request does not list: resolving locks and deleting ranges.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use strata_proto::kvrpcpb::*;
+use strata_raftstore::ReadClass;
+use strata_storage::memcomparable;
+
+use super::admit::{check_commit_order, check_in_region};
+use super::{Target, TxnService};
+use crate::command::resolve_lock::{self, Resolution, Resolutions, STEP_KEY_BYTES, STEP_LOCKS};
+use crate::concurrency::Scope;
+use crate::error::{Error, Refusal, Result};
+use crate::host::{Request, Response};
+use crate::timestamp::Timestamp;
+
+impl TxnService {
+    pub(super) async fn resolve_lock(
+        &self,
+        target: &Target,
+        request: ResolveLockRequest,
+    ) -> Result<ResolveLockResponse> {
+        let single = TxnInfo {
+            txn: request.start_version,
+            status: request.commit_version,
+        };
+        let infos = if request.start_version == 0 {
+            request.txn_infos
+        } else {
+            vec![single]
+        };
+        let mut resolutions = Resolutions::new();
+        for TxnInfo { txn, status } in &infos {
+            let (start_ts, commit_ts) = (Timestamp(*txn), Timestamp(*status));
+            let resolution = match commit_ts {
+                Timestamp::ZERO => Resolution::Rollback,
+                _ => check_commit_order(start_ts, commit_ts)
+                    .map(|()| Resolution::Commit(commit_ts))?,
+            };
+            resolutions.insert(start_ts, resolution);
+        }
+        let highest = infos.iter().map(|info| info.status).max().unwrap_or(0);
+        self.check_not_future(Timestamp(highest), target.deadline())
+            .await?;
+        self.resolve(target, request.keys, resolutions).await?;
+        Ok(ResolveLockResponse::default())
+    }
+
+    pub(super) async fn pessimistic_rollback(
+        &self,
+        target: &Target,
+        request: PessimisticRollbackRequest,
+    ) -> Result<PessimisticRollbackResponse> {
+        let release = (
+            Timestamp(request.start_version),
+            Resolution::Release(Timestamp(request.for_update_ts)),
+        );
+        self.resolve(target, request.keys, Resolutions::from([release]))
+            .await?;
+        Ok(PessimisticRollbackResponse::default())
+    }
+
+    /// Resolves the locks of these keys, or without keys of the whole region. It may fail after some steps.
+    pub(crate) async fn resolve(
+        &self,
+        target: &Target,
+        mut keys: Vec<Bytes>,
+        resolutions: Resolutions,
+    ) -> Result<()> {
+        let resolutions = Arc::new(resolutions);
+        if !keys.is_empty() {
+            keys.iter()
+                .try_for_each(|key| self.check_key(target.api, key))?;
+            keys.sort_unstable();
+            keys.dedup();
+            return self.resolve_keys(target, &keys, &resolutions).await;
+        }
+        let mut next = Some(Bytes::new());
+        while let Some(start) = next {
+            let (snapshot, wanted) = (self.snapshot(target).await?, resolutions.clone());
+            let found = self.compute(
+                &snapshot,
+                ReadClass::Scan,
+                target.deadline(),
+                move |reader| {
+                    // Another transaction's corrupt lock must not keep these from being resolved.
+                    resolve_lock::find(reader, &start, |lock| {
+                        Ok(lock.ok().filter(|lock| wanted.contains_key(&lock.start_ts)))
+                    })
+                },
+            );
+            let found = found.await?;
+            drop(snapshot);
+            let keys: Vec<Bytes> = found.locks.into_iter().map(|(key, _)| key).collect();
+            self.resolve_keys(target, &keys, &resolutions).await?;
+            next = found.next;
+        }
+        Ok(())
+    }
+
+    /// The keys are sorted and distinct.
+    pub(crate) async fn resolve_keys(
+        &self,
+        target: &Target,
+        mut keys: &[Bytes],
+        resolutions: &Arc<Resolutions>,
+    ) -> Result<()> {
+        let last = keys.last().cloned();
+        while !keys.is_empty() {
+            let mut bytes = 0;
+            let fits = |key: &&Bytes| {
+                bytes += key.len();
+                bytes - key.len() < STEP_KEY_BYTES
+            };
+            let (step, rest) = keys.split_at(keys.iter().take(STEP_LOCKS).take_while(fits).count());
+            let (resolutions, last) = (resolutions.clone(), last.clone());
+            self.write_keys(target, step.to_vec(), move |reader, keys, safe| {
+                check_in_region(reader.region, last.as_slice())?;
+                Ok((resolve_lock::resolve(reader, keys, &resolutions, safe)?, ()))
+            })
+            .await?;
+            keys = rest;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete_range(
+        &self,
+        target: &Target,
+        request: DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse> {
+        check_range(&request.start_key, &request.end_key)?;
+        // A prewrite that is computed before the deletion and applied after it would leave a lock without its value.
+        let latched = self.latch(target, Scope::Region, 0).await?;
+        let batch = self.compute(
+            &latched.snapshot,
+            ReadClass::Scan,
+            target.deadline(),
+            move |reader| {
+                let (mut batch, span) = (
+                    reader.batch(),
+                    reader.span(&request.start_key, &request.end_key),
+                );
+                if !request.notify_only && reader.holds_records(&span)? {
+                    batch.delete_span(&span);
+                }
+                Ok(batch)
+            },
+        );
+        let batch = batch.await?;
+        self.replicate_latched(target, latched, batch, None).await?;
+        Ok(DeleteRangeResponse::default())
+    }
+
+    /// UnsafeDestroyRange: deletes a range in each region in turn, through its leader and its log. Clients send it to
+    /// every store and retry no region error, so this store retries them until the deadline.
+    pub fn destroy_range(
+        &self,
+        request: UnsafeDestroyRangeRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<(), Refusal>> {
+        let UnsafeDestroyRangeRequest {
+            context,
+            start_key,
+            end_key,
+        } = request;
+        let destroy = async move {
+            let api = self.admit(context.unwrap_or_default(), deadline).await?.api;
+            check_range(&start_key, &end_key)?;
+            let (mut next, end) = (
+                Bytes::from(memcomparable::encode(&start_key)),
+                memcomparable::encode(&end_key),
+            );
+            while end_key.is_empty() || next < end {
+                let request = |_: &_, context| {
+                    let (start_key, end_key) = (start_key.clone(), end_key.clone());
+                    Request::DeleteRange(DeleteRangeRequest {
+                        context,
+                        start_key,
+                        end_key,
+                        notify_only: false,
+                    })
+                };
+                let sent = self.call_leader(api, next, deadline, request).await;
+                match sent.map_err(|error| {
+                    Error::abort(format!("the range is not completely deleted: {error}"))
+                })? {
+                    (_, Response::DeleteRange(response)) if !response.error.is_empty() => {
+                        return Err(Error::abort(response.error));
+                    }
+                    (region, _) if region.end_key.is_empty() => break,
+                    (region, _) => next = region.end_key,
+                }
+            }
+            Ok(())
+        };
+        Box::pin(async { destroy.await.map_err(Error::into_refusal) })
+    }
+}
+
+fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
+    match !end.is_empty() && start > end {
+        true => Err(Error::abort("the end key precedes the start key")),
+        false => Ok(()),
+    }
+}

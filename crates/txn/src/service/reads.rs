@@ -1,0 +1,262 @@
+//! Commands that write nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use strata_proto::kvrpcpb::*;
+use strata_proto::metapb::Region;
+use strata_raft::planted;
+use strata_raftstore::ReadClass;
+use strata_storage::{Direction, memcomparable};
+
+use super::admit::{check_in_region, not_in_region};
+use super::steps::{Snapshot, class_of};
+use super::{Target, TxnService};
+use crate::command::{get, inspect, scan, scan_lock};
+use crate::concurrency::KeySet;
+use crate::error::{Error, Refusal, Result, locked};
+use crate::host::within;
+use crate::mvcc::ReadAt;
+use crate::timestamp::Timestamp;
+
+impl TxnService {
+    /// A snapshot after which nothing can be committed in `keys` at or before `ts` without a lock in it.
+    async fn snapshot_at(
+        &self,
+        target: &Target,
+        keys: KeySet<'_>,
+        ts: Timestamp,
+    ) -> Result<Snapshot> {
+        self.check_read_ts(ts, target.deadline()).await?;
+        let blockers = self.in_flight.begin_read(target.api, &keys, ts);
+        let early = match planted!(SnapshotBeforeInFlightWait) {
+            true => Some(self.snapshot(target).await?),
+            false => None,
+        };
+        if !blockers.is_empty() {
+            self.metrics.in_flight_waits.increment();
+        }
+        for blocker in blockers {
+            if within(&*self.host, target.deadline(), blocker.ended)
+                .await
+                .is_none()
+            {
+                return Err(locked(blocker.lock).into());
+            }
+        }
+        match early {
+            Some(snapshot) => Ok(snapshot),
+            None => self.snapshot(target).await,
+        }
+    }
+
+    /// As [`TxnService::snapshot_at`], for a read of versions: they must not have been collected.
+    async fn begin_read(
+        &self,
+        target: &Target,
+        keys: KeySet<'_>,
+        ts: Timestamp,
+    ) -> Result<(Snapshot, ReadAt)> {
+        let snapshot = self.snapshot_at(target, keys, ts).await?;
+        if ts < snapshot.safe.gc && !planted!(ReadBelowSafePoint) {
+            return Err(Error::too_old(ts, snapshot.safe.gc));
+        }
+        Ok((
+            snapshot,
+            ReadAt {
+                ts,
+                ..target.read.clone()
+            },
+        ))
+    }
+
+    async fn read_keys(
+        &self,
+        target: &Target,
+        keys: Vec<Bytes>,
+        ts: Timestamp,
+        need_commit_ts: bool,
+    ) -> Result<Vec<KvPair>> {
+        keys.iter()
+            .try_for_each(|key| self.check_key(target.api, key))?;
+        let (snapshot, read) = self.begin_read(target, KeySet::Keys(&keys), ts).await?;
+        self.host.sample_keys(&snapshot.store.region, &keys, false);
+        let (class, bytes_max) = (class_of(keys.len()), self.options.max_response_bytes);
+        let pairs = self.compute(&snapshot, class, target.deadline(), move |reader| {
+            check_in_region(reader.region, &keys)?;
+            get::get(reader, &keys, &read, need_commit_ts, bytes_max)
+        });
+        Ok(self.count_locks(pairs.await?))
+    }
+
+    fn count_locks(&self, pairs: Vec<KvPair>) -> Vec<KvPair> {
+        if pairs.iter().any(|pair| pair.error.is_some()) {
+            self.metrics.locks_met.increment();
+        }
+        pairs
+    }
+
+    pub(super) async fn get(&self, target: &Target, request: GetRequest) -> Result<GetResponse> {
+        let mut pairs = self
+            .read_keys(
+                target,
+                vec![request.key],
+                Timestamp(request.version),
+                request.need_commit_ts,
+            )
+            .await?;
+        let not_found = pairs.is_empty();
+        let KvPair {
+            error,
+            value,
+            commit_ts,
+            ..
+        } = pairs.pop().unwrap_or_default();
+        Ok(GetResponse {
+            region_error: None,
+            error: error.map(|error| *error),
+            value,
+            not_found,
+            commit_ts,
+        })
+    }
+
+    pub(super) async fn batch_get(
+        &self,
+        target: &Target,
+        request: BatchGetRequest,
+    ) -> Result<BatchGetResponse> {
+        let pairs = self
+            .read_keys(
+                target,
+                request.keys,
+                Timestamp(request.version),
+                request.need_commit_ts,
+            )
+            .await?;
+        Ok(BatchGetResponse {
+            pairs,
+            ..BatchGetResponse::default()
+        })
+    }
+
+    pub(super) async fn scan(&self, target: &Target, request: ScanRequest) -> Result<ScanResponse> {
+        if request.sample_step > 1 {
+            return Err(Error::abort("sample_step is not supported"));
+        }
+        let first = request.start_key.clone();
+        let (direction, start, end) = match request.reverse {
+            false => (Direction::Forward, request.start_key, request.end_key),
+            true => (Direction::Backward, request.end_key, request.start_key),
+        };
+        let (snapshot, read) = self
+            .begin_read(
+                target,
+                KeySet::Range(&start, &end),
+                Timestamp(request.version),
+            )
+            .await?;
+        check_scan_start(&snapshot.store.region, &first, direction)?;
+        self.host
+            .sample_keys(&snapshot.store.region, &[first], false);
+        let range = scan::Scan {
+            start,
+            end,
+            direction,
+            limit: request.limit as usize,
+            key_only: request.key_only,
+        };
+        let bytes_max = self.options.max_response_bytes;
+        let pairs = self.compute(
+            &snapshot,
+            ReadClass::Scan,
+            target.deadline(),
+            move |reader| scan::scan(reader, &range, &read, bytes_max),
+        );
+        Ok(ScanResponse {
+            pairs: self.count_locks(pairs.await?),
+            ..ScanResponse::default()
+        })
+    }
+
+    pub(super) async fn scan_lock(
+        &self,
+        target: &Target,
+        request: ScanLockRequest,
+    ) -> Result<ScanLockResponse> {
+        let keys = KeySet::Range(&request.start_key, &request.end_key);
+        let snapshot = self
+            .snapshot_at(target, keys, Timestamp(request.max_version))
+            .await?;
+        let bytes_max = self.options.max_response_bytes;
+        let locks = self.compute(
+            &snapshot,
+            ReadClass::Scan,
+            target.deadline(),
+            move |reader| scan_lock::scan_lock(reader, &request, bytes_max),
+        );
+        Ok(ScanLockResponse {
+            locks: locks.await?,
+            ..ScanLockResponse::default()
+        })
+    }
+
+    /// MvccGetByKey: the records of a key.
+    pub fn mvcc_by_key(
+        &self,
+        request: MvccGetByKeyRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<MvccInfo, Refusal>> {
+        let read = async move {
+            let target = self
+                .admit(request.context.unwrap_or_default(), deadline)
+                .await?;
+            let (snapshot, keys) = (self.snapshot(&target).await?, Arc::new([request.key]));
+            check_in_region(&snapshot.store.region, &*keys)?;
+            self.compute(&snapshot, ReadClass::Batch, deadline, move |reader| {
+                inspect::by_key(reader, &keys[0])
+            })
+            .await
+        };
+        Box::pin(async { read.await.map_err(Error::into_refusal) })
+    }
+
+    /// MvccGetByStartTs: the region's first key that a transaction has locked or written, with its records.
+    pub fn mvcc_by_start_ts(
+        &self,
+        request: MvccGetByStartTsRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Option<(Bytes, MvccInfo)>, Refusal>> {
+        let read = async move {
+            let target = self
+                .admit(request.context.unwrap_or_default(), deadline)
+                .await?;
+            let (snapshot, start_ts) = (self.snapshot(&target).await?, Timestamp(request.start_ts));
+            self.compute(&snapshot, ReadClass::Scan, deadline, move |reader| {
+                let key = inspect::find_key(reader, start_ts)?;
+                key.map(|key| inspect::by_key(reader, &key).map(|info| (key, info)))
+                    .transpose()
+            })
+            .await
+        };
+        Box::pin(async { read.await.map_err(Error::into_refusal) })
+    }
+}
+
+/// A scan that starts before its region would silently skip the keys in between. Its other bound is clipped.
+fn check_scan_start(region: &Region, first: &Bytes, direction: Direction) -> Result<()> {
+    let encoded = memcomparable::encode(first);
+    let skips_keys = match direction {
+        Direction::Forward => encoded < region.start_key,
+        Direction::Backward => {
+            !region.end_key.is_empty() && (first.is_empty() || encoded > region.end_key)
+        }
+    };
+    if skips_keys {
+        Err(not_in_region(region, first))
+    } else {
+        Ok(())
+    }
+}

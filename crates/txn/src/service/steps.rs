@@ -1,0 +1,259 @@
+//! The steps that commands are made of: latches, a snapshot, the computation, and replication.
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use strata_raft::planted;
+use strata_raftstore::{
+    Answer, Changes, CommandOutcome, Error as StoreError, ReadClass, RegionSnapshot, Request,
+    RequestBody, RequestHeader,
+};
+use strata_storage::Cached;
+
+use super::admit::check_in_region;
+use super::{Target, TxnService};
+use crate::concurrency::{Entered, Latch, Scope};
+use crate::error::{Error, Result};
+use crate::host::within;
+use crate::mvcc::{Api, Batch, Reader};
+use crate::timestamp::SafePoints;
+
+/// Most keys of a command that is tried on the calling thread, which also runs Raft.
+const INLINE_KEYS_MAX: usize = 16;
+/// Most records that its scans visit there.
+const INLINE_STEPS_MAX: usize = 256;
+
+/// A region's state on its synchronized leader.
+#[derive(Clone)]
+pub(crate) struct Snapshot {
+    pub store: RegionSnapshot,
+    pub api: Api,
+    /// Read after the snapshot was taken, so that they cover all deletions in it.
+    pub safe: SafePoints,
+}
+
+/// A snapshot that was taken under latches.
+pub(crate) struct Latched {
+    pub snapshot: Snapshot,
+    latch: Latch,
+}
+
+pub(crate) fn class_of(keys: usize) -> ReadClass {
+    if keys <= INLINE_KEYS_MAX {
+        ReadClass::Point
+    } else {
+        ReadClass::Batch
+    }
+}
+
+fn stopping() -> Error {
+    StoreError::Stopping("the request was dropped".to_owned()).into()
+}
+
+impl TxnService {
+    pub(crate) async fn snapshot(&self, target: &Target) -> Result<Snapshot> {
+        let (reply, answer) = oneshot::channel();
+        let request = Request {
+            header: target.header.clone(),
+            body: RequestBody::Snapshot,
+        };
+        self.host
+            .execute(request, Box::new(move |result| drop(reply.send(result))));
+        let store = match answer.await.map_err(|_| stopping())?? {
+            Answer::Snapshot(snapshot) if snapshot.term != 0 => snapshot,
+            _ => {
+                return Err(StoreError::NotLeader {
+                    region_id: target.header.region_id,
+                    leader: None,
+                }
+                .into());
+            }
+        };
+        let safe = self.sync_leader(&store, target.deadline()).await?;
+        Ok(Snapshot {
+            store,
+            api: target.api,
+            safe,
+        })
+    }
+
+    /// Acquires latches, and then takes a snapshot. `bytes`: the size of the request.
+    pub(crate) async fn latch(
+        &self,
+        target: &Target,
+        scope: Scope,
+        bytes: usize,
+    ) -> Result<Latched> {
+        let early = match planted!(SnapshotBeforeLatches) {
+            true => Some(self.snapshot(target).await?),
+            false => None,
+        };
+        let latch = self
+            .latches
+            .enqueue(target.header.region_id, scope, bytes)
+            .ok_or(StoreError::ServerIsBusy {
+                reason: "too many transactional writes are in flight",
+                backoff_ms: 100,
+            })?;
+        within(&*self.host, target.deadline(), latch.acquired())
+            .await
+            .ok_or(StoreError::DeadlineExceeded)?;
+        let snapshot = match early {
+            Some(snapshot) => snapshot,
+            None => self.snapshot(target).await?,
+        };
+        Ok(Latched { snapshot, latch })
+    }
+
+    /// As [`TxnService::latch`] for sorted, distinct keys, which must be in the region.
+    pub(crate) async fn latch_keys(
+        &self,
+        target: &Target,
+        keys: &[Bytes],
+        bytes: usize,
+    ) -> Result<Latched> {
+        let latched = self
+            .latch(target, Scope::Keys(keys.to_vec()), bytes)
+            .await?;
+        let region = &latched.snapshot.store.region;
+        for ends in [keys.first(), keys.last()].into_iter().flatten() {
+            check_in_region(region, std::slice::from_ref(ends))?;
+        }
+        Ok(latched)
+    }
+
+    /// Runs a command on a snapshot: on this thread if it is small and needs no disk, else on a reader thread.
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        snapshot: &Snapshot,
+        class: ReadClass,
+        deadline: std::time::Duration,
+        command: impl Fn(&Reader<'_>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (store, api) = (&snapshot.store, snapshot.api);
+        if class == ReadClass::Point {
+            match command(&Reader::new(
+                &Cached(&*store.view),
+                api,
+                &store.region,
+                INLINE_STEPS_MAX,
+            )) {
+                Err(Error::NotCached) => {}
+                result => return result,
+            }
+        }
+        let ((reply, result), store) = (oneshot::channel(), store.clone());
+        let job = move || {
+            if !reply.is_canceled() {
+                drop(reply.send(command(&Reader::new(
+                    &*store.view,
+                    api,
+                    &store.region,
+                    usize::MAX,
+                ))));
+            }
+        };
+        self.host.run_read(class, Box::new(job))?;
+        let result = within(&*self.host, deadline, result)
+            .await
+            .ok_or(StoreError::DeadlineExceeded)?;
+        result.map_err(|_| stopping())?
+    }
+
+    /// The usual command: computes changes to sorted, distinct keys under their latches, and replicates them.
+    pub(crate) async fn write_keys<T: Send + 'static>(
+        &self,
+        target: &Target,
+        keys: Vec<Bytes>,
+        command: impl Fn(&Reader<'_>, &[Bytes], SafePoints) -> Result<(Batch, T)> + Send + 'static,
+    ) -> Result<T> {
+        let latched = self
+            .latch_keys(target, &keys, keys.iter().map(Bytes::len).sum())
+            .await?;
+        let (class, safe) = (class_of(keys.len()), latched.snapshot.safe);
+        let (batch, output) = self
+            .compute(&latched.snapshot, class, target.deadline(), move |reader| {
+                command(reader, &keys, safe)
+            })
+            .await?;
+        self.replicate_latched(target, latched, batch, None).await?;
+        Ok(output)
+    }
+
+    /// Replicates changes. In-flight locks and latches are released when the store reports the outcome, however long
+    /// after the caller's deadline that is: until then the entry may still be applied.
+    pub(crate) async fn replicate_latched(
+        &self,
+        target: &Target,
+        latched: Latched,
+        batch: Batch,
+        entered: Option<Entered>,
+    ) -> Result<()> {
+        let Latched { snapshot, latch } = latched;
+        self.replicate(target, snapshot, batch, (entered, latch))
+            .await
+    }
+
+    /// `held` is dropped when the outcome is known.
+    pub(crate) async fn replicate(
+        &self,
+        target: &Target,
+        snapshot: Snapshot,
+        batch: Batch,
+        held: impl Send + 'static,
+    ) -> Result<()> {
+        if batch.changes.is_empty() {
+            return Ok(());
+        }
+        let (term, region_id, epoch) = (
+            snapshot.store.term,
+            snapshot.store.region.id,
+            snapshot.store.region.region_epoch,
+        );
+        drop(snapshot);
+        self.await_transactional_keys(target).await?;
+        let Batch {
+            api,
+            changes,
+            unlocked,
+            oldest_write_ts,
+            needs_space,
+            ..
+        } = batch;
+        let request = Request {
+            header: RequestHeader {
+                epoch,
+                ..target.header.clone()
+            },
+            body: RequestBody::Changes(Box::new(Changes::new(term, changes, needs_space))),
+        };
+        let ((reply, outcome), waiters, synced) = (
+            oneshot::channel(),
+            self.waiters.clone(),
+            self.synced.clone(),
+        );
+        let on_outcome = move |result| {
+            if let Some(ts) = oldest_write_ts {
+                synced.note_record(region_id, ts);
+            }
+            // Also after a failure: the waiters then learn that the region has changed.
+            waiters.wake(api, &unlocked);
+            drop(held);
+            drop(reply.send(result));
+        };
+        self.host.execute(request, Box::new(on_outcome));
+        let undetermined = StoreError::Undetermined {
+            region_id,
+            leader: None,
+        };
+        match within(&*self.host, target.deadline(), outcome)
+            .await
+            .and_then(Result::ok)
+            .ok_or(undetermined)??
+        {
+            Answer::Written(outcomes) if outcomes == [CommandOutcome::Done] => Ok(()),
+            other => Err(Error::abort(format!(
+                "the changes were rejected when they were applied: {other:?}"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! What a store learns from region 1: a recent timestamp and the safe points.
+//!
+//! A region's new leader does not know which reads earlier leaders have served, nor which safe points they have acted
+//! on. So before it serves, it synchronizes with a request that it sends after it has won.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strata_proto::stratapb::coordinate_request::Body;
+use strata_proto::stratapb::{CoordinateResponse, SyncRequest};
+use strata_raft::planted;
+use strata_raftstore::RegionSnapshot;
+
+use super::TxnService;
+use crate::error::{Error, Result};
+use crate::host::within;
+use crate::timestamp::{SafePoints, Timestamp};
+
+/// How far a client's timestamp may be ahead of the newest one that the store has seen. One far in the future would
+/// raise `max_ts`, and make later async commits invisible until then.
+const AHEAD_MS_MAX: u64 = 1000;
+/// Longest wait for region 1. The client then retries.
+const SYNC_TIME: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(crate) struct Synced {
+    state: Mutex<State>,
+    /// Number of requests sent so far.
+    sent: AtomicU64,
+    /// Locked while a request is in flight. Holds the number of the last one that succeeded.
+    succeeded: futures::lock::Mutex<u64>,
+}
+
+#[derive(Default)]
+struct State {
+    newest_ts: Timestamp,
+    safe: SafePoints,
+    /// The regions that are synchronized. GC removes those that this store no longer leads.
+    regions: BTreeMap<u64, Led>,
+}
+
+struct Led {
+    term: u64,
+    /// The region has no garbage while the GC safe point is before this timestamp.
+    garbage_from: Timestamp,
+}
+
+impl Synced {
+    pub(crate) fn safe_points(&self) -> SafePoints {
+        self.state.lock().safe
+    }
+
+    pub(crate) fn newest_ts(&self) -> Timestamp {
+        self.state.lock().newest_ts
+    }
+
+    pub(crate) fn learn(&self, response: &CoordinateResponse) {
+        let mut state = self.state.lock();
+        state.newest_ts = state.newest_ts.max(Timestamp(response.timestamp));
+        state.safe.txn = state.safe.txn.max(Timestamp(response.txn_safe_point));
+        state.safe.gc = state.safe.gc.max(Timestamp(response.gc_safe_point));
+    }
+
+    /// The region holds a write record at this timestamp.
+    pub(crate) fn note_record(&self, region_id: u64, ts: Timestamp) {
+        if let Some(led) = self.state.lock().regions.get_mut(&region_id) {
+            led.garbage_from = led.garbage_from.min(ts);
+        }
+    }
+
+    /// Whether a region may have garbage. If so, the caller takes a snapshot, and notes what it leaves behind.
+    pub(crate) fn begin_pass(&self, region_id: u64, safe_point: Timestamp) -> bool {
+        let mut state = self.state.lock();
+        let led = state
+            .regions
+            .get_mut(&region_id)
+            .filter(|led| led.garbage_from <= safe_point);
+        led.map(|led| led.garbage_from = Timestamp::MAX).is_some()
+    }
+
+    pub(crate) fn retain_regions(&self, is_led: impl Fn(u64) -> bool) {
+        self.state
+            .lock()
+            .regions
+            .retain(|region_id, _| is_led(*region_id));
+    }
+}
+
+impl TxnService {
+    /// Synchronizes, unless this store has done so in the snapshot's term. Returns the safe points.
+    pub(super) async fn sync_leader(
+        &self,
+        snapshot: &RegionSnapshot,
+        deadline: Duration,
+    ) -> Result<SafePoints> {
+        let (region_id, term) = (snapshot.region.id, snapshot.term);
+        {
+            let state = self.synced.state.lock();
+            if state
+                .regions
+                .get(&region_id)
+                .is_some_and(|led| led.term == term)
+            {
+                return Ok(state.safe);
+            }
+        }
+        if !planted!(NewLeaderNotSynced) {
+            Box::pin(self.sync(deadline)).await?;
+        }
+        let mut state = self.synced.state.lock();
+        if state
+            .regions
+            .get(&region_id)
+            .is_none_or(|led| led.term < term)
+        {
+            state.regions.insert(
+                region_id,
+                Led {
+                    term,
+                    garbage_from: Timestamp::ZERO,
+                },
+            );
+        }
+        Ok(state.safe)
+    }
+
+    /// Refuses a timestamp that region 1 has not given out yet.
+    pub(super) async fn check_not_future(&self, ts: Timestamp, deadline: Duration) -> Result<()> {
+        let is_ahead = || ts.physical_ms() > self.synced.newest_ts().physical_ms() + AHEAD_MS_MAX;
+        if !is_ahead() || planted!(FutureTimestampAccepted) {
+            return Ok(());
+        }
+        Box::pin(self.sync(deadline)).await?;
+        match is_ahead() {
+            true => Err(Error::abort(format!(
+                "timestamp {ts} is in the future: the current timestamp is {}",
+                self.synced.newest_ts()
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// As [`TxnService::check_not_future`], where the maximum has a meaning of its own.
+    pub(super) async fn check_read_ts(&self, ts: Timestamp, deadline: Duration) -> Result<()> {
+        match ts {
+            Timestamp::MAX => Ok(()),
+            _ => self.check_not_future(ts, deadline).await,
+        }
+    }
+
+    /// Completes when a request that was sent after this call has succeeded. Concurrent callers share it.
+    async fn sync(&self, deadline: Duration) -> Result<()> {
+        let deadline = deadline.min(self.host.now() + SYNC_TIME);
+        let unavailable =
+            |why: &str| Error::unavailable(format!("cannot get a timestamp from region 1: {why}"));
+        let sent_before = self.synced.sent.load(Ordering::SeqCst);
+        let turn = within(&*self.host, deadline, self.synced.succeeded.lock()).await;
+        let mut succeeded = turn.ok_or_else(|| unavailable("timed out"))?;
+        if *succeeded > sent_before {
+            return Ok(());
+        }
+        let number = self.synced.sent.fetch_add(1, Ordering::SeqCst) + 1;
+        let response = self
+            .host
+            .coordinate(Body::Sync(SyncRequest {}), deadline)
+            .await;
+        let response = response.map_err(|why| unavailable(&why))?;
+        self.in_flight.raise(Timestamp(response.timestamp));
+        self.synced.learn(&response);
+        *succeeded = number;
+        Ok(())
+    }
+}

@@ -1,0 +1,126 @@
+//! The names and contexts of commands, and the fields in which clients look for their errors.
+
+use strata_proto::errorpb;
+use strata_proto::kvrpcpb::*;
+
+use crate::error::Refusal;
+use crate::host::{Request, Response};
+
+type Responder = fn(Option<errorpb::Error>, Vec<KeyError>) -> Response;
+
+/// A command was not served.
+#[derive(Debug)]
+pub struct Refused {
+    /// Why.
+    pub refusal: Refusal,
+    pub(super) respond: Responder,
+}
+
+impl Refused {
+    /// The response for the client. `convert` returns the region error for a refusal, or else the text of its `abort`.
+    pub fn into_response(
+        self,
+        convert: impl FnOnce(Refusal) -> Result<errorpb::Error, String>,
+    ) -> Response {
+        match convert(self.refusal) {
+            Ok(region_error) => (self.respond)(Some(region_error), Vec::new()),
+            Err(abort) => (self.respond)(
+                None,
+                vec![KeyError {
+                    abort,
+                    ..KeyError::default()
+                }],
+            ),
+        }
+    }
+
+    /// Refuses a transactional command without executing it.
+    ///
+    /// # Panics
+    /// If the command is not transactional.
+    #[must_use]
+    pub fn new(request: &Request, refusal: Refusal) -> Self {
+        Refused {
+            refusal,
+            respond: error_responder(request),
+        }
+    }
+
+    /// Prepares to refuse a command after it has been consumed.
+    ///
+    /// # Panics
+    /// If the command is not transactional.
+    pub fn later(request: &Request) -> impl FnOnce(Refusal) -> Refused + use<> {
+        let respond = error_responder(request);
+        move |refusal| Refused { refusal, respond }
+    }
+}
+
+/// The Rust client ignores a call's own error in scans and batch gets, and would report no rows. It reads the pairs'.
+fn error_pairs(errors: &[KeyError]) -> Vec<KvPair> {
+    let pair = |error: &KeyError| KvPair {
+        key: error
+            .locked
+            .as_ref()
+            .map(|lock| lock.key.clone())
+            .unwrap_or_default(),
+        error: Some(Box::new(error.clone())),
+        ..KvPair::default()
+    };
+    errors.iter().map(pair).collect()
+}
+
+macro_rules! commands {
+    ($($command:ident $name:literal |$errors:ident| $response:ident { $($field:ident: $value:expr),+ })*) => {
+        /// A command's name in the metrics; `None`: it is not transactional.
+        #[must_use]
+        pub fn call_name(request: &Request) -> Option<&'static str> {
+            match request {
+                $(Request::$command(_) => Some($name),)*
+                _ => None,
+            }
+        }
+
+        /// The context of a transactional command.
+        #[must_use]
+        pub fn context_of(request: &Request) -> Option<&Context> {
+            match request {
+                $(Request::$command(request) => request.context.as_ref(),)*
+                _ => None,
+            }
+        }
+
+        // Some responses have no other field.
+        #[allow(clippy::needless_update)]
+        pub(super) fn error_responder(request: &Request) -> Responder {
+            match request {
+                $(Request::$command(_) => |region_error, $errors| {
+                    Response::$command($response { region_error, $($field: $value,)+ ..Default::default() })
+                },)*
+                other => panic!("{other:?} is not a transactional command"),
+            }
+        }
+    };
+}
+
+fn first(errors: Vec<KeyError>) -> Option<KeyError> {
+    errors.into_iter().next()
+}
+
+commands! {
+    Get "kv_get" |errors| GetResponse { error: first(errors) }
+    BatchGet "kv_batch_get" |errors| BatchGetResponse { pairs: error_pairs(&errors), error: first(errors) }
+    Scan "kv_scan" |errors| ScanResponse { pairs: error_pairs(&errors), error: first(errors) }
+    ScanLock "kv_scan_lock" |errors| ScanLockResponse { error: first(errors) }
+    Prewrite "kv_prewrite" |all| PrewriteResponse { errors: all }
+    Commit "kv_commit" |errors| CommitResponse { error: first(errors) }
+    BatchRollback "kv_batch_rollback" |errors| BatchRollbackResponse { error: first(errors) }
+    Cleanup "kv_cleanup" |errors| CleanupResponse { error: first(errors) }
+    CheckTxnStatus "kv_check_txn_status" |errors| CheckTxnStatusResponse { error: first(errors) }
+    CheckSecondaryLocks "kv_check_secondary_locks" |errors| CheckSecondaryLocksResponse { error: first(errors) }
+    TxnHeartBeat "kv_txn_heart_beat" |errors| TxnHeartBeatResponse { error: first(errors) }
+    PessimisticLock "kv_pessimistic_lock" |all| PessimisticLockResponse { errors: all }
+    PessimisticRollback "kv_pessimistic_rollback" |all| PessimisticRollbackResponse { errors: all }
+    ResolveLock "kv_resolve_lock" |errors| ResolveLockResponse { error: first(errors) }
+    DeleteRange "kv_delete_range" |errors| DeleteRangeResponse { error: first(errors).unwrap_or_default().abort }
+}

@@ -1,0 +1,254 @@
+//! The commands of a commit, and those that decide the outcome of another client's transaction.
+
+use std::sync::Arc;
+
+use prost::Message;
+use strata_proto::kvrpcpb::*;
+use strata_raft::planted;
+
+use super::admit::check_commit_order;
+use super::steps::class_of;
+use super::{Target, TxnService};
+use crate::command::{
+    check_secondary_locks, check_txn_status, commit, heartbeat, prewrite, rollback,
+};
+use crate::error::{Error, Result};
+use crate::timestamp::Timestamp;
+
+impl TxnService {
+    pub(super) async fn prewrite(
+        &self,
+        target: &Target,
+        request: PrewriteRequest,
+    ) -> Result<PrewriteResponse> {
+        if request.mutations.is_empty() {
+            return Ok(PrewriteResponse::default());
+        }
+        let keys = self.check_prewrite(target, &request)?;
+        let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
+        self.check_not_future(
+            read_ts.max(Timestamp(request.min_commit_ts)),
+            target.deadline(),
+        )
+        .await?;
+        // Existence checks are reads.
+        self.in_flight.raise(read_ts);
+        let stale_max_ts = planted!(MaxTsBeforeInFlight).then(|| self.in_flight.max_ts());
+
+        let latched = self
+            .latch_keys(target, &keys, request.encoded_len())
+            .await?;
+        self.host
+            .sample_keys(&latched.snapshot.store.region, &keys, true);
+        let (request, safe) = (Arc::new(request), latched.snapshot.safe);
+        let checked = request.clone();
+        let staged = self
+            .compute(
+                &latched.snapshot,
+                class_of(keys.len()),
+                target.deadline(),
+                move |reader| prewrite::check(reader, &checked, safe),
+            )
+            .await?;
+
+        let entered = staged.needs_timestamp(&request).then(|| {
+            let lock = LockInfo {
+                primary_lock: request.primary_lock.clone(),
+                lock_version: request.start_version,
+                lock_ttl: request.lock_ttl,
+                txn_size: request.txn_size,
+                lock_for_update_ts: request.for_update_ts,
+                use_async_commit: request.use_async_commit,
+                min_commit_ts: staged.floor.0,
+                ..LockInfo::default()
+            };
+            self.in_flight.enter(
+                target.api,
+                staged.keys.iter().map(|one| one.key.clone()),
+                lock,
+                stale_max_ts,
+            )
+        });
+        let (batch, response) = staged.finish(
+            target.api,
+            &request,
+            entered.as_ref().map(|entered| entered.min_commit_ts),
+        );
+        self.replicate_latched(target, latched, batch, entered)
+            .await?;
+        let mode = match (response.one_pc_commit_ts, response.min_commit_ts) {
+            (0, 0) => &self.metrics.two_phase_prewrites,
+            (0, _) => &self.metrics.async_prewrites,
+            _ => &self.metrics.one_pc_prewrites,
+        };
+        mode.increment();
+        Ok(response)
+    }
+
+    /// Returns the keys to latch.
+    fn check_prewrite(
+        &self,
+        target: &Target,
+        request: &PrewriteRequest,
+    ) -> Result<Vec<bytes::Bytes>> {
+        let is_valid = |mutation: &&Mutation| {
+            matches!(
+                Op::try_from(mutation.op),
+                Ok(Op::Put | Op::Del | Op::Lock | Op::Insert | Op::CheckNotExists)
+            )
+        };
+        if let Some(mutation) = request
+            .mutations
+            .iter()
+            .find(|mutation| !is_valid(mutation))
+        {
+            return Err(Error::abort(format!(
+                "operation {} cannot be prewritten",
+                mutation.op
+            )));
+        }
+        // Lock resolvers must be able to check them.
+        if request.use_async_commit {
+            request
+                .secondaries
+                .iter()
+                .try_for_each(|key| self.check_key(target.api, key))?;
+        }
+        self.locked_keys(
+            target,
+            request.mutations.iter().map(|mutation| &mutation.key),
+            &request.primary_lock,
+        )
+    }
+
+    pub(super) async fn commit(
+        &self,
+        target: &Target,
+        request: CommitRequest,
+    ) -> Result<CommitResponse> {
+        let (start_ts, commit_ts) = (
+            Timestamp(request.start_version),
+            Timestamp(request.commit_version),
+        );
+        check_commit_order(start_ts, commit_ts)?;
+        let keys = self.written_keys(target, request.keys, 0)?;
+        self.check_not_future(commit_ts, target.deadline()).await?;
+        self.write_keys(target, keys, move |reader, keys, safe| {
+            Ok((
+                commit::commit(reader, keys, (start_ts, commit_ts), safe)?,
+                (),
+            ))
+        })
+        .await?;
+        Ok(CommitResponse {
+            commit_version: commit_ts.0,
+            ..CommitResponse::default()
+        })
+    }
+
+    pub(super) async fn batch_rollback(
+        &self,
+        target: &Target,
+        request: BatchRollbackRequest,
+    ) -> Result<BatchRollbackResponse> {
+        let (start_ts, keys) = (
+            Timestamp(request.start_version),
+            self.written_keys(target, request.keys, 0)?,
+        );
+        self.check_not_future(start_ts, target.deadline()).await?;
+        self.write_keys(target, keys, move |reader, keys, safe| {
+            Ok((rollback::rollback(reader, keys, start_ts, safe)?, ()))
+        })
+        .await?;
+        Ok(BatchRollbackResponse::default())
+    }
+
+    /// Checks the timestamps of a status check, and raises `max_ts`: the caller may go on to read at any of them.
+    async fn observe(&self, target: &Target, lock_ts: u64, others: [u64; 2]) -> Result<()> {
+        let highest = others
+            .into_iter()
+            .filter(|ts| *ts != u64::MAX)
+            .fold(lock_ts, u64::max);
+        self.check_not_future(Timestamp(highest), target.deadline())
+            .await?;
+        self.in_flight.raise(Timestamp(highest));
+        Ok(())
+    }
+
+    pub(super) async fn cleanup(
+        &self,
+        target: &Target,
+        request: CleanupRequest,
+    ) -> Result<CleanupResponse> {
+        let keys = self.written_keys(target, vec![request.key], 0)?;
+        self.observe(target, request.start_version, [request.current_ts, 0])
+            .await?;
+        let timestamps = (
+            Timestamp(request.start_version),
+            Timestamp(request.current_ts),
+        );
+        let commit_ts = self
+            .write_keys(target, keys, move |reader, keys, safe| {
+                rollback::cleanup(reader, &keys[0], timestamps, safe)
+            })
+            .await?;
+        Ok(CleanupResponse {
+            commit_version: commit_ts.unwrap_or_default().0,
+            ..CleanupResponse::default()
+        })
+    }
+
+    pub(super) async fn check_txn_status(
+        &self,
+        target: &Target,
+        request: CheckTxnStatusRequest,
+    ) -> Result<CheckTxnStatusResponse> {
+        let keys = self.written_keys(target, vec![request.primary_key.clone()], 0)?;
+        self.observe(
+            target,
+            request.lock_ts,
+            [request.caller_start_ts, request.current_ts],
+        )
+        .await?;
+        self.write_keys(target, keys, move |reader, _, safe| {
+            check_txn_status::check_txn_status(reader, &request, safe)
+        })
+        .await
+    }
+
+    pub(super) async fn check_secondary_locks(
+        &self,
+        target: &Target,
+        request: CheckSecondaryLocksRequest,
+    ) -> Result<CheckSecondaryLocksResponse> {
+        let (start_ts, keys) = (
+            Timestamp(request.start_version),
+            self.written_keys(target, request.keys, 0)?,
+        );
+        self.observe(target, start_ts.0, [0, 0]).await?;
+        self.write_keys(target, keys, move |reader, keys, safe| {
+            check_secondary_locks::check_secondary_locks(reader, keys, start_ts, safe)
+        })
+        .await
+    }
+
+    pub(super) async fn heartbeat(
+        &self,
+        target: &Target,
+        request: TxnHeartBeatRequest,
+    ) -> Result<TxnHeartBeatResponse> {
+        let (start_ts, advised_ms) = (Timestamp(request.start_version), request.advise_lock_ttl);
+        let keys = self.written_keys(target, vec![request.primary_lock], 0)?;
+        let lock_ttl = self
+            .write_keys(target, keys, move |reader, keys, _| {
+                heartbeat::heartbeat(reader, &keys[0], start_ts, advised_ms)
+            })
+            .await?;
+        self.live
+            .on_heartbeat(self.host.now(), start_ts, lock_ttl, self.synced.newest_ts());
+        Ok(TxnHeartBeatResponse {
+            lock_ttl,
+            ..TxnHeartBeatResponse::default()
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! Timestamps of transactions.
+
+use std::fmt;
+
+/// Bits of the counter within a millisecond.
+const LOGICAL_BITS: u32 = 18;
+
+/// Milliseconds since 1970, shifted left by 18 bits, plus a counter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Timestamp(pub u64);
+
+impl Timestamp {
+    /// Before all commits. In most requests it means "not set".
+    pub const ZERO: Timestamp = Timestamp(0);
+    /// After all commits: a read at it returns the latest version.
+    pub const MAX: Timestamp = Timestamp(u64::MAX);
+
+    /// The timestamp with these parts.
+    #[must_use]
+    pub fn compose(physical_ms: u64, logical: u64) -> Self {
+        Timestamp(
+            physical_ms
+                .saturating_mul(1 << LOGICAL_BITS)
+                .saturating_add(logical),
+        )
+    }
+
+    /// Milliseconds since 1970.
+    #[must_use]
+    pub fn physical_ms(self) -> u64 {
+        self.0 >> LOGICAL_BITS
+    }
+
+    pub(crate) fn next(self) -> Self {
+        Timestamp(self.0.saturating_add(1))
+    }
+
+    pub(crate) fn previous(self) -> Self {
+        Timestamp(self.0.saturating_sub(1))
+    }
+}
+
+impl fmt::Display for Timestamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The safe points of garbage collection, as a store knows them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SafePoints {
+    /// Transactions that started at or before it acquire no locks, so they need no rollback records.
+    pub txn: Timestamp,
+    /// Versions that only reads before it could see may be deleted. At most `txn`.
+    pub gc: Timestamp,
+}
