@@ -444,7 +444,7 @@ fn on_lost(kind: Kind, budget: &mut Budget, met: String) -> Result<()> {
     Ok(())
 }
 
-fn context(route: &Route) -> kvrpcpb::Context {
+pub(crate) fn context(route: &Route) -> kvrpcpb::Context {
     kvrpcpb::Context {
         region_id: route.region.id,
         region_epoch: route.region.region_epoch,

@@ -51,6 +51,12 @@ impl Budget {
         }
     }
 
+    /// This budget, ending at most `time` after its start.
+    pub(crate) fn limited_to(mut self, time: Duration) -> Self {
+        self.deadline = self.started + time.min(self.deadline - self.started);
+        self
+    }
+
     /// Time for one more attempt, at most `longest`.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! The Rust client: region cache, retries, raw calls, and the calls of tools.
+//! The Rust client: region cache, retries, raw calls, transactions, and the calls of tools.
 //!
 //! A client starts with the addresses of one or more nodes of a cluster. Any of them names the others and
 //! looks up regions with their leaders (`scheduler`), which the client caches (`cache`). Requests go
@@ -15,7 +15,7 @@
 //!   limit counts over all of them.
 //! * Waiting times are jittered by a generator whose seed is part of the options.
 //!
-//! [`clerk`] runs writes exactly once. Not here: transactions.
+//! [`clerk`] runs writes exactly once. [`txn`] has transactions, with their own errors and options.
 
 mod admin;
 mod attempt;
@@ -31,6 +31,7 @@ mod raw;
 mod replicas;
 mod scheduler;
 mod timestamps;
+pub mod txn;
 mod verdict;
 
 pub use admin::Admin;
@@ -45,3 +46,4 @@ pub use replicas::ReplicaRange;
 pub use scheduler::{RegionInfo, Scheduler};
 pub use strata_socket::{CertificateFiles, CredentialsError, Security};
 pub use timestamps::{Timestamp, Timestamps};
+pub use txn::{Transaction, TxnClient, TxnError, TxnOptions};

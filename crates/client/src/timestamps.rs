@@ -23,6 +23,24 @@ pub struct Timestamp {
     pub logical: i64,
 }
 
+/// Bits of a version that hold the logical part.
+const LOGICAL_BITS: u32 = 18;
+
+impl Timestamp {
+    /// The timestamp as the single number that transactions use.
+    pub fn version(self) -> u64 {
+        ((self.physical as u64) << LOGICAL_BITS).wrapping_add(self.logical as u64)
+    }
+
+    /// The inverse of [`Self::version`].
+    pub fn from_version(version: u64) -> Self {
+        Self {
+            physical: (version >> LOGICAL_BITS) as i64,
+            logical: (version & ((1 << LOGICAL_BITS) - 1)) as i64,
+        }
+    }
+}
+
 /// A stream of timestamps.
 pub struct Timestamps {
     scheduler: Scheduler,

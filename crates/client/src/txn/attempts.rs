@@ -1,0 +1,275 @@
+//! Routes requests to regions and retries them until a deadline.
+//!
+//! Sorted keys are cut into batches, which are sent concurrently. Each batch looks its region up again for
+//! every attempt, so after a split it continues as several consecutive requests.
+
+use super::backend::{Command, Failure, Position};
+use super::keys::encode;
+use super::{ApiVersion, TxnClient, TxnError, TxnResult};
+use crate::Route;
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+use strata_proto::kvrpcpb;
+
+/// Bytes of keys and values at which a batch is full.
+const BATCH_BYTES: usize = 16 << 10;
+/// Batches of one operation that are in flight at a time.
+const BATCHES_IN_FLIGHT: usize = 16;
+/// Failed attempts that are repeated without backoff: most have only met a stale route.
+const IMMEDIATE_RETRIES: u32 = 2;
+
+/// Something that is sent to the region of its key.
+pub(super) trait Item: Sync {
+    fn key(&self) -> &Bytes;
+    fn size(&self) -> usize;
+}
+
+impl Item for Bytes {
+    fn key(&self) -> &Bytes {
+        self
+    }
+
+    fn size(&self) -> usize {
+        self.len()
+    }
+}
+
+impl Item for kvrpcpb::Mutation {
+    fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    fn size(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+}
+
+/// The attempts of one step of an operation.
+pub(super) struct Attempts<'a> {
+    pub(super) client: &'a TxnClient,
+    deadline: Duration,
+    backoff: Duration,
+    failures: u32,
+    /// Most items in a request. Halved when one was too large.
+    items_max: usize,
+    /// Set once a request may have been executed without a response, and never cleared.
+    pub(super) lost: Option<String>,
+    /// Transactions that cannot commit at or before the timestamp of this read.
+    pub(super) ignored_locks: Vec<u64>,
+}
+
+impl<'a> Attempts<'a> {
+    pub(super) fn new(client: &'a TxnClient) -> Self {
+        let mut attempts = Self {
+            client,
+            deadline: Duration::ZERO,
+            backoff: Duration::ZERO,
+            failures: 0,
+            items_max: usize::MAX,
+            lost: None,
+            ignored_locks: Vec::new(),
+        };
+        attempts.restart();
+        attempts
+    }
+
+    /// Grants the full timeout again, after progress.
+    pub(super) fn restart(&mut self) {
+        let options = self.client.options();
+        let now = self.client.backend().now();
+        self.deadline = now.saturating_add(options.operation_timeout);
+        self.backoff = options.pause_min;
+        self.failures = 0;
+        self.ignored_locks.clear();
+    }
+
+    fn left(&self) -> Duration {
+        self.deadline.saturating_sub(self.client.backend().now())
+    }
+
+    /// Fails with `error` after the deadline.
+    pub(super) fn or_fail(&self, error: TxnError) -> TxnResult<()> {
+        if self.left().is_zero() {
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// Waits before the next attempt. Fails with `error` if that reaches the deadline.
+    pub(super) async fn back_off(&mut self, error: TxnError) -> TxnResult<()> {
+        let pause = self.client.next_pause(&mut self.backoff);
+        self.client.backend().sleep(pause.min(self.left())).await;
+        self.or_fail(error)
+    }
+
+    async fn on_failure(&mut self, failure: Failure) -> TxnResult<()> {
+        let error = match failure {
+            Failure::Retry(reason) | Failure::Unknown(reason) => TxnError::Unavailable(reason),
+            Failure::TooLarge => return Err(TxnError::TooLarge),
+            Failure::Fatal(reason) => return Err(TxnError::Refused(reason)),
+        };
+        self.failures += 1;
+        if self.failures <= IMMEDIATE_RETRIES {
+            return self.or_fail(error);
+        }
+        self.back_off(error).await
+    }
+
+    pub(super) async fn timestamp(&mut self) -> TxnResult<u64> {
+        loop {
+            match self.client.backend().timestamp(self.left()).await {
+                Ok(timestamp) => return Ok(timestamp),
+                Err(failure) => self.on_failure(failure).await?,
+            }
+        }
+    }
+
+    pub(super) async fn locate(&mut self, position: Position) -> TxnResult<Arc<Route>> {
+        loop {
+            let backend = self.client.backend();
+            match backend.locate(position.clone(), self.left()).await {
+                Ok(route) => return Ok(route),
+                Err(failure) => self.on_failure(failure).await?,
+            }
+        }
+    }
+
+    /// Makes one attempt. `None`: locate the region and try again.
+    pub(super) async fn send<C: Command>(
+        &mut self,
+        route: Arc<Route>,
+        command: C,
+    ) -> TxnResult<Option<C::Response>> {
+        let api_version = match self.client.api {
+            ApiVersion::V1 => kvrpcpb::ApiVersion::V1,
+            ApiVersion::V2 => kvrpcpb::ApiVersion::V2,
+        };
+        let request = command.into_request(kvrpcpb::Context {
+            api_version: api_version.into(),
+            resolved_locks: self.ignored_locks.clone(),
+            ..crate::attempt::context(&route)
+        });
+        let backend = self.client.backend();
+        let failure = match backend.send(route, request, self.left()).await {
+            Ok(response) => match C::from_response(response) {
+                Some(response) => return Ok(Some(response)),
+                None => Failure::Unknown("the response belongs to another command".into()),
+            },
+            Err(failure) => failure,
+        };
+        if let Failure::Unknown(reason) = &failure {
+            self.lost = Some(reason.clone());
+        }
+        self.on_failure(failure).await?;
+        Ok(None)
+    }
+
+    /// The leading items that fit one request, and their region. `items` is sorted and not empty.
+    async fn first_batch<'i, I: Item>(
+        &mut self,
+        items: &'i [I],
+    ) -> TxnResult<(Arc<Route>, &'i [I])> {
+        let route = self.locate(Position::At(encode(items[0].key()))).await?;
+        let (mut count, mut bytes) = (1, items[0].size());
+        while count < items.len().min(self.items_max) && bytes + items[count].size() <= BATCH_BYTES
+        {
+            bytes += items[count].size();
+            count += 1;
+        }
+        let others = items[1..count].partition_point(|item| route.contains(&encode(item.key())));
+        Ok((route, &items[..=others]))
+    }
+
+    /// Sends the leading items that fit one request until it has a response, and returns them with it.
+    /// `items` is sorted and not empty.
+    pub(super) async fn send_first<'i, I: Item, C: Command>(
+        &mut self,
+        items: &'i [I],
+        command: impl Fn(&[I]) -> C,
+    ) -> TxnResult<(&'i [I], C::Response)> {
+        loop {
+            let (route, batch) = self.first_batch(items).await?;
+            match self.send(route, command(batch)).await {
+                Ok(Some(response)) => return Ok((batch, response)),
+                Ok(None) => {}
+                Err(TxnError::TooLarge) if batch.len() > 1 => self.items_max = batch.len() / 2,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Sends a command to the region of `key` until it has a response.
+    pub(super) async fn send_to<C: Command>(
+        &mut self,
+        key: &Bytes,
+        command: impl Fn() -> C,
+    ) -> TxnResult<C::Response> {
+        let sent = self.send_first(std::slice::from_ref(key), |_| command());
+        Ok(sent.await?.1)
+    }
+}
+
+impl TxnClient {
+    /// Cuts sorted items by region and size.
+    pub(super) async fn batches<'i, I: Item>(&self, mut items: &'i [I]) -> TxnResult<Vec<&'i [I]>> {
+        if items.len() == 1 {
+            return Ok(vec![items]);
+        }
+        let mut batches = Vec::new();
+        while !items.is_empty() {
+            let (_, batch) = Attempts::new(self).first_batch(items).await?;
+            items = &items[batch.len()..];
+            batches.push(batch);
+        }
+        Ok(batches)
+    }
+
+    /// Sends an idempotent command for all of the sorted keys. Returns each response with the number of
+    /// keys in its request.
+    pub(super) async fn send_all<C: Command>(
+        &self,
+        keys: &[Bytes],
+        command: impl Fn(&[Bytes]) -> C + Sync,
+    ) -> TxnResult<Vec<(usize, C::Response)>> {
+        let command = &command;
+        let mut tasks = Vec::new();
+        for mut rest in self.batches(keys).await? {
+            tasks.push(async move {
+                let mut responses = Vec::new();
+                while !rest.is_empty() {
+                    let (sent, response) = Attempts::new(self).send_first(rest, command).await?;
+                    rest = &rest[sent.len()..];
+                    responses.push((sent.len(), response));
+                }
+                TxnResult::Ok(responses)
+            });
+        }
+        let mut responses = Vec::new();
+        for result in concurrently(tasks, Result::is_err).await {
+            responses.extend(result?);
+        }
+        Ok(responses)
+    }
+}
+
+/// Runs tasks, a bounded number at a time, and returns their results in the order of completion. After
+/// one has failed no more are started, but those in flight are awaited: their outcome matters.
+pub(super) async fn concurrently<F: Future>(
+    tasks: Vec<F>,
+    has_failed: fn(&F::Output) -> bool,
+) -> Vec<F::Output> {
+    let mut results = Vec::with_capacity(tasks.len());
+    let mut waiting = tasks.into_iter();
+    let mut running: FuturesUnordered<F> = waiting.by_ref().take(BATCHES_IN_FLIGHT).collect();
+    let mut failed = false;
+    while let Some(result) = running.next().await {
+        failed |= has_failed(&result);
+        results.push(result);
+        if !failed {
+            running.extend(waiting.next());
+        }
+    }
+    results
+}

@@ -1,0 +1,182 @@
+//! The entry point: begins transactions, and retries them after conflicts.
+
+use super::attempts::Attempts;
+use super::backend::Backend;
+use super::background::Background;
+use super::grpc::Grpc;
+use super::heartbeat::Start;
+use super::{ApiVersion, Snapshot, Transaction, TxnOptions, TxnResult};
+use crate::{Options, Result, Scheduler, Security, Timestamp};
+use parking_lot::Mutex;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Runs transactions. Clones share connections, the region cache and one stream of timestamps.
+///
+/// [`Options::operation_timeout`] limits each step of a call, such as one page of a scan, one batch of a
+/// commit, or the wait for a lock. It does not limit a transaction.
+#[derive(Clone)]
+pub struct TxnClient {
+    shared: Arc<Shared>,
+    pub(super) api: ApiVersion,
+}
+
+struct Shared {
+    backend: Arc<dyn Backend>,
+    options: Options,
+    jitter: Mutex<ChaCha8Rng>,
+    background: Background,
+}
+
+impl TxnClient {
+    /// Connects to a cluster through one or more of its nodes, for API v1.
+    ///
+    /// # Errors
+    /// As [`Scheduler::connect`].
+    pub async fn connect<S: AsRef<str>>(endpoints: &[S], options: Options) -> Result<Self> {
+        Self::connect_with(endpoints, options, None).await
+    }
+
+    /// As [`TxnClient::connect`], with TLS if there are certificates.
+    ///
+    /// # Errors
+    /// As [`Scheduler::connect`].
+    pub async fn connect_with<S: AsRef<str>>(
+        endpoints: &[S],
+        options: Options,
+        security: Option<Arc<Security>>,
+    ) -> Result<Self> {
+        let scheduler = Scheduler::connect_with(endpoints, options, security).await?;
+        Ok(Self::new(scheduler))
+    }
+
+    /// A client over an open connection, with its own region cache.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn new(scheduler: Scheduler) -> Self {
+        let options = scheduler.options().clone();
+        Self::with_backend(Arc::new(Grpc::start(scheduler)), options)
+    }
+
+    /// A client over any backend. Of the options it uses the timeouts, the pauses and the seed.
+    #[doc(hidden)]
+    pub fn with_backend(backend: Arc<dyn Backend>, options: Options) -> Self {
+        let shared = Shared {
+            backend,
+            jitter: Mutex::new(ChaCha8Rng::seed_from_u64(options.seed)),
+            options,
+            background: Background::default(),
+        };
+        Self {
+            shared: Arc::new(shared),
+            api: ApiVersion::default(),
+        }
+    }
+
+    /// This client for the key space of another API version.
+    #[must_use]
+    pub fn with_api_version(mut self, api: ApiVersion) -> Self {
+        self.api = api;
+        self
+    }
+
+    /// A new timestamp. A snapshot at it contains every commit that has returned before this call.
+    ///
+    /// # Errors
+    /// [`super::TxnError::Unavailable`] if the scheduler has no leader.
+    pub async fn timestamp(&self) -> TxnResult<Timestamp> {
+        let version = Attempts::new(self).timestamp().await?;
+        Ok(Timestamp::from_version(version))
+    }
+
+    /// A read-only view of the data at a timestamp. Its reads are refused if the timestamp lies in the
+    /// future or has been garbage collected.
+    pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
+        Snapshot::new(self.clone(), timestamp.version())
+    }
+
+    /// Begins an optimistic transaction.
+    ///
+    /// # Errors
+    /// As [`Self::timestamp`].
+    pub async fn begin(&self) -> TxnResult<Transaction> {
+        self.begin_with(TxnOptions::default()).await
+    }
+
+    /// Begins a transaction.
+    ///
+    /// # Errors
+    /// As [`Self::timestamp`].
+    pub async fn begin_with(&self, options: TxnOptions) -> TxnResult<Transaction> {
+        let time = self.backend().now();
+        let version = Attempts::new(self).timestamp().await?;
+        let start = Start {
+            version,
+            time,
+            lock_ttl: options.lock_ttl,
+        };
+        Ok(Transaction::new(self.clone(), start, options))
+    }
+
+    /// Runs `body` in an optimistic transaction and commits it; see [`Self::run_with`].
+    ///
+    /// # Errors
+    /// As [`Self::run_with`].
+    pub async fn run<T>(
+        &self,
+        body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
+    ) -> TxnResult<T> {
+        self.run_with(TxnOptions::default(), body).await
+    }
+
+    /// Runs `body` in a transaction and commits it. After a conflict it runs `body` again in a new
+    /// transaction, up to [`TxnOptions::attempts`] times in all. At most one of them is committed.
+    ///
+    /// # Errors
+    /// The first error of `body` or the commit that is not a conflict, or the last conflict.
+    pub async fn run_with<T>(
+        &self,
+        options: TxnOptions,
+        mut body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
+    ) -> TxnResult<T> {
+        let mut backoff = self.options().pause_min;
+        let mut attempt = 1;
+        loop {
+            let mut transaction = self.begin_with(options.clone()).await?;
+            let result = match body(&mut transaction).await {
+                Ok(value) => transaction.commit().await.map(|_| value),
+                Err(error) => {
+                    transaction.rollback().await;
+                    Err(error)
+                }
+            };
+            match result {
+                Err(error) if error.is_conflict() && attempt < options.attempts => attempt += 1,
+                result => return result,
+            }
+            self.backend().sleep(self.next_pause(&mut backoff)).await;
+        }
+    }
+
+    pub(super) fn backend(&self) -> &dyn Backend {
+        &*self.shared.backend
+    }
+
+    pub(super) fn options(&self) -> &Options {
+        &self.shared.options
+    }
+
+    pub(super) fn background(&self) -> &Background {
+        &self.shared.background
+    }
+
+    /// A random pause in the upper half of `backoff`, which is then doubled.
+    pub(super) fn next_pause(&self, backoff: &mut Duration) -> Duration {
+        let range = *backoff / 2..=*backoff;
+        *backoff = backoff.saturating_mul(2).min(self.options().pause_max);
+        self.shared.jitter.lock().random_range(range)
+    }
+}

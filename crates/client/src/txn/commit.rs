@@ -1,0 +1,316 @@
+//! The three commit protocols.
+//!
+//! ```text
+//! prewrite all keys -+- the store has committed them (1PC) -------------------------> done
+//!                    +- every response has a min_commit_ts (async commit) ----------+
+//!                    +- otherwise: get a timestamp, commit the primary (two phases) -+
+//!                                                   done; commit the other keys in the background
+//! ```
+//!
+//! The *deciding* requests are the commit of the primary, or all prewrites of an async or one-phase commit.
+//! Once one of them has lost its response, no later error proves that the transaction has failed: garbage
+//! collection may have removed the evidence of its success. The outcome is then unknown, and the locks
+//! are left to whoever meets them.
+
+use super::attempts::{Attempts, concurrently};
+use super::heartbeat::{Heartbeat, Start};
+use super::pessimistic::Held;
+use super::resolve::is_pessimistic;
+use super::{CommitMode, TxnClient, TxnError, TxnOptions, TxnResult};
+use crate::Timestamp;
+use bytes::Bytes;
+use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
+use strata_proto::kvrpcpb::{self, LockInfo, Mutation};
+
+/// Most keys of an async commit. Its primary lock lists them all.
+const ASYNC_KEYS_MAX: usize = 256;
+/// Most bytes of these keys.
+const ASYNC_KEY_BYTES_MAX: usize = 4 << 10;
+
+/// One transaction's commit.
+pub(super) struct Commit<'a> {
+    pub(super) client: &'a TxnClient,
+    pub(super) start: Start,
+    pub(super) options: &'a TxnOptions,
+    /// Sorted, not empty, and including the primary.
+    pub(super) mutations: &'a [Mutation],
+    pub(super) pessimistic: Option<Held>,
+}
+
+/// What all prewrites of a transaction share.
+struct Plan {
+    use_async_commit: bool,
+    min_commit_ts: u64,
+    max_commit_ts: u64,
+}
+
+/// The result of prewriting one batch.
+#[derive(Default)]
+struct Prewritten<'a> {
+    /// The mutations that may have become locks.
+    locked: &'a [Mutation],
+    /// The highest of its responses.
+    min_commit_ts: u64,
+    /// A store wrote ordinary locks.
+    two_phase: bool,
+    /// Not 0: the transaction is committed.
+    one_pc_commit_ts: u64,
+    error: Option<TxnError>,
+    /// Why a request has no response.
+    lost: Option<String>,
+}
+
+impl<'a> Commit<'a> {
+    /// Returns the commit timestamp.
+    pub(super) async fn run(&self) -> TxnResult<u64> {
+        // A pessimistic transaction is sending heartbeats already.
+        let _heartbeat = (self.pessimistic.is_none())
+            .then(|| Heartbeat::start(self.client, self.start, self.primary().clone()));
+        let mut batches = Vec::new();
+        let result = self.decide(&mut batches).await;
+        if result
+            .as_ref()
+            .is_err_and(|error| !matches!(error, TxnError::Unknown(_)))
+        {
+            self.roll_back(&batches).await;
+        }
+        result
+    }
+
+    fn primary(&self) -> &Bytes {
+        match &self.pessimistic {
+            Some(held) => &held.primary,
+            None => &self.mutations[0].key,
+        }
+    }
+
+    fn for_update_version(&self) -> u64 {
+        let held = self.pessimistic.as_ref();
+        held.map_or(0, |held| held.for_update_version)
+    }
+
+    async fn decide(&self, batches: &mut Vec<Prewritten<'a>>) -> TxnResult<u64> {
+        let plan = self.plan().await?;
+        let mut tasks = Vec::new();
+        for batch in self.client.batches(self.mutations).await? {
+            tasks.push(self.prewrite(&plan, batch));
+        }
+        *batches = concurrently(tasks, |batch| batch.error.is_some()).await;
+        check_prewrites(batches, plan.use_async_commit)?;
+        if batches[0].one_pc_commit_ts != 0 {
+            return Ok(batches[0].one_pc_commit_ts);
+        }
+        let mut keys = keys_of(self.mutations);
+        let minimums = batches.iter().map(|batch| batch.min_commit_ts);
+        let mut commit_version = minimums.max().unwrap_or_default();
+        if !plan.use_async_commit || batches.iter().any(|batch| batch.two_phase) {
+            commit_version = self.commit_primary(&mut keys, commit_version).await?;
+        }
+        if !keys.is_empty() {
+            let (client, start_version) = (self.client.clone(), self.start.version);
+            let task = async move {
+                let request = |keys: &[Bytes]| commit_request(keys, start_version, commit_version);
+                let _ = client.send_all(&keys, request).await;
+            };
+            self.client.clean_up(task).await;
+        }
+        Ok(commit_version)
+    }
+
+    async fn plan(&self) -> TxnResult<Plan> {
+        // 1PC has the same limits, because it continues as an async commit if its region splits. Only then
+        // does the store report the timestamp of an earlier attempt that has committed.
+        let key_bytes = self.mutations.iter().map(|mutation| mutation.key.len());
+        let use_async_commit = self.options.commit_mode != CommitMode::TwoPhase
+            && self.mutations.len() <= ASYNC_KEYS_MAX
+            && key_bytes.sum::<usize>() <= ASYNC_KEY_BYTES_MAX;
+        // Even two phases name a minimum: readers raise it instead of waiting for the commit.
+        let mut after = self.start.version.max(self.for_update_version());
+        let mut max_commit_ts = 0;
+        if use_async_commit {
+            if self.options.strict_commit_order {
+                after = Attempts::new(self.client).timestamp().await?;
+            }
+            let window = self.options.commit_window;
+            let mut latest = Timestamp::from_version(self.start.version);
+            latest.physical += self.start.millis_until(self.client, window) as i64;
+            max_commit_ts = latest.version();
+        }
+        Ok(Plan {
+            use_async_commit,
+            min_commit_ts: after + 1,
+            max_commit_ts,
+        })
+    }
+
+    fn prewrite_request(&self, plan: &Plan, mutations: &[Mutation]) -> kvrpcpb::PrewriteRequest {
+        let primary = self.primary();
+        let mut secondaries = Vec::new();
+        if plan.use_async_commit && mutations.iter().any(|mutation| mutation.key == primary) {
+            secondaries = keys_of(self.mutations);
+            secondaries.retain(|key| key != primary);
+        }
+        let pessimistic_actions = match self.pessimistic {
+            Some(_) => vec![PessimisticAction::DoPessimisticCheck.into(); mutations.len()],
+            None => Vec::new(),
+        };
+        kvrpcpb::PrewriteRequest {
+            mutations: mutations.to_vec(),
+            primary_lock: primary.clone(),
+            start_version: self.start.version,
+            lock_ttl: self.start.ttl(self.client),
+            pessimistic_actions,
+            txn_size: self.mutations.len() as u64,
+            for_update_ts: self.for_update_version(),
+            min_commit_ts: plan.min_commit_ts,
+            max_commit_ts: plan.max_commit_ts,
+            use_async_commit: plan.use_async_commit,
+            secondaries,
+            try_one_pc: plan.use_async_commit
+                && self.options.commit_mode == CommitMode::OnePhase
+                && mutations.len() == self.mutations.len(),
+            ..Default::default()
+        }
+    }
+
+    async fn prewrite(&self, plan: &Plan, batch: &'a [Mutation]) -> Prewritten<'a> {
+        let mut result = Prewritten::default();
+        let mut attempts = Attempts::new(self.client);
+        let sent = self.send_prewrites(plan, batch, &mut attempts, &mut result);
+        result.error = sent.await.err();
+        result.lost = attempts.lost;
+        if result.lost.is_some() {
+            result.locked = batch;
+        }
+        result
+    }
+
+    async fn send_prewrites(
+        &self,
+        plan: &Plan,
+        batch: &'a [Mutation],
+        attempts: &mut Attempts<'_>,
+        result: &mut Prewritten<'a>,
+    ) -> TxnResult<()> {
+        let request = |mutations: &[Mutation]| self.prewrite_request(plan, mutations);
+        while result.locked.len() < batch.len() {
+            let done = result.locked.len();
+            let (sent, response) = attempts.send_first(&batch[done..], request).await?;
+            if !response.errors.is_empty() {
+                let locks = self.client.api.locks(response.errors)?;
+                Box::pin(self.on_locks(attempts, locks)).await?;
+                continue;
+            }
+            result.locked = &batch[..done + sent.len()];
+            result.min_commit_ts = result.min_commit_ts.max(response.min_commit_ts);
+            result.two_phase |= response.min_commit_ts == 0;
+            result.one_pc_commit_ts = response.one_pc_commit_ts;
+            attempts.restart();
+        }
+        Ok(())
+    }
+
+    /// Waits only for the commits of older transactions, which may have taken effect before this one began.
+    /// Any other live lock is about to become a conflict, and waiting for it could deadlock.
+    async fn on_locks(&self, attempts: &mut Attempts<'_>, locks: Vec<LockInfo>) -> TxnResult<()> {
+        let api = self.client.api;
+        attempts.or_fail(api.locked(&locks[0]))?;
+        let alive = attempts.resolve(locks, None).await?;
+        let conflicts =
+            |lock: &&LockInfo| is_pessimistic(lock) || lock.lock_version > self.start.version;
+        if let Some(lock) = alive.iter().find(conflicts) {
+            let key = api.user_key(&lock.key);
+            return Err(TxnError::Conflict { key });
+        }
+        match alive.first() {
+            Some(lock) => attempts.back_off(api.locked(lock)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Commits the primary with the keys that fit the same request, and removes them from `keys`.
+    async fn commit_primary(&self, keys: &mut Vec<Bytes>, minimum: u64) -> TxnResult<u64> {
+        let mut attempts = Attempts::new(self.client);
+        let result = self.send_commit(&mut attempts, keys, minimum).await;
+        result.map_err(|error| attempts.lost.map_or(error, TxnError::Unknown))
+    }
+
+    async fn send_commit(
+        &self,
+        attempts: &mut Attempts<'_>,
+        keys: &mut Vec<Bytes>,
+        mut minimum: u64,
+    ) -> TxnResult<u64> {
+        let first = keys.partition_point(|key| key < self.primary());
+        loop {
+            let version = attempts.timestamp().await?.max(minimum);
+            let request = |keys: &[Bytes]| commit_request(keys, self.start.version, version);
+            let (sent, response) = attempts.send_first(&keys[first..], request).await?;
+            let Some(error) = response.error else {
+                let end = first + sent.len();
+                keys.drain(first..end);
+                return Ok(version);
+            };
+            // A reader has raised the lock's minimum, so no attempt with this timestamp can succeed any more.
+            let Some(expired) = &error.commit_ts_expired else {
+                return Err(self.client.api.error(&error));
+            };
+            minimum = expired.min_commit_ts;
+            let key = self.client.api.user_key(&expired.key);
+            attempts.or_fail(TxnError::Conflict { key })?;
+        }
+    }
+
+    /// Releases the locks of a transaction that can never commit.
+    async fn roll_back(&self, batches: &[Prewritten<'_>]) {
+        let mut keys = match self.pessimistic {
+            Some(_) => keys_of(self.mutations),
+            None => keys_of(batches.iter().flat_map(|batch| batch.locked)),
+        };
+        if keys.is_empty() {
+            return;
+        }
+        keys.sort_unstable();
+        let (client, start_version) = (self.client.clone(), self.start.version);
+        let task = async move {
+            let request = |keys: &[Bytes]| kvrpcpb::BatchRollbackRequest {
+                context: None,
+                start_version,
+                keys: keys.to_vec(),
+            };
+            let _ = client.send_all(&keys, request).await;
+        };
+        self.client.clean_up(task).await;
+    }
+}
+
+/// An async commit has certainly failed only if one of its keys was never locked and never will be.
+fn check_prewrites(batches: &[Prewritten<'_>], are_deciding: bool) -> TxnResult<()> {
+    let mut result = Ok(());
+    for batch in batches {
+        match (&batch.error, &batch.lost) {
+            (None, _) => {}
+            (Some(_), Some(lost)) if are_deciding => result = Err(TxnError::Unknown(lost.clone())),
+            (Some(error), _) => return Err(error.clone()),
+        }
+    }
+    result
+}
+
+fn keys_of<'a>(mutations: impl IntoIterator<Item = &'a Mutation>) -> Vec<Bytes> {
+    let mutations = mutations.into_iter();
+    mutations.map(|mutation| mutation.key.clone()).collect()
+}
+
+fn commit_request(
+    keys: &[Bytes],
+    start_version: u64,
+    commit_version: u64,
+) -> kvrpcpb::CommitRequest {
+    kvrpcpb::CommitRequest {
+        context: None,
+        start_version,
+        keys: keys.to_vec(),
+        commit_version,
+    }
+}

@@ -1,0 +1,89 @@
+//! Why a transaction failed. Every message is one line, which the command line prints unchanged.
+
+use crate::Error;
+use bytes::Bytes;
+
+/// Result of a transactional call.
+pub type TxnResult<T> = Result<T, TxnError>;
+
+/// Why a transactional call failed. Except after [`TxnError::Unknown`], a transaction that failed has
+/// changed nothing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TxnError {
+    /// Another transaction has written the key since this one began, or is writing it.
+    #[error("write conflict on key \"{}\": retry the transaction", key.escape_ascii())]
+    Conflict {
+        /// The key.
+        key: Bytes,
+    },
+    /// Waiting for the key's lock would never end.
+    #[error("deadlock on key \"{}\": retry the transaction", key.escape_ascii())]
+    Deadlock {
+        /// The key.
+        key: Bytes,
+    },
+    /// A live transaction held the key's lock for the whole operation timeout.
+    #[error("key \"{}\" is locked by transaction {holder}: try again later", key.escape_ascii())]
+    Locked {
+        /// The key.
+        key: Bytes,
+        /// Start timestamp of that transaction.
+        holder: u64,
+    },
+    /// The transaction's locks expired, and another client rolled it back.
+    #[error("the transaction was rolled back after its locks expired: retry it")]
+    RolledBack,
+    /// An inserted key has a value.
+    #[error("key \"{}\" already exists", key.escape_ascii())]
+    AlreadyExists {
+        /// The key.
+        key: Bytes,
+    },
+    /// The cluster refused the request, for example because its timestamp has been garbage collected.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// A single key and value exceed the size of a request or response.
+    #[error("a key and its value exceed the maximum entry size: use a smaller value")]
+    TooLarge,
+    /// No store could execute this call. Nothing was sent.
+    #[error("{0}")]
+    InvalidArgument(String),
+    /// The operation timeout elapsed. Holds the last failure.
+    #[error("no response in time ({0}): see `strata status`, and try again")]
+    Unavailable(String),
+    /// The transaction may be committed, may be committed later, or never; in any case atomically.
+    #[error(
+        "outcome unknown, the transaction may or may not be committed ({0}): read one of its keys to find out"
+    )]
+    Unknown(String),
+    /// A response violates the protocol.
+    #[error("malformed response: {0}")]
+    Malformed(String),
+}
+
+impl TxnError {
+    /// True if another transaction got in the way, so that running this one again may succeed.
+    pub fn is_conflict(&self) -> bool {
+        matches!(
+            self,
+            Self::Conflict { .. } | Self::Deadlock { .. } | Self::Locked { .. } | Self::RolledBack
+        )
+    }
+}
+
+impl From<Error> for TxnError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::BadEndpoint { .. } | Error::InvalidArgument(_) => {
+                Self::InvalidArgument(error.to_string())
+            }
+            Error::Exhausted { last, .. } => Self::Unavailable(last),
+            Error::Unknown { last } => Self::Unknown(last),
+            Error::Refused { message } | Error::Scheduler { message, .. } => Self::Refused(message),
+            Error::NotFound(_) => Self::Refused(error.to_string()),
+            Error::EntryTooLarge { .. } | Error::AnswerTooLarge { .. } => Self::TooLarge,
+            Error::Malformed(message) => Self::Malformed(message),
+        }
+    }
+}

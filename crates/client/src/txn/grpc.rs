@@ -1,0 +1,169 @@
+//! The backend for a real cluster: tokio, and the region cache and connections that raw calls use.
+//!
+//! One task owns the stream of timestamps. While a request is in flight, callers queue, and the next
+//! request serves them all. Nobody gets a timestamp that was requested before their call.
+
+use super::backend::{
+    Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
+};
+use crate::attempt::{Call, Core, Kind, StoreAnswer};
+use crate::budget::Budget;
+use crate::scheduler::timed;
+use crate::{Error, Route, Scheduler, Timestamps};
+use std::sync::Arc;
+use std::time::Duration;
+use strata_proto::errorpb;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+/// Most timestamps in one request, and most callers in the queue. Further callers wait for room.
+const TIMESTAMPS_MAX: usize = 4096;
+
+type Waiter = oneshot::Sender<Result<u64, Failure>>;
+
+pub(super) struct Grpc {
+    core: Core,
+    waiters: mpsc::Sender<Waiter>,
+    runtime: Handle,
+    origin: Instant,
+}
+
+impl Grpc {
+    pub(super) fn start(scheduler: Scheduler) -> Self {
+        let (waiters, queue) = mpsc::channel(TIMESTAMPS_MAX);
+        let runtime = Handle::current();
+        runtime.spawn(serve_timestamps(Timestamps::new(&scheduler), queue));
+        Self {
+            core: Core::new(scheduler),
+            waiters,
+            runtime,
+            origin: Instant::now(),
+        }
+    }
+
+    fn budget(&self, timeout: Duration) -> Budget {
+        self.core.scheduler.budget().limited_to(timeout)
+    }
+}
+
+/// Ends when the client is dropped.
+async fn serve_timestamps(mut timestamps: Timestamps, mut queue: mpsc::Receiver<Waiter>) {
+    let mut waiters = Vec::new();
+    while queue.recv_many(&mut waiters, TIMESTAMPS_MAX).await > 0 {
+        let count = waiters.len() as u64;
+        let highest = timestamps.take(count as u32).await.map_err(failure);
+        for (waiter, below) in waiters.drain(..).zip((0..count).rev()) {
+            let version = highest.clone().map(|highest| highest.version());
+            let _ = waiter.send(version.map(|version| version.saturating_sub(below)));
+        }
+    }
+}
+
+fn failure(error: Error) -> Failure {
+    match error {
+        Error::Exhausted { last, .. } => Failure::Retry(last),
+        Error::Unknown { last } => Failure::Unknown(last),
+        Error::EntryTooLarge { .. } | Error::AnswerTooLarge { .. } => Failure::TooLarge,
+        Error::Refused { message } => Failure::Fatal(message),
+        error => Failure::Fatal(error.to_string()),
+    }
+}
+
+impl StoreAnswer for Response {
+    fn take_region_error(&mut self) -> Option<errorpb::Error> {
+        take_region_error(self)
+    }
+
+    fn refusal(&self) -> &str {
+        ""
+    }
+}
+
+macro_rules! define_call {
+    ($($variant:ident $request:ident $response:ident $method:ident),*) => {
+        /// Makes the unary call for a request.
+        fn call(
+            Call { mut client, time, .. }: Call,
+            request: Request,
+        ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
+            match request {
+                $(Request::$variant(request) => Box::pin(async move {
+                    let response = client.$method(timed(request, time)).await?;
+                    Ok(response.map(Response::$variant))
+                }),)*
+                _ => Box::pin(async { Err(tonic::Status::unimplemented("not a transactional call")) }),
+            }
+        }
+    };
+}
+with_commands!(define_call);
+
+impl Backend for Grpc {
+    fn timestamp(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, Failure>> {
+        Box::pin(async move {
+            let (waiter, reply) = oneshot::channel();
+            let served = async {
+                self.waiters.send(waiter).await.ok()?;
+                reply.await.ok()
+            };
+            match tokio::time::timeout(timeout, served).await {
+                Ok(Some(result)) => result,
+                Ok(None) => Err(Failure::Fatal("the client's runtime has shut down".into())),
+                Err(_) => Err(Failure::Retry("no timestamp from the scheduler".into())),
+            }
+        })
+    }
+
+    fn locate(
+        &self,
+        position: Position,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Route>, Failure>> {
+        if let Position::At(key) = &position
+            && let Some(route) = self.core.cache.route(key)
+        {
+            return Box::pin(std::future::ready(Ok(route)));
+        }
+        Box::pin(async move {
+            let mut budget = self.budget(timeout);
+            let route = match &position {
+                Position::At(key) => self.core.route(key, &mut budget).await,
+                Position::Before(key) => self.core.route_below(key, &mut budget).await,
+            };
+            route.map_err(failure)
+        })
+    }
+
+    fn send(
+        &self,
+        route: Arc<Route>,
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Response, Failure>> {
+        let kind = match request {
+            Request::Get(_) | Request::BatchGet(_) | Request::Scan(_) => Kind::Read,
+            _ => Kind::RepeatableWrite,
+        };
+        Box::pin(async move {
+            let mut budget = self.budget(timeout);
+            let send = |target| call(target, request);
+            let response = self.core.attempt(&route, kind, &mut budget, send).await;
+            // Without a response, the budget knows whether the request may have been executed.
+            let response = response.map_err(failure)?;
+            response.ok_or_else(|| failure(budget.closing_error()))
+        })
+    }
+
+    fn now(&self) -> Duration {
+        self.origin.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn(task);
+    }
+}

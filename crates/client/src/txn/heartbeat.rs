@@ -1,0 +1,75 @@
+//! Keeps a transaction's primary lock alive.
+//!
+//! A lock's TTL counts from the start timestamp, so each request and heartbeat asks for the transaction's
+//! age plus the configured TTL. Only the primary lock's TTL decides whether a transaction is alive.
+
+use super::TxnClient;
+use super::attempts::Attempts;
+use bytes::Bytes;
+use futures::channel::oneshot;
+use std::pin::pin;
+use std::time::Duration;
+use strata_proto::kvrpcpb;
+
+/// Heartbeats per TTL, so that one or two may be lost.
+const BEATS_PER_TTL: u32 = 3;
+/// Shortest interval between heartbeats.
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// Age at which a transaction is no longer kept alive. Garbage collection waits no longer either.
+const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// When a transaction began.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Start {
+    /// The start timestamp.
+    pub(super) version: u64,
+    /// The backend's time just before that was requested.
+    pub(super) time: Duration,
+    pub(super) lock_ttl: Duration,
+}
+
+impl Start {
+    /// Milliseconds from the start until `later` from now.
+    pub(super) fn millis_until(&self, client: &TxnClient, later: Duration) -> u64 {
+        let age = client.backend().now().saturating_sub(self.time);
+        (age + later.min(AGE_MAX)).as_millis() as u64
+    }
+
+    /// The TTL of a lock that is written now.
+    pub(super) fn ttl(&self, client: &TxnClient) -> u64 {
+        // The protocol reserves 0 for transactions that have ended.
+        self.millis_until(client, self.lock_ttl).max(1)
+    }
+}
+
+/// Sends heartbeats until it is dropped.
+pub(super) struct Heartbeat {
+    _stop: oneshot::Sender<()>,
+}
+
+impl Heartbeat {
+    pub(super) fn start(client: &TxnClient, start: Start, primary: Bytes) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        let owned = client.clone();
+        client.backend().spawn(Box::pin(async move {
+            futures::future::select(stopped, pin!(beat(&owned, start, primary))).await;
+        }));
+        Self { _stop: stop }
+    }
+}
+
+async fn beat(client: &TxnClient, start: Start, primary: Bytes) {
+    let backend = client.backend();
+    let interval = (start.lock_ttl / BEATS_PER_TTL).clamp(INTERVAL_MIN, AGE_MAX);
+    while backend.now().saturating_sub(start.time) < AGE_MAX {
+        backend.sleep(interval).await;
+        let request = || kvrpcpb::TxnHeartBeatRequest {
+            context: None,
+            primary_lock: primary.clone(),
+            start_version: start.version,
+            advise_lock_ttl: start.ttl(client),
+        };
+        // The lock may not be written yet. If it is lost, the commit finds out.
+        let _ = Box::pin(Attempts::new(client).send_to(&primary, request)).await;
+    }
+}

@@ -1,0 +1,194 @@
+//! The three forms of a key.
+//!
+//! The caller's *user key* gets API v2's prefix and becomes the *key* that stores receive and return.
+//! Region boundaries are keys in the memcomparable *encoding*. The storage crate has that encoding too, but
+//! a client must not link RocksDB.
+
+use super::{ApiVersion, TxnError, TxnResult};
+use crate::scheduler::first_line;
+use bytes::Bytes;
+use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
+
+/// Transactional mode and the id of the `DEFAULT` keyspace.
+const V2_PREFIX: &[u8] = b"x\0\0\0";
+/// The first key after that keyspace.
+const V2_END: &[u8] = b"x\0\0\x01";
+/// Bytes of a key in each group of its encoding.
+const GROUP_BYTES: usize = 8;
+
+/// Keys from `start` up to, but excluding, `end`; `None`: no upper bound.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KeyRange {
+    pub(super) start: Bytes,
+    pub(super) end: Option<Bytes>,
+}
+
+impl KeyRange {
+    pub(super) fn is_empty(&self) -> bool {
+        self.end.as_ref().is_some_and(|end| *end <= self.start)
+    }
+
+    pub(super) fn contains(&self, key: &Bytes) -> bool {
+        self.start <= key && self.end.as_ref().is_none_or(|end| key < end)
+    }
+}
+
+impl ApiVersion {
+    fn prefix(self) -> &'static [u8] {
+        match self {
+            Self::V1 => b"",
+            Self::V2 => V2_PREFIX,
+        }
+    }
+
+    fn prefixed(self, user_key: &[u8]) -> Bytes {
+        [self.prefix(), user_key].concat().into()
+    }
+
+    pub(super) fn key(self, user_key: &[u8]) -> TxnResult<Bytes> {
+        if user_key.is_empty() {
+            return Err(TxnError::InvalidArgument("the key is empty".into()));
+        }
+        Ok(self.prefixed(user_key))
+    }
+
+    /// Sorted and without duplicates.
+    pub(super) fn keys(self, user_keys: &[impl AsRef<[u8]>]) -> TxnResult<Vec<Bytes>> {
+        let keys = user_keys.iter().map(|key| self.key(key.as_ref()));
+        let mut keys = keys.collect::<TxnResult<Vec<_>>>()?;
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(keys)
+    }
+
+    pub(super) fn user_key(self, key: &Bytes) -> Bytes {
+        key.slice(self.prefix().len().min(key.len())..)
+    }
+
+    /// The keys between two user keys. An empty `end` is the end of the key space.
+    pub(super) fn range(self, start: &[u8], end: &[u8]) -> TxnResult<KeyRange> {
+        if !end.is_empty() && end < start {
+            return Err(TxnError::InvalidArgument(
+                "the end key precedes the start key: swap them".into(),
+            ));
+        }
+        let end = match (end, self) {
+            ([], Self::V1) => None,
+            ([], Self::V2) => Some(Bytes::from_static(V2_END)),
+            _ => Some(self.prefixed(end)),
+        };
+        let start = self.prefixed(start);
+        Ok(KeyRange { start, end })
+    }
+
+    pub(super) fn locked(self, lock: &LockInfo) -> TxnError {
+        TxnError::Locked {
+            key: self.user_key(&lock.key),
+            holder: lock.lock_version,
+        }
+    }
+
+    /// A store's error, in terms of user keys.
+    pub(super) fn error(self, error: &KeyError) -> TxnError {
+        if let Some(lock) = &error.locked {
+            self.locked(lock)
+        } else if let Some(conflict) = &error.conflict {
+            match conflict.reason() {
+                Reason::SelfRolledBack => TxnError::RolledBack,
+                _ => TxnError::Conflict {
+                    key: self.user_key(&conflict.key),
+                },
+            }
+        } else if let Some(exists) = &error.already_exist {
+            let key = self.user_key(&exists.key);
+            TxnError::AlreadyExists { key }
+        } else if let Some(deadlock) = &error.deadlock {
+            let key = self.user_key(&deadlock.lock_key);
+            TxnError::Deadlock { key }
+        } else if !error.abort.is_empty() {
+            TxnError::Refused(first_line(&error.abort))
+        } else if error.txn_lock_not_found.is_some() || !error.retryable.is_empty() {
+            TxnError::RolledBack
+        } else {
+            TxnError::Malformed(first_line(&format!("unexpected {error:?}")))
+        }
+    }
+
+    /// Fails if a response has an error.
+    pub(super) fn check(self, error: Option<&KeyError>) -> TxnResult<()> {
+        error.map_or(Ok(()), |error| Err(self.error(error)))
+    }
+
+    /// The locks that a request met. Fails if it met any other error.
+    pub(super) fn locks(
+        self,
+        errors: impl IntoIterator<Item = KeyError>,
+    ) -> TxnResult<Vec<LockInfo>> {
+        let lock = |mut error: KeyError| error.locked.take().ok_or_else(|| self.error(&error));
+        errors.into_iter().map(lock).collect()
+    }
+}
+
+/// Groups of eight bytes, each followed by 0xff minus the number of zeros that pad it. The last group
+/// always has padding.
+pub(super) fn encode(key: &[u8]) -> Bytes {
+    let groups = key.len() / GROUP_BYTES + 1;
+    let mut encoded = Vec::with_capacity(groups * (GROUP_BYTES + 1));
+    for group in 0..groups {
+        let rest = &key[group * GROUP_BYTES..];
+        let padding = GROUP_BYTES.saturating_sub(rest.len());
+        encoded.extend_from_slice(&rest[..GROUP_BYTES - padding]);
+        encoded.resize(encoded.len() + padding, 0);
+        encoded.push(u8::MAX - padding as u8);
+    }
+    encoded.into()
+}
+
+/// The key at a region boundary.
+pub(super) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
+    let mut key = Vec::with_capacity(boundary.len());
+    for group in boundary.chunks_exact(GROUP_BYTES + 1) {
+        let padding = usize::from(u8::MAX - group[GROUP_BYTES]);
+        key.extend_from_slice(&group[..GROUP_BYTES.saturating_sub(padding)]);
+    }
+    if encode(&key) != boundary {
+        return Err(TxnError::Refused(format!(
+            "region boundary \"{}\" is a raw key: this cluster serves transactions only with API v2",
+            boundary.escape_ascii()
+        )));
+    }
+    Ok(key.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_tikvs_and_decodes_to_the_key() {
+        assert_eq!(encode(b"r\0\0\0"), b"r\0\0\0\0\0\0\0\xfb"[..]);
+        assert_eq!(encode(b"12345678"), b"12345678\xff\0\0\0\0\0\0\0\0\xf7"[..]);
+        for length in 0..20 {
+            for byte in [0, 7, 0xff] {
+                let key = vec![byte; length];
+                assert_eq!(decode(&encode(&key)).unwrap(), key);
+            }
+        }
+    }
+
+    #[test]
+    fn a_boundary_that_is_no_encoding_is_refused() {
+        let boundaries: [&[u8]; 4] = [b"m", b"12345678\xff", b"12345678\xfb", b"123456789"];
+        for boundary in boundaries {
+            assert!(matches!(decode(boundary), Err(TxnError::Refused(_))));
+        }
+    }
+
+    #[test]
+    fn an_open_range_of_api_v2_ends_with_its_keyspace() {
+        let range = ApiVersion::V2.range(b"", b"").unwrap();
+        assert!(range.contains(&ApiVersion::V2.key(b"\xff\xff").unwrap()));
+        assert!(!range.contains(&Bytes::from_static(b"x\0\0\x01")));
+        assert!(!range.contains(&Bytes::from_static(b"r\0\0\0a")));
+    }
+}

@@ -1,0 +1,214 @@
+//! The locks that a pessimistic transaction acquires before its commit.
+//!
+//! A lock request names a `for_update_ts`, and is refused if the key has a later commit. So a lock that is
+//! granted guards the key's latest value, and a new timestamp is needed only after such a refusal.
+
+use super::attempts::Attempts;
+use super::heartbeat::{Heartbeat, Start};
+use super::{Snapshot, TxnClient, TxnError, TxnResult};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use strata_proto::kvrpcpb::{self, Mutation, Op};
+
+/// Longest wait for a lock within one request, in milliseconds. Stores allow no more.
+const WAIT_MILLIS_MAX: u128 = 1000;
+
+/// A transaction's pessimistic locks. Dropping it releases them in the background.
+pub(super) struct Locks {
+    client: TxnClient,
+    start: Start,
+    for_update_version: u64,
+    /// The first key that was locked.
+    primary: Option<(Bytes, Heartbeat)>,
+    /// Each locked key with the timestamp of its lock.
+    held: BTreeMap<Bytes, u64>,
+    /// Keys to release at the end. It includes those of failed requests, which may have been executed.
+    requested: BTreeSet<Bytes>,
+}
+
+/// What the commit needs to know about the locks.
+pub(super) struct Held {
+    pub(super) primary: Bytes,
+    pub(super) for_update_version: u64,
+}
+
+impl Locks {
+    pub(super) fn new(client: TxnClient, start: Start) -> Self {
+        Self {
+            client,
+            start,
+            for_update_version: start.version,
+            primary: None,
+            held: BTreeMap::new(),
+            requested: BTreeSet::new(),
+        }
+    }
+
+    /// The timestamp at which a key was locked.
+    pub(super) fn version(&self, key: &Bytes) -> Option<u64> {
+        self.held.get(key).copied()
+    }
+
+    /// Locks sorted keys, one batch after another.
+    pub(super) async fn acquire(&mut self, keys: &[Bytes]) -> TxnResult<()> {
+        let mut keys = keys.to_vec();
+        keys.retain(|key| !self.held.contains_key(key));
+        self.prepare(&keys).await?;
+        let mut rest = &keys[..];
+        while !rest.is_empty() {
+            let (locked, _) = self.acquire_first(rest, false).await?;
+            rest = &rest[locked..];
+        }
+        Ok(())
+    }
+
+    /// Locks a key and returns its latest value.
+    pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
+        // Locking it again would hide from the commit that the first lock was lost.
+        if let Some(version) = self.version(key) {
+            return Snapshot::new(self.client.clone(), version).read(key).await;
+        }
+        let keys = std::slice::from_ref(key);
+        self.prepare(keys).await?;
+        let (_, response) = self.acquire_first(keys, true).await?;
+        match (&response.values[..], &response.not_founds[..]) {
+            ([value], [not_found]) => Ok((!not_found).then(|| value.clone())),
+            _ => Err(TxnError::Malformed(
+                "a lock was granted without its value".into(),
+            )),
+        }
+    }
+
+    /// Records keys before they are sent, because the caller may be dropped while a request is in flight.
+    async fn prepare(&mut self, keys: &[Bytes]) -> TxnResult<()> {
+        if self.primary.is_none() && !self.requested.is_empty() {
+            // A failed request may have left locks that name another primary. Only a request with a later
+            // timestamp replaces them.
+            self.for_update_version = Attempts::new(&self.client).timestamp().await?;
+        }
+        self.requested.extend(keys.iter().cloned());
+        Ok(())
+    }
+
+    /// Locks the leading keys that fit one request, and returns their number.
+    async fn acquire_first(
+        &mut self,
+        keys: &[Bytes],
+        return_values: bool,
+    ) -> TxnResult<(usize, kvrpcpb::PessimisticLockResponse)> {
+        let client = self.client.clone();
+        let mut attempts = Attempts::new(&client);
+        loop {
+            let request = |keys: &[Bytes]| self.request(keys, return_values);
+            let (sent, mut response) = attempts.send_first(keys, request).await?;
+            match client.api.locks(std::mem::take(&mut response.errors)) {
+                Ok(locks) if locks.is_empty() => {
+                    self.record(sent);
+                    return Ok((sent.len(), response));
+                }
+                Ok(locks) => attempts.wait_for(locks, None).await?,
+                Err(conflict @ TxnError::Conflict { .. }) => attempts.or_fail(conflict)?,
+                Err(error) => return Err(error),
+            }
+            self.for_update_version = attempts.timestamp().await?;
+        }
+    }
+
+    fn request(&self, keys: &[Bytes], return_values: bool) -> kvrpcpb::PessimisticLockRequest {
+        let mutation = |key: &Bytes| Mutation {
+            op: Op::PessimisticLock.into(),
+            key: key.clone(),
+            ..Default::default()
+        };
+        // The wait must end before the request times out.
+        let wait = self.client.options().attempt_timeout / 2;
+        let primary = self.primary.as_ref().map_or(&keys[0], |(key, _)| key);
+        kvrpcpb::PessimisticLockRequest {
+            mutations: keys.iter().map(mutation).collect(),
+            primary_lock: primary.clone(),
+            start_version: self.start.version,
+            lock_ttl: self.start.ttl(&self.client),
+            for_update_ts: self.for_update_version,
+            is_first_lock: self.primary.is_none() && self.requested.len() == 1,
+            wait_timeout: wait.as_millis().clamp(1, WAIT_MILLIS_MAX) as i64,
+            return_values,
+            min_commit_ts: self.for_update_version + 1,
+            ..Default::default()
+        }
+    }
+
+    fn record(&mut self, keys: &[Bytes]) {
+        for key in keys {
+            self.held.insert(key.clone(), self.for_update_version);
+        }
+        self.primary.get_or_insert_with(|| {
+            let heartbeat = Heartbeat::start(&self.client, self.start, keys[0].clone());
+            (keys[0].clone(), heartbeat)
+        });
+    }
+
+    /// Makes the commit responsible for the locks of its mutations. Heartbeats continue.
+    pub(super) fn hand_over(&mut self, mutations: &mut Vec<Mutation>) -> Option<Held> {
+        let primary = self.primary.as_ref()?.0.clone();
+        // A `lock_keys` that failed halfway may have locked the primary. The commit needs it in any case.
+        if let Err(place) = mutations.binary_search_by(|mutation| mutation.key.cmp(&primary)) {
+            let lock = Mutation {
+                op: Op::Lock.into(),
+                key: primary.clone(),
+                ..Default::default()
+            };
+            mutations.insert(place, lock);
+        }
+        for mutation in mutations {
+            self.requested.remove(&mutation.key);
+        }
+        Some(Held {
+            primary,
+            for_update_version: self.for_update_version,
+        })
+    }
+
+    /// The task that releases all remaining locks, if there are any.
+    pub(super) fn release(&mut self) -> Option<impl Future<Output = ()> + Send + use<>> {
+        self.primary = None;
+        if self.requested.is_empty() {
+            return None;
+        }
+        let keys = Vec::from_iter(std::mem::take(&mut self.requested));
+        let client = self.client.clone();
+        let (start, for_update) = (self.start.version, self.for_update_version);
+        Some(async move {
+            // Locks that are not released expire.
+            let _ = client.release_pessimistic(&keys, start, for_update).await;
+        })
+    }
+}
+
+impl Drop for Locks {
+    fn drop(&mut self) {
+        if let Some(release) = self.release() {
+            self.client.try_clean_up(release);
+        }
+    }
+}
+
+impl TxnClient {
+    /// Removes a transaction's pessimistic locks from sorted keys. Other kinds of lock stay.
+    pub(super) async fn release_pessimistic(
+        &self,
+        keys: &[Bytes],
+        start_version: u64,
+        for_update_ts: u64,
+    ) -> TxnResult<()> {
+        let request = |keys: &[Bytes]| kvrpcpb::PessimisticRollbackRequest {
+            context: None,
+            start_version,
+            for_update_ts,
+            keys: keys.to_vec(),
+        };
+        for (_, response) in self.send_all(keys, request).await? {
+            self.api.check(response.errors.first())?;
+        }
+        Ok(())
+    }
+}

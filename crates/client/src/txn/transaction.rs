@@ -1,0 +1,292 @@
+//! A transaction's buffer of writes, and reads that see it.
+
+use super::commit::Commit;
+use super::heartbeat::Start;
+use super::pessimistic::Locks;
+use super::{Snapshot, TxnClient, TxnError, TxnOptions, TxnResult};
+use crate::{Scan, Timestamp};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use strata_proto::kvrpcpb::{Mutation, Op};
+
+/// Reads one snapshot, and writes atomically.
+///
+/// Reads see the snapshot at the start timestamp and the transaction's own writes. Writes are buffered
+/// until [`Self::commit`]. Dropping a transaction rolls it back.
+///
+/// An optimistic transaction fails to commit if another one has written one of its keys since it began. A
+/// pessimistic one locks each key as it writes it, and does not fail because of earlier writes: it must
+/// read a value that it changes with [`Self::get_for_update`].
+pub struct Transaction {
+    snapshot: Snapshot,
+    start: Start,
+    options: TxnOptions,
+    buffer: BTreeMap<Bytes, Entry>,
+    /// Only a pessimistic transaction has them.
+    locks: Option<Locks>,
+}
+
+/// What the commit does to a key.
+#[derive(Default)]
+struct Entry {
+    change: Change,
+    /// The commit must check that the key had no value before.
+    inserted: bool,
+}
+
+#[derive(Default)]
+enum Change {
+    /// It only conflicts with other writers.
+    #[default]
+    Lock,
+    Put(Bytes),
+    Delete,
+}
+
+impl Transaction {
+    pub(super) fn new(client: TxnClient, start: Start, options: TxnOptions) -> Self {
+        Self {
+            locks: options
+                .pessimistic
+                .then(|| Locks::new(client.clone(), start)),
+            snapshot: Snapshot::new(client, start.version),
+            start,
+            options,
+            buffer: BTreeMap::new(),
+        }
+    }
+
+    /// The timestamp of the snapshot that this transaction reads. It also identifies the transaction.
+    pub fn start_timestamp(&self) -> Timestamp {
+        self.snapshot.timestamp()
+    }
+
+    /// The timestamp at which a pessimistic transaction has locked a key, and at which
+    /// [`Self::get_for_update`] reads it. `None` if it holds no such lock.
+    pub fn lock_timestamp(&self, key: &[u8]) -> Option<Timestamp> {
+        let version = self.locks.as_ref()?.version(&self.key(key).ok()?)?;
+        Some(Timestamp::from_version(version))
+    }
+
+    fn key(&self, user_key: &[u8]) -> TxnResult<Bytes> {
+        self.snapshot.client.api.key(user_key)
+    }
+
+    /// The value that this transaction has given a key, if it has written it.
+    fn written(&self, key: &Bytes) -> Option<Option<Bytes>> {
+        match &self.buffer.get(key)?.change {
+            Change::Lock => None,
+            Change::Put(value) => Some(Some(value.clone())),
+            Change::Delete => Some(None),
+        }
+    }
+
+    /// The value of a key, or `None`.
+    ///
+    /// # Errors
+    /// As [`Snapshot::get`].
+    pub async fn get(&self, key: &[u8]) -> TxnResult<Option<Bytes>> {
+        let key = self.key(key)?;
+        match self.written(&key) {
+            Some(value) => Ok(value),
+            None => self.snapshot.read(&key).await,
+        }
+    }
+
+    /// The keys that exist, with their values, in key order.
+    ///
+    /// # Errors
+    /// As [`Snapshot::get`].
+    pub async fn batch_get(&self, keys: &[impl AsRef<[u8]>]) -> TxnResult<Vec<(Bytes, Bytes)>> {
+        let (mut own, mut unwritten) = (Vec::new(), Vec::new());
+        for key in self.snapshot.client.api.keys(keys)? {
+            match self.written(&key) {
+                Some(value) => own.extend(value.map(|value| (key, value))),
+                None => unwritten.push(key),
+            }
+        }
+        let mut found = self.snapshot.read_all(&unwritten).await?;
+        found.extend(own);
+        Ok(self.snapshot.user_pairs(found))
+    }
+
+    /// The pairs of a range, in order.
+    ///
+    /// # Errors
+    /// As [`Snapshot::scan`].
+    pub async fn scan(&self, scan: Scan) -> TxnResult<Vec<(Bytes, Bytes)>> {
+        let api = self.snapshot.client.api;
+        let range = api.range(&scan.start, &scan.end)?;
+        let end = range.end.map_or(Bound::Unbounded, Bound::Excluded);
+        let own = self.buffer.range((Bound::Included(range.start), end));
+        let is_deleted = |(_, entry): &(_, &Entry)| matches!(entry.change, Change::Delete);
+        // Each buffered deletion may hide one stored row.
+        let deleted = own.clone().filter(is_deleted).count();
+        let stored = self.snapshot.scan(Scan {
+            limit: scan.limit.map(|limit| limit.saturating_add(deleted)),
+            ..scan.clone()
+        });
+        let mut rows = BTreeMap::from_iter(stored.await?);
+        for (key, entry) in own {
+            match &entry.change {
+                Change::Lock => None,
+                Change::Put(_) if scan.keys_only => rows.insert(api.user_key(key), Bytes::new()),
+                Change::Put(value) => rows.insert(api.user_key(key), value.clone()),
+                Change::Delete => rows.remove(&api.user_key(key)),
+            };
+        }
+        let limit = scan.limit.unwrap_or(usize::MAX);
+        Ok(if scan.reverse {
+            rows.into_iter().rev().take(limit).collect()
+        } else {
+            rows.into_iter().take(limit).collect()
+        })
+    }
+
+    /// Reads a key and makes sure that no other transaction writes it before this one commits, which
+    /// prevents write skew. A pessimistic transaction locks the key and gets its latest value. An optimistic
+    /// one gets the snapshot's value, and fails to commit if that has changed.
+    ///
+    /// # Errors
+    /// As [`Self::get`] and [`Self::put`].
+    pub async fn get_for_update(&mut self, key: &[u8]) -> TxnResult<Option<Bytes>> {
+        let key = self.key(key)?;
+        if let Some(value) = self.written(&key) {
+            return Ok(value);
+        }
+        let value = match &mut self.locks {
+            Some(locks) => locks.acquire_and_read(&key).await?,
+            None => self.snapshot.read(&key).await?,
+        };
+        self.buffer.entry(key).or_default();
+        Ok(value)
+    }
+
+    /// As [`Self::get_for_update`], without reading. Locks are acquired in key order, so transactions that
+    /// lock all their keys with one call do not deadlock.
+    ///
+    /// # Errors
+    /// As [`Self::put`]. Some of the keys may then be locked until the transaction ends.
+    pub async fn lock_keys(&mut self, keys: &[impl AsRef<[u8]>]) -> TxnResult<()> {
+        let keys = self.snapshot.client.api.keys(keys)?;
+        if let Some(locks) = &mut self.locks {
+            locks.acquire(&keys).await?;
+        }
+        for key in keys {
+            self.buffer.entry(key).or_default();
+        }
+        Ok(())
+    }
+
+    /// Sets a key's value.
+    ///
+    /// # Errors
+    /// [`TxnError::InvalidArgument`] for an empty key. A pessimistic transaction may also get
+    /// [`TxnError::Locked`], [`TxnError::Deadlock`] or [`TxnError::Unavailable`].
+    pub async fn put(&mut self, key: &[u8], value: impl Into<Bytes>) -> TxnResult<()> {
+        self.write(self.key(key)?, Change::Put(value.into())).await
+    }
+
+    /// Deletes a key, whether it exists or not.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn delete(&mut self, key: &[u8]) -> TxnResult<()> {
+        self.write(self.key(key)?, Change::Delete).await
+    }
+
+    /// Sets the value of a key that must not have one.
+    ///
+    /// # Errors
+    /// As [`Self::put`], and [`TxnError::AlreadyExists`]. An optimistic transaction gets that from
+    /// [`Self::commit`], unless it has written the key itself.
+    pub async fn insert(&mut self, user_key: &[u8], value: impl Into<Bytes>) -> TxnResult<()> {
+        let (key, change) = (self.key(user_key)?, Change::Put(value.into()));
+        if self.locks.is_none() && self.written(&key).is_none() {
+            let inserted = true;
+            self.buffer.insert(key, Entry { change, inserted });
+            return Ok(());
+        }
+        if self.get_for_update(user_key).await?.is_some() {
+            let key = Bytes::copy_from_slice(user_key);
+            return Err(TxnError::AlreadyExists { key });
+        }
+        self.write(key, change).await
+    }
+
+    async fn write(&mut self, key: Bytes, change: Change) -> TxnResult<()> {
+        if let Some(locks) = &mut self.locks {
+            locks.acquire(std::slice::from_ref(&key)).await?;
+        }
+        self.buffer.entry(key).or_default().change = change;
+        Ok(())
+    }
+
+    /// Makes all writes durable and visible at once, and returns the commit timestamp. A transaction that
+    /// has only read sends nothing and returns its start timestamp.
+    ///
+    /// # Errors
+    /// After [`TxnError::Unknown`] the transaction may be committed, as it may if this future is dropped.
+    /// After any other error it is not. See [`TxnError::is_conflict`].
+    pub async fn commit(mut self) -> TxnResult<Timestamp> {
+        if self.buffer.is_empty() {
+            return Ok(self.start_timestamp());
+        }
+        self.check_deleted_inserts().await?;
+        let mut mutations: Vec<_> = self.buffer.into_iter().map(mutation).collect();
+        let locks = self.locks.as_mut();
+        let pessimistic = locks.and_then(|locks| locks.hand_over(&mut mutations));
+        let commit = Commit {
+            client: &self.snapshot.client,
+            start: self.start,
+            options: &self.options,
+            mutations: &mutations,
+            pessimistic,
+        };
+        commit.run().await.map(Timestamp::from_version)
+    }
+
+    /// Checks keys that were inserted and then deleted against the snapshot; a later value is a conflict.
+    /// The protocol's `CheckNotExists` leaves no lock, so an async commit could be recovered as committed
+    /// although that check had failed.
+    async fn check_deleted_inserts(&self) -> TxnResult<()> {
+        let mut keys = Vec::new();
+        for (key, entry) in &self.buffer {
+            if entry.inserted && matches!(entry.change, Change::Delete) {
+                keys.push(key.clone());
+            }
+        }
+        if keys.is_empty() {
+            return Ok(());
+        }
+        match Box::pin(self.snapshot.read_all(&keys)).await?.pop_first() {
+            Some((key, _)) => Err(TxnError::AlreadyExists {
+                key: self.snapshot.client.api.user_key(&key),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Discards all writes and releases the locks. It cannot fail: locks that cannot be reached expire.
+    pub async fn rollback(mut self) {
+        if let Some(release) = self.locks.as_mut().and_then(Locks::release) {
+            release.await;
+        }
+    }
+}
+
+fn mutation((key, entry): (Bytes, Entry)) -> Mutation {
+    let (op, value) = match entry.change {
+        Change::Lock => (Op::Lock, Bytes::new()),
+        Change::Put(value) if entry.inserted => (Op::Insert, value),
+        Change::Put(value) => (Op::Put, value),
+        Change::Delete => (Op::Del, Bytes::new()),
+    };
+    Mutation {
+        op: op.into(),
+        key,
+        value,
+        ..Default::default()
+    }
+}
