@@ -14,8 +14,8 @@ use tonic::metadata::MetadataMap;
 
 use crate::config::options::NodeOptions;
 use crate::config::{Config, ConfigError, KEYS, Setting, Size, environment_variable};
-use crate::raw::{calls::RawCall, convert};
 use crate::rpc::deadline::{grpc_timeout, request_time};
+use crate::tikv::{convert, raw_calls::RawCall};
 
 /// A refusal is one line that says where and what.
 fn check_refusal(error: &ConfigError, text: &str) {

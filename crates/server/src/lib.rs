@@ -15,10 +15,10 @@ mod membership;
 mod metrics;
 mod overview;
 mod pd;
-mod raw;
 mod rpc;
 mod security;
 mod services;
+mod tikv;
 mod transport;
 
 pub mod node;

@@ -86,6 +86,7 @@ macro_rules! settings {
 /// comments, so that nodes of that release read it, too, while a cluster is upgraded.
 pub const LATER_KEYS: &[&str] = &[
     "api.v1",
+    "gc.life-time",
     "raft.read-mode",
     "security.ca-path",
     "security.cert-path",
@@ -345,8 +346,9 @@ settings! {
         /// How long a request waits for the scheduler's leader, and a lookup for a region's
         /// leader.
         forward_time: Duration = "scheduler.forward-time", "500ms", "10ms" ..= "10s";
-        /// How far ahead of the clock timestamps are reserved.
-        timestamp_window: Duration = "scheduler.timestamp-window", "3s", "100ms" ..= "1m";
+        /// How far ahead of the clock timestamps are reserved. After a failover they jump ahead by up
+        /// to this much, which shortens the TTL of locks.
+        timestamp_window: Duration = "scheduler.timestamp-window", "1s", "100ms" ..= "1m";
         /// Maximum number of reports that a region watcher may fall behind before its stream is
         /// closed.
         watch_queue_messages: u64 = "scheduler.watch-queue-messages", "1024", "16" ..= "65536";
@@ -388,6 +390,12 @@ settings! {
         /// client that needs it. `raw`: raw keys only. `mixed`: same as `auto`. Used only at
         /// bootstrap.
         v1: ApiV1 = "api.v1", "auto", "auto" ..= "raw";
+    }
+    /// Garbage collection of transactional data.
+    gc GcConfig {
+        /// How long old versions stay readable, and how long a transaction may run without
+        /// heartbeats. Set it to the same value on all nodes, and to at least a minute in production.
+        life_time: Duration = "gc.life-time", "3h", "1s" ..= "8760h";
     }
     /// Logging to standard error.
     log LogConfig {

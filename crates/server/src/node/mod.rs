@@ -29,6 +29,7 @@ use strata_scheduler::SchedulerMachine;
 use strata_socket::Security;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
 use strata_storage::{Engines, RaftEngineKind};
+use strata_txn::TxnService;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -54,9 +55,10 @@ use crate::metrics::ServerMetrics;
 use crate::node::open::Opened;
 use crate::overview::{Overview, Sources};
 use crate::pd::splitter::Splitter;
-use crate::pd::{Locator, ReportQueue, Reporter};
+use crate::pd::{Locator, PdService, ReportQueue, Reporter};
 use crate::rpc::listener::{self, PortServer};
 use crate::security::{self, CertificateMonitor};
+use crate::tikv::txn_service;
 use crate::transport::{
     Admission, Attached, AttachedStore, Incarnations, Liveness, NodeTransport, RaftTransport,
     SnapshotLink, SnapshotStreams,
@@ -144,6 +146,7 @@ struct Node {
     store: Store,
     locator: Arc<Locator>,
     splitter: Arc<Splitter>,
+    txn: Arc<TxnService>,
     transport: Arc<RaftTransport>,
     snapshots: Arc<dyn SnapshotStreams>,
     incarnations: Arc<Incarnations>,
@@ -234,7 +237,7 @@ impl Node {
         let locator = Locator::new(
             cluster.clone(),
             store.handle(),
-            config.scheduler.clone(),
+            &config,
             layout,
             system_changed,
             logger.clone(),
@@ -248,7 +251,9 @@ impl Node {
         );
         let disk = DiskSpace::new(&options.data_dir);
         disk.refresh();
+        let pd = PdService::new(locator.clone(), logger.clone());
         let mut node = Node {
+            txn: txn_service(locator.clone(), pd, &config),
             ident,
             data_dir: options.data_dir.clone(),
             reports: reports.clone(),
@@ -374,7 +379,15 @@ impl Node {
             self.logger.clone(),
             self.stop.subscribe(),
         );
+        let (txn, mut stopping) = (self.txn.clone(), self.stop.subscribe());
+        let collecting = async move {
+            tokio::select! {
+                () = txn.collect_garbage() => {}
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+            }
+        };
         self.tasks = vec![
+            tokio::spawn(collecting),
             tokio::spawn(watching),
             tokio::spawn(syncing),
             tokio::spawn(locator),

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use strata_proto::etcdserverpb::cluster_server::ClusterServer;
+use strata_proto::etcdserverpb::kv_server::KvServer;
 use strata_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use strata_proto::pdpb::pd_server::PdServer;
 use strata_proto::stratapb::clerk_server::ClerkServer;
@@ -16,23 +18,23 @@ use tonic_health::pb::health_server::HealthServer;
 use super::Node;
 use crate::cluster::health::HealthService;
 use crate::http::{self, HttpState};
-use crate::pd::{KeyspaceService, PdService};
-use crate::raw::{BATCH_BYTES_MAX, RawService};
+use crate::pd::{EtcdService, KeyspaceService, PdService};
 use crate::rpc::forwarded_host::ForwardedHosts;
 use crate::rpc::listener::PortServices;
 use crate::rpc::response_memory::AnswerRoom;
 use crate::security::Access;
 use crate::services::clerk::ClerkService;
 use crate::services::strata::{ToolService, TransportService};
+use crate::tikv::{BATCH_BYTES_MAX, TikvService};
 use crate::transport::{ExchangeServer, Greeter, SnapshotServer};
 
 impl Node {
     /// All services and routes of the port.
-    pub(super) fn services(&self) -> PortServices<RawService> {
+    pub(super) fn services(&self) -> PortServices<TikvService> {
         let store: StoreHandle = self.store.handle();
         let limit = self.config.server.max_message_size.bytes();
         let splitter = self.splitter.clone();
-        let raw = RawService {
+        let tikv = TikvService {
             store: store.clone(),
             store_id: self.cluster.store_id,
             cluster_id: self.cluster.cluster_id,
@@ -40,6 +42,7 @@ impl Node {
             max_key_bytes: self.config.store.max_key_size.bytes(),
             metrics: self.metrics.clone(),
             splitter: splitter.clone(),
+            txn: self.txn.clone(),
             room: AnswerRoom::new(self.config.store.max_answer_size.bytes()),
             stopping: self.stop.subscribe(),
         };
@@ -50,6 +53,10 @@ impl Node {
             metrics: self.metrics.clone(),
         };
         let pd = PdService::new(self.locator.clone(), self.logger.clone());
+        let etcd = EtcdService {
+            cluster: self.cluster.clone(),
+            pd: pd.clone(),
+        };
         let keyspaces = KeyspaceService {
             cluster: self.cluster.clone(),
         };
@@ -79,6 +86,7 @@ impl Node {
         };
         let transport = TransportService {
             ident: self.ident.clone(),
+            config: self.config.server.clone(),
             snapshots: SnapshotServer {
                 greeter,
                 snapshots: self.snapshots.clone(),
@@ -124,6 +132,8 @@ impl Node {
         }
         let router = Routes::new(service!(PdServer::new(pd)))
             .add_service(service!(KeyspaceServer::new(keyspaces)))
+            .add_service(service!(KvServer::new(etcd.clone())))
+            .add_service(service!(ClusterServer::new(etcd)))
             .add_service(service!(HealthServer::new(health)))
             .add_service(service!(StoreTransportServer::new(transport)))
             .add_service(service!(StrataServer::new(tools)))
@@ -132,9 +142,9 @@ impl Node {
             .fallback(http::unknown)
             .merge(http::routes(plain));
         PortServices {
-            batch: service!(TikvServer::new(raw.clone()))
+            batch: service!(TikvServer::new(tikv.clone()))
                 .max_decoding_message_size(BATCH_BYTES_MAX.max(limit)),
-            tikv: service!(TikvServer::new(raw)),
+            tikv: service!(TikvServer::new(tikv)),
             router,
             forwarded_hosts: Some(ForwardedHosts::new(self.cluster.clone())),
             exchange: Some(exchange),

@@ -21,6 +21,7 @@ use strata_scheduler::{
     Directory, Lead, Response, SYSTEM_REGION_ID, SystemState, TimestampOracle, Update,
     UpdateOutcome, allocate_ids, level_of, read_response,
 };
+use strata_txn::{Coordinator, GcOptions};
 use tokio::sync::{Notify, broadcast};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -46,6 +47,7 @@ pub(crate) struct Leadership {
     pub(super) logger: Logger,
     pub(super) config: SchedulerConfig,
     pub(super) lead: Mutex<Lead>,
+    pub(crate) coordinator: Coordinator,
     pub(super) oracle: Mutex<TimestampOracle>,
     /// Locked while a timestamp mark is replicated, so that one write serves all waiting requests.
     pub(super) reserving: tokio::sync::Mutex<()>,
@@ -59,7 +61,7 @@ impl Leadership {
         term: u64,
         store: StoreHandle,
         cluster: Arc<Cluster>,
-        config: SchedulerConfig,
+        (config, gc): (SchedulerConfig, GcOptions),
         logger: Logger,
         system: SystemState,
     ) -> Self {
@@ -77,6 +79,7 @@ impl Leadership {
             cluster,
             logger,
             lead: Mutex::new(lead),
+            coordinator: Coordinator::new(gc, store.now()),
             oracle: Mutex::new(oracle),
             reserving: tokio::sync::Mutex::new(()),
             reported: Notify::new(),

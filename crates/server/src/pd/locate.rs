@@ -20,6 +20,7 @@ use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{AllocIdRequest, GetStoreRequest, RequestHeader};
 use strata_raftstore::StoreHandle;
 use strata_scheduler::{SYSTEM_REGION_ID, Settings, SystemState};
+use strata_txn::GcOptions;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -28,7 +29,7 @@ use tonic::{Code, Request, Status};
 
 use super::leadership::Leadership;
 use crate::cluster::Cluster;
-use crate::config::SchedulerConfig;
+use crate::config::{Config, SchedulerConfig};
 use crate::rpc::deadline::scheduler_time;
 use crate::rpc::store_call::read_system;
 
@@ -55,6 +56,7 @@ pub(crate) struct Locator {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) store: StoreHandle,
     pub(crate) config: SchedulerConfig,
+    gc: GcOptions,
     bootstrap: Vec<Region>,
     logger: Logger,
     leading: watch::Sender<Option<Arc<Leadership>>>,
@@ -71,7 +73,7 @@ impl Locator {
     pub(crate) fn new(
         cluster: Arc<Cluster>,
         store: StoreHandle,
-        config: SchedulerConfig,
+        config: &Config,
         bootstrap: Vec<Region>,
         wake: Arc<Notify>,
         logger: Logger,
@@ -80,7 +82,10 @@ impl Locator {
         Arc::new(Locator {
             cluster,
             store,
-            config,
+            config: config.scheduler.clone(),
+            gc: GcOptions {
+                life_time: config.gc.life_time,
+            },
             bootstrap,
             logger,
             leading: watch::channel(None).0,
@@ -395,7 +400,7 @@ impl Locator {
                     term,
                     self.store.clone(),
                     self.cluster.clone(),
-                    self.config.clone(),
+                    (self.config.clone(), self.gc),
                     self.logger.clone(),
                     system,
                 );

@@ -9,14 +9,18 @@
 //! Schedule The leader ticks the scheduler and replicates changes of the store list (`scheduling`).
 //! Serve    `pdpb.PD` (`service`), its timestamps (`timestamps`) and streams of look-ups
 //!          (`query_region`); `keyspacepb.Keyspace` (`keyspace`).
+//! GC       The leader coordinates transactions (`coordinate`); clients move safe points (`safe_points`, `etcd`).
 
 mod answer;
 mod batch_scan;
+mod coordinate;
+mod etcd;
 mod keyspace;
 mod leadership;
 mod locate;
 mod query_region;
 mod reporter;
+mod safe_points;
 mod scatter;
 mod scheduling;
 mod service;
@@ -24,6 +28,7 @@ mod split;
 pub(crate) mod splitter;
 mod timestamps;
 
+pub(crate) use etcd::EtcdService;
 pub(crate) use keyspace::KeyspaceService;
 pub(crate) use leadership::Leadership;
 pub(crate) use locate::{Locator, forwarding, is_forwarded, marked};

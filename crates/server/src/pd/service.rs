@@ -24,7 +24,7 @@ use super::leadership::{Found, Leadership};
 use super::locate::{Locator, confirm, forwarding, is_forwarded, marked, not_leading};
 use super::query_region::{self, QueryRegionStream};
 use super::timestamps::{self, TsoStream};
-use super::{scatter, split};
+use super::{safe_points, scatter, split};
 use crate::rpc::deadline::scheduler_time;
 
 /// Largest answer that a node takes from the leader to pass it on, in bytes.
@@ -514,6 +514,100 @@ impl Pd for PdService {
             self.cluster_id(),
             gathered,
         )))
+    }
+
+    async fn get_gc_safe_point(
+        &self,
+        request: Request<GetGcSafePointRequest>,
+    ) -> Result<Response<GetGcSafePointResponse>, Status> {
+        self.at_leader(
+            safe_points::CALL_TIME_MAX,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, _, _| async move { safe_points::get(&leadership).await },
+            |mut client, request| async move { client.get_gc_safe_point(request).await },
+        )
+        .await
+    }
+
+    async fn update_gc_safe_point(
+        &self,
+        request: Request<UpdateGcSafePointRequest>,
+    ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
+        self.at_leader(
+            safe_points::CALL_TIME_MAX,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, _| async move {
+                safe_points::update(&leadership, message.safe_point).await
+            },
+            |mut client, request| async move { client.update_gc_safe_point(request).await },
+        )
+        .await
+    }
+
+    async fn update_service_gc_safe_point(
+        &self,
+        request: Request<UpdateServiceGcSafePointRequest>,
+    ) -> Result<Response<UpdateServiceGcSafePointResponse>, Status> {
+        self.at_leader(
+            safe_points::CALL_TIME_MAX,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, _| async move {
+                safe_points::update_service(&leadership, message).await
+            },
+            |mut client, request| async move { client.update_service_gc_safe_point(request).await },
+        )
+        .await
+    }
+
+    async fn get_gc_state(
+        &self,
+        request: Request<GetGcStateRequest>,
+    ) -> Result<Response<GetGcStateResponse>, Status> {
+        self.at_leader(
+            safe_points::CALL_TIME_MAX,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, _| async move {
+                safe_points::state(&leadership, message.keyspace_scope).await
+            },
+            |mut client, request| async move { client.get_gc_state(request).await },
+        )
+        .await
+    }
+
+    async fn advance_txn_safe_point(
+        &self,
+        request: Request<AdvanceSafePointRequest>,
+    ) -> Result<Response<AdvanceSafePointResponse>, Status> {
+        self.at_leader(
+            safe_points::CALL_TIME_MAX,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, _| async move {
+                safe_points::advance(&leadership, message.target).await
+            },
+            |mut client, request| async move { client.advance_txn_safe_point(request).await },
+        )
+        .await
+    }
+
+    async fn advance_gc_safe_point(
+        &self,
+        request: Request<AdvanceSafePointRequest>,
+    ) -> Result<Response<AdvanceSafePointResponse>, Status> {
+        self.at_leader(
+            safe_points::CALL_TIME_MAX,
+            request,
+            |message| message.header.as_ref(),
+            |leadership, message, _| async move {
+                safe_points::advance(&leadership, message.target).await
+            },
+            |mut client, request| async move { client.advance_gc_safe_point(request).await },
+        )
+        .await
     }
 
     async fn get_cluster_info(

@@ -163,7 +163,7 @@ async fn answer_all(
 }
 
 /// Executes the steps of one request.
-async fn grant(
+pub(super) async fn grant(
     leadership: &Leadership,
     round: &mut TimestampRound,
     count: u32,
@@ -245,7 +245,19 @@ mod tests {
         let cluster = Arc::new(Cluster::new(9, 1, 7, 0, addresses, &config));
         let term = handle.region_state(SYSTEM_REGION_ID).unwrap().term - terms_ago;
         let system = SystemState::load(&*view, &spec.layout()).unwrap();
-        let leadership = Leadership::new(term, handle, cluster, config.scheduler, logger, system);
+        let leadership = Leadership::new(
+            term,
+            handle,
+            cluster,
+            (
+                config.scheduler,
+                strata_txn::GcOptions {
+                    life_time: std::time::Duration::MAX,
+                },
+            ),
+            logger,
+            system,
+        );
         (store, leadership)
     }
 

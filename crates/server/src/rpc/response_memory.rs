@@ -69,7 +69,14 @@ impl AnswerRoom {
                     | ReadCommand::BatchGet { .. }
             )
         );
-        if is_large && self.free.available_permits() == 0 {
+        if is_large {
+            self.wait_for_some(time).await;
+        }
+    }
+
+    /// Waits until there is some room, for `time` at most.
+    pub(crate) async fn wait_for_some(&self, time: Duration) {
+        if self.free.available_permits() == 0 {
             // Behind its time the store refuses the request.
             let _ = timeout(time, self.free.acquire()).await;
         }
@@ -91,6 +98,15 @@ impl AnswerRoom {
                 .sum(),
             _ => 0,
         };
+        self.hold_bytes(bytes, time).await
+    }
+
+    /// As [`AnswerRoom::hold`], for a response of this size.
+    pub(crate) async fn hold_bytes(
+        &self,
+        bytes: usize,
+        time: Duration,
+    ) -> Result<Option<Held>, Error> {
         if bytes < COUNTED_BYTES_MIN {
             return Ok(None);
         }

@@ -19,10 +19,10 @@ use tonic::{Request, Response, Status};
 
 use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
-use crate::raw::convert;
-use crate::raw::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 use crate::rpc::deadline::request_time;
 use crate::rpc::store_call::{call, unexpected};
+use crate::tikv::convert;
+use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 
 /// Serves `stratapb.Clerk`.
 #[derive(Clone)]

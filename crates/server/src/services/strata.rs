@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::store_transport_server::StoreTransport;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::strata_server::Strata;
 use strata_proto::stratapb::*;
+use strata_proto::stratapb::{CoordinateRequest, CoordinateResponse};
 use strata_raftstore::{
     Error, MAX_SPLIT_KEYS, MEMBERSHIP_LEVEL, Request as StoreRequest, RequestBody, RequestHeader,
 };
@@ -41,6 +43,7 @@ pub(crate) struct TransportService {
     pub(crate) locator: Arc<Locator>,
     pub(crate) overview: Arc<Overview>,
     pub(crate) ident: StoreIdent,
+    pub(crate) config: ServerConfig,
 }
 
 type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
@@ -93,6 +96,26 @@ impl StoreTransport for TransportService {
             )
             .await?;
         Ok(Response::new(reply))
+    }
+
+    async fn coordinate(
+        &self,
+        request: Request<CoordinateRequest>,
+    ) -> Result<Response<CoordinateResponse>, Status> {
+        let deadline = Instant::now() + request_time(request.metadata(), &self.config);
+        let CoordinateRequest { cluster_id, body } = request.into_inner();
+        let cluster = &self.locator.cluster;
+        let is_stranger =
+            matches!(&body, Some(Body::GcReport(report)) if !cluster.is_member(report.store_id));
+        let Some(body) = body.filter(|_| cluster_id == cluster.cluster_id && !is_stranger) else {
+            return Err(Status::invalid_argument(
+                "the request is empty, or its sender does not belong to this cluster",
+            ));
+        };
+        self.locator
+            .coordinate(body, deadline, true)
+            .await
+            .map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {

@@ -1,7 +1,7 @@
-//! `BatchCommands`: many raw calls in one stream. Go clients send nearly everything this way.
+//! `BatchCommands`: many calls in one stream. Go clients send nearly everything this way.
 //!
-//! Take    The commands of a message are started in order: a write goes to its region's shard, a read gets a
-//!         task of its own. None waits for another.
+//! Take    The commands of a message are started in order: a raw write goes to its region's shard, any other
+//!         command gets a task of its own. None waits for another.
 //! Answer  All answers that are ready when the stream is polled go out in one message.
 //! End     The end of the stream cancels commands that are not proposed yet, as a unary call ends with its
 //!         client: the client repeats its puts on the next stream, and an old put must not overwrite a
@@ -15,8 +15,8 @@
 //!         that does not read its answers. Commands under way are bounded by [`COMMANDS_MAX`] and
 //!         [`BYTES_MAX`], a message by the same before it is decoded.
 //!
-//! Elsewhere: what each call asks and answers (`raw::calls`), answers that wait (`answers`),
-//! commands that are not served (`raw::unserved`).
+//! Elsewhere: what each call asks and answers (`tikv::raw_calls`, `tikv::txn_calls`), answers that wait (`answers`),
+//! commands that are not served (`tikv::unserved`).
 
 mod answers;
 
@@ -35,13 +35,14 @@ use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_response};
 use strata_raftstore::RequestToken;
+use strata_txn::{call_name, context_of};
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
-use super::calls::RawCall;
+use super::raw_calls::RawCall;
 use super::refusal::{deadline_as_busy, outcome_of};
-use super::{RawService, to_response, unserved};
+use super::{TikvService, to_response, unserved};
 use crate::metrics::Outcome;
 
 use answers::{Answer, Answers};
@@ -68,7 +69,7 @@ const _: () = assert!(MESSAGE_BYTES_MAX <= BYTES_MAX);
 
 /// One stream. Polling it takes commands in and yields messages of answers.
 pub(crate) struct CommandStream<M> {
-    service: Arc<RawService>,
+    service: Arc<TikvService>,
     messages: M,
     /// `Some`: no further message is taken.
     closing: Option<Closing>,
@@ -105,15 +106,15 @@ enum Work {
     /// Not started yet, answered without the store, or cancelled.
     None,
     Write(RequestToken),
-    Read {
-        _task: ReadTask,
+    Task {
+        _task: Task,
     },
 }
 
 /// Aborts the task when it is dropped.
-struct ReadTask(AbortHandle);
+struct Task(AbortHandle);
 
-impl Drop for ReadTask {
+impl Drop for Task {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -133,7 +134,7 @@ impl<M> CommandStream<M> {
         }
     }
 
-    pub(super) fn new(service: Arc<RawService>, messages: M) -> Self {
+    pub(super) fn new(service: Arc<TikvService>, messages: M) -> Self {
         CommandStream {
             stopping: WatchStream::new(service.stopping.clone()),
             service,
@@ -217,6 +218,9 @@ impl<M> CommandStream<M> {
             Some(Request::RawDeleteRange(call)) => {
                 self.write(id, order, call, Response::RawDeleteRange, begun)
             }
+            Some(command) if call_name(&command).is_some() => {
+                self.transactional(id, command, begun)
+            }
             other => {
                 self.answers.add(Answer {
                     id,
@@ -265,8 +269,35 @@ impl<M> CommandStream<M> {
                 _held: held,
             });
         });
-        Work::Read {
-            _task: ReadTask(task.abort_handle()),
+        Work::Task {
+            _task: Task(task.abort_handle()),
+        }
+    }
+
+    fn transactional(&mut self, id: u64, command: Request, begun: Instant) -> Work {
+        let (service, answers) = (self.service.clone(), self.answers.clone());
+        let (name, context) = (
+            call_name(&command).unwrap_or_default(),
+            context_of(&command),
+        );
+        let (region_id, time) = (
+            region_of(context),
+            requested_timeout(context).unwrap_or(DEFAULT_TIMEOUT),
+        );
+        let task = tokio::spawn(async move {
+            let (response, outcome, held) = service.execute_command(command, time, true).await;
+            answers.add(Answer {
+                id,
+                region_id,
+                outcome,
+                response: Some(response),
+                name,
+                begun,
+                _held: held,
+            });
+        });
+        Work::Task {
+            _task: Task(task.abort_handle()),
         }
     }
 

@@ -1,17 +1,19 @@
-//! Raw calls of TiKV's storage service, `tikvpb.Tikv`.
+//! TiKV's storage service, `tikvpb.Tikv`.
 //!
-//! Each call becomes one request to the store. Its result or error goes into the response field in which
-//! published clients look for it. A unary call takes its deadline from the headers. A client that
-//! disconnects cancels the handler, and with it the request unless that is proposed already.
+//! A raw call becomes one request to the store, and a transactional call one to the transaction service. Its result or
+//! error goes into the response field in which published clients look for it. A unary call takes its deadline from
+//! the headers. A client that disconnects cancels the handler, and with it a raw request that is not proposed yet.
 //!
-//! Elsewhere: request and response of each call (`calls`), messages to requests (`convert`), errors to
-//! responses (`refusal`), many calls in one stream (`batch`), calls that are not implemented (`unserved`).
+//! Elsewhere: raw calls (`raw_calls`, `convert`), transactional calls (`txn_calls`, `txn_host`), errors as responses
+//! (`refusal`), many calls in one stream (`batch`), calls that are not implemented (`unserved`).
 
 mod batch;
-pub(crate) mod calls;
 pub(crate) mod convert;
+pub(crate) mod raw_calls;
 pub(crate) mod refusal;
 mod split;
+mod txn_calls;
+mod txn_host;
 mod unserved;
 
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use strata_proto::kvrpcpb::*;
 use strata_proto::tikvpb::tikv_server::Tikv;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use strata_raftstore::{Answer, Error, Request as StoreRequest, StoreHandle};
+use strata_txn::TxnService;
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -34,12 +37,13 @@ use crate::rpc::store_call::call;
 
 use batch::CommandStream;
 pub(crate) use batch::MESSAGE_BYTES_MAX as BATCH_BYTES_MAX;
-use calls::RawCall;
+use raw_calls::RawCall;
 use refusal::{Refusal, outcome_of, refuse, refuse_outcome};
+pub(crate) use txn_host::txn_service;
 
 /// Serves `tikvpb.Tikv`.
 #[derive(Clone)]
-pub(crate) struct RawService {
+pub(crate) struct TikvService {
     pub(crate) store: StoreHandle,
     pub(crate) store_id: u64,
     pub(crate) cluster_id: u64,
@@ -47,13 +51,14 @@ pub(crate) struct RawService {
     pub(crate) max_key_bytes: usize,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) splitter: Arc<Splitter>,
+    pub(crate) txn: Arc<TxnService>,
     /// Memory for answers that their clients have not read yet.
     pub(crate) room: AnswerRoom,
     /// True when streams have to end.
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
-impl RawService {
+impl TikvService {
     /// The request to the store for a call; `None`: there is nothing to execute.
     fn request<C: RawCall>(
         &self,
@@ -129,7 +134,7 @@ fn to_response<C: RawCall>(
 type Answered<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl Tikv for RawService {
+impl Tikv for TikvService {
     async fn raw_get(&self, request: Request<RawGetRequest>) -> Answered<RawGetResponse> {
         self.unary(request).await
     }
@@ -232,7 +237,7 @@ impl Tikv for RawService {
         ))
     }
 
-    unserved::unserved! {
+    txn_calls::unary_commands! {
         kv_get(GetRequest) -> GetResponse as Get;
         kv_scan(ScanRequest) -> ScanResponse as Scan;
         kv_batch_get(BatchGetRequest) -> BatchGetResponse as BatchGet;
@@ -249,8 +254,89 @@ impl Tikv for RawService {
             as CheckSecondaryLocks;
         kv_scan_lock(ScanLockRequest) -> ScanLockResponse as ScanLock;
         kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse as ResolveLock;
-        kv_gc(GcRequest) -> GcResponse as Gc;
         kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse as DeleteRange;
+    }
+
+    async fn kv_gc(&self, _: Request<GcRequest>) -> Answered<GcResponse> {
+        Ok(Response::new(unserved::gc()))
+    }
+
+    async fn unsafe_destroy_range(
+        &self,
+        request: Request<UnsafeDestroyRangeRequest>,
+    ) -> Answered<UnsafeDestroyRangeResponse> {
+        let (metadata, _, message) = request.into_parts();
+        let call = |deadline| self.txn.destroy_range(message.clone(), deadline);
+        let ((), region_error, error) = self
+            .unary_other(
+                "unsafe_destroy_range",
+                &metadata,
+                message.context.as_ref(),
+                call,
+            )
+            .await;
+        // Go clients look only at the text.
+        let error = region_error.map_or(error, |region_error| region_error.message);
+        Ok(Response::new(UnsafeDestroyRangeResponse {
+            region_error: None,
+            error,
+        }))
+    }
+
+    async fn mvcc_get_by_key(
+        &self,
+        request: Request<MvccGetByKeyRequest>,
+    ) -> Answered<MvccGetByKeyResponse> {
+        let (metadata, _, message) = request.into_parts();
+        let call = |deadline| self.txn.mvcc_by_key(message.clone(), deadline);
+        let (info, region_error, error) = self
+            .unary_other("mvcc_get_by_key", &metadata, message.context.as_ref(), call)
+            .await;
+        Ok(Response::new(MvccGetByKeyResponse {
+            region_error,
+            error,
+            info: Some(info),
+        }))
+    }
+
+    async fn mvcc_get_by_start_ts(
+        &self,
+        request: Request<MvccGetByStartTsRequest>,
+    ) -> Answered<MvccGetByStartTsResponse> {
+        let (metadata, _, message) = request.into_parts();
+        let call = |deadline| self.txn.mvcc_by_start_ts(message.clone(), deadline);
+        let (found, region_error, error) = self
+            .unary_other(
+                "mvcc_get_by_start_ts",
+                &metadata,
+                message.context.as_ref(),
+                call,
+            )
+            .await;
+        let (key, info) = found.unzip();
+        Ok(Response::new(MvccGetByStartTsResponse {
+            region_error,
+            error,
+            key: key.unwrap_or_default(),
+            info,
+        }))
+    }
+
+    async fn get_lock_wait_info(
+        &self,
+        _: Request<GetLockWaitInfoRequest>,
+    ) -> Answered<GetLockWaitInfoResponse> {
+        Ok(Response::new(GetLockWaitInfoResponse {
+            entries: self.txn.lock_waiters(),
+            ..GetLockWaitInfoResponse::default()
+        }))
+    }
+
+    async fn get_store_safe_ts(
+        &self,
+        _: Request<StoreSafeTsRequest>,
+    ) -> Answered<StoreSafeTsResponse> {
+        Ok(Response::new(StoreSafeTsResponse::default()))
     }
 
     async fn batch_commands(

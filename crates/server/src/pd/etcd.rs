@@ -1,0 +1,98 @@
+//! The two etcd calls that transactional Go clients make on PD's port. Without a response, they refuse to start, or
+//! refuse all reads after 100 seconds.
+
+use std::sync::Arc;
+
+use strata_proto::etcdserverpb::cluster_server::Cluster as EtcdCluster;
+use strata_proto::etcdserverpb::kv_server::Kv;
+use strata_proto::etcdserverpb::{
+    KeyValue, Member, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+    ResponseHeader,
+};
+use strata_proto::pdpb::GetGcStateRequest;
+use strata_proto::pdpb::pd_server::Pd;
+use strata_raftstore::TRANSACTION_LEVEL;
+use tonic::{Request, Response, Status};
+
+use super::PdService;
+use crate::cluster::Cluster;
+
+/// API v2 clients put their keyspace in front of it.
+const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
+
+/// Serves `etcdserverpb.KV` and `etcdserverpb.Cluster`.
+#[derive(Clone)]
+pub(crate) struct EtcdService {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) pd: PdService,
+}
+
+impl EtcdService {
+    fn header(&self) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.cluster.cluster_id,
+            member_id: self.cluster.store_id,
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Kv for EtcdService {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        let (metadata, extensions, RangeRequest { key }) = request.into_parts();
+        let mut kvs = Vec::new();
+        // Below this level, the leader may not know the call. Clients take a missing key for zero.
+        if key.ends_with(SAFE_POINT_KEY)
+            && self.cluster.decisions().in_use().get() >= TRANSACTION_LEVEL
+        {
+            let request = Request::from_parts(metadata, extensions, GetGcStateRequest::default());
+            let state = self
+                .pd
+                .get_gc_state(request)
+                .await?
+                .into_inner()
+                .gc_state
+                .unwrap_or_default();
+            kvs.push(KeyValue {
+                key,
+                value: state.txn_safe_point.to_string().into(),
+            });
+        }
+        Ok(Response::new(RangeResponse {
+            header: self.header(),
+            count: kvs.len() as i64,
+            kvs,
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl EtcdCluster for EtcdService {
+    async fn member_list(
+        &self,
+        _: Request<MemberListRequest>,
+    ) -> Result<Response<MemberListResponse>, Status> {
+        let member = |(id, address): (u64, String)| {
+            let urls = vec![self.cluster.url(&address)];
+            Member {
+                id,
+                name: format!("store-{id}"),
+                peer_urls: urls.clone(),
+                client_urls: urls,
+            }
+        };
+        let members = self
+            .cluster
+            .client_addresses()
+            .into_iter()
+            .map(member)
+            .collect();
+        Ok(Response::new(MemberListResponse {
+            header: self.header(),
+            members,
+        }))
+    }
+}

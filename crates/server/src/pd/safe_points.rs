@@ -1,0 +1,150 @@
+//! PD's calls for GC safe points. Garbage collection runs without them: they only advance it or hold it back.
+
+use bytes::Bytes;
+use strata_proto::pdpb::*;
+use strata_proto::stratapb::update_gc::Change;
+use strata_proto::stratapb::{self, ServiceSafePoint, UpdateGc};
+use strata_txn::SystemHost;
+use tonic::Status;
+
+use super::answer;
+use super::leadership::Leadership;
+
+/// Longest time of a call, which may write to region 1.
+pub(super) const CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(3);
+/// PD's name for garbage collection itself, among the services.
+const GC_WORKER: &[u8] = b"gc_worker";
+
+async fn read(leadership: &Leadership) -> Result<stratapb::GcState, Status> {
+    leadership
+        .read_gc_state()
+        .await
+        .map_err(Status::unavailable)
+}
+
+fn header(leadership: &Leadership, error: Option<String>) -> Option<ResponseHeader> {
+    match error {
+        None => answer::header(leadership.cluster.cluster_id),
+        Some(message) => {
+            answer::error_header(leadership.cluster.cluster_id, ErrorType::Unknown, message)
+        }
+    }
+}
+
+/// Records a request to collect up to `point`. The inner error is for the response's header.
+async fn request(
+    leadership: &Leadership,
+    point: u64,
+) -> Result<Result<stratapb::GcState, String>, Status> {
+    let now = leadership.timestamp().await.map_err(Status::unavailable)?;
+    if point > now.0 {
+        return Ok(Err(format!(
+            "safe point {point} is in the future: the current timestamp is {now}"
+        )));
+    }
+    Ok(leadership
+        .update_gc(UpdateGc {
+            now_ms: now.physical_ms(),
+            change: Some(Change::Request(point)),
+        })
+        .await)
+}
+
+pub(super) async fn get(leadership: &Leadership) -> Result<GetGcSafePointResponse, Status> {
+    let state = read(leadership).await?;
+    Ok(GetGcSafePointResponse {
+        header: header(leadership, None),
+        safe_point: state.requested.max(state.gc_safe_point),
+    })
+}
+
+/// As PD does, it returns the highest requested value: clients take any other for a failure.
+pub(super) async fn update(
+    leadership: &Leadership,
+    point: u64,
+) -> Result<UpdateGcSafePointResponse, Status> {
+    let state = request(leadership, point).await?;
+    Ok(UpdateGcSafePointResponse {
+        new_safe_point: state.as_ref().map_or(0, |state| state.requested),
+        header: header(leadership, state.err()),
+    })
+}
+
+pub(super) async fn advance(
+    leadership: &Leadership,
+    target: u64,
+) -> Result<AdvanceSafePointResponse, Status> {
+    let old_safe_point = read(leadership).await?.requested;
+    let UpdateGcSafePointResponse {
+        header,
+        new_safe_point,
+    } = update(leadership, target).await?;
+    Ok(AdvanceSafePointResponse {
+        header,
+        old_safe_point,
+        new_safe_point,
+    })
+}
+
+pub(super) async fn update_service(
+    leadership: &Leadership,
+    request: UpdateServiceGcSafePointRequest,
+) -> Result<UpdateServiceGcSafePointResponse, Status> {
+    let now_ms = leadership
+        .timestamp()
+        .await
+        .map_err(Status::unavailable)?
+        .physical_ms();
+    let ttl_ms = u64::try_from(request.ttl).unwrap_or(0).saturating_mul(1000);
+    let service = ServiceSafePoint {
+        id: request.service_id,
+        safe_point: request.safe_point,
+        expires_ms: now_ms.saturating_add(ttl_ms),
+    };
+    let state = match leadership
+        .update_gc(UpdateGc {
+            now_ms,
+            change: Some(Change::Service(service)),
+        })
+        .await
+    {
+        Ok(state) => state,
+        Err(error) => {
+            return Ok(UpdateServiceGcSafePointResponse {
+                header: header(leadership, Some(error)),
+                ..Default::default()
+            });
+        }
+    };
+    // No service is below the transaction safe point.
+    Ok(UpdateServiceGcSafePointResponse {
+        header: header(leadership, None),
+        service_id: Bytes::from_static(GC_WORKER),
+        ttl: i64::MAX,
+        min_safe_point: state.txn_safe_point,
+    })
+}
+
+pub(super) async fn state(
+    leadership: &Leadership,
+    keyspace_scope: Option<KeyspaceScope>,
+) -> Result<GetGcStateResponse, Status> {
+    let (state, now_ms) = (read(leadership).await?, leadership.store.wall_ms());
+    let barrier = |service: &ServiceSafePoint| {
+        Some(GcBarrierInfo {
+            barrier_id: String::from_utf8_lossy(&service.id).into_owned(),
+            barrier_ts: service.safe_point,
+            ttl_seconds: (service.expires_ms.checked_sub(now_ms)? / 1000) as i64,
+        })
+    };
+    let gc_state = GcState {
+        keyspace_scope,
+        txn_safe_point: state.txn_safe_point,
+        gc_safe_point: state.gc_safe_point,
+        gc_barriers: state.services.iter().filter_map(barrier).collect(),
+    };
+    Ok(GetGcStateResponse {
+        header: header(leadership, None),
+        gc_state: Some(gc_state),
+    })
+}

@@ -1,0 +1,167 @@
+//! Passes transactional calls to the [`TxnService`](strata_txn::TxnService), and puts its refusals on the wire.
+
+use std::time::Duration;
+
+use strata_proto::errorpb;
+use strata_proto::kvrpcpb::Context;
+use strata_txn::{
+    Refusal as TxnRefusal, Refused, Request as Command, Response as Output, call_name, context_of,
+};
+use tonic::Response;
+use tonic::metadata::MetadataMap;
+
+use super::refusal::{Refusal, deadline_as_busy, outcome_of, refuse};
+use super::{TikvService, convert};
+use crate::metrics::Outcome;
+use crate::rpc::deadline::request_time;
+use crate::rpc::response_memory::Held;
+
+/// A command's response, its outcome in the metrics, and the memory that it holds until it is sent.
+pub(super) type Executed = (Output, Outcome, Option<Held>);
+
+/// The unary form of each command.
+macro_rules! unary_commands {
+    ($($call:ident($request:ident) -> $response:ident as $command:ident;)*) => {$(
+        // The signature that `async_trait` would write: it does not expand macros.
+        fn $call<'life0, 'async_trait>(
+            &'life0 self,
+            request: tonic::Request<$request>,
+        ) -> futures::future::BoxFuture<'async_trait, Answered<$response>>
+        where
+            'life0: 'async_trait,
+            Self: 'async_trait,
+        {
+            Box::pin(async move {
+                let (metadata, _, message) = request.into_parts();
+                let command = strata_txn::Request::$command(message);
+                Ok(self.unary_command(&metadata, command).await.map(|output| match output {
+                    strata_txn::Response::$command(response) => response,
+                    other => unreachable!("{} returned {other:?}", stringify!($call)),
+                }))
+            })
+        }
+    )*};
+}
+pub(super) use unary_commands;
+
+impl TikvService {
+    pub(super) async fn unary_command(
+        &self,
+        metadata: &MetadataMap,
+        command: Command,
+    ) -> Response<Output> {
+        let name = call_name(&command).expect("the command is transactional");
+        let timer = self.metrics.call(
+            name,
+            context_of(&command).map_or(0, |context| context.region_id),
+        );
+        let (output, outcome, held) = self
+            .execute_command(command, request_time(metadata, &self.config), false)
+            .await;
+        timer.finish(outcome);
+        let mut response = Response::new(output);
+        if let Some(held) = held {
+            response.extensions_mut().insert(held);
+        }
+        response
+    }
+
+    /// `in_stream`: the command came in `BatchCommands`, whose clients still wait after the deadline.
+    pub(super) async fn execute_command(
+        &self,
+        command: Command,
+        time: Duration,
+        in_stream: bool,
+    ) -> Executed {
+        let (deadline, refused) = (self.store.now() + time, Refused::later(&command));
+        let left = || deadline.saturating_sub(self.store.now());
+        let may_be_large = matches!(
+            command,
+            Command::Scan(_) | Command::BatchGet(_) | Command::ScanLock(_)
+        );
+        let refused = match self.check_cluster(context_of(&command)) {
+            Err(refusal) => refused(refusal),
+            Ok(()) => {
+                if may_be_large {
+                    self.room.wait_for_some(left()).await;
+                }
+                match self.txn.execute(command, deadline).await {
+                    Err(refused) => refused,
+                    Ok(output) if !may_be_large => return (output, Outcome::Served, None),
+                    Ok(output) => match self.room.hold_bytes(output.encoded_len(), left()).await {
+                        Ok(held) => return (output, Outcome::Served, held),
+                        Err(busy) => refused(TxnRefusal::Store(Box::new(busy))),
+                    },
+                }
+            }
+        };
+        let mut outcome = Outcome::Failed;
+        let output = refused.into_response(|refusal| {
+            let refusal = match refusal {
+                TxnRefusal::Store(error) if in_stream => {
+                    TxnRefusal::Store(Box::new(deadline_as_busy(*error)))
+                }
+                other => other,
+            };
+            let result = Err::<(), _>(self.on_the_wire(refusal));
+            outcome = outcome_of(&result);
+            let (region_error, text) = result.err().map(Refusal::into_fields).unwrap_or_default();
+            region_error.ok_or(text)
+        });
+        (output, outcome, None)
+    }
+
+    /// Serves a call that is not a command of `BatchCommands`, and whose response has a text for errors. Returns its
+    /// result, or else the default with the response's `region_error` and `error`.
+    pub(super) async fn unary_other<T: Default, F>(
+        &self,
+        name: &'static str,
+        metadata: &MetadataMap,
+        context: Option<&Context>,
+        call: impl FnOnce(Duration) -> F,
+    ) -> (T, Option<errorpb::Error>, String)
+    where
+        F: Future<Output = Result<T, TxnRefusal>>,
+    {
+        let timer = self
+            .metrics
+            .call(name, context.map_or(0, |context| context.region_id));
+        let result = match self.check_cluster(context) {
+            Ok(()) => call(self.store.now() + request_time(metadata, &self.config)).await,
+            Err(refusal) => Err(refusal),
+        };
+        let result = result.map_err(|refusal| self.on_the_wire(refusal));
+        timer.finish(outcome_of(&result));
+        match result.map_err(Refusal::into_fields) {
+            Ok(output) => (output, None, String::new()),
+            Err((region_error, error)) => (T::default(), region_error, error),
+        }
+    }
+
+    fn check_cluster(&self, context: Option<&Context>) -> Result<(), TxnRefusal> {
+        convert::check_cluster(context, self.cluster_id)
+            .map_err(|refusal| TxnRefusal::Abort(refusal.into_fields().1))
+    }
+
+    fn on_the_wire(&self, refusal: TxnRefusal) -> Refusal {
+        let error = match refusal {
+            TxnRefusal::Store(error) => return refuse(*error, self.store_id),
+            TxnRefusal::Abort(text) => return Refusal::Text(text),
+            // Every client retries this error after a short pause.
+            TxnRefusal::Unavailable(message) => errorpb::Error {
+                read_index_not_ready: Some(errorpb::ReadIndexNotReady {
+                    reason: message.clone(),
+                    region_id: 0,
+                }),
+                message,
+                ..errorpb::Error::default()
+            },
+            TxnRefusal::StaleRead => errorpb::Error {
+                message: "stale reads are not supported".to_owned(),
+                data_is_not_ready: Some(errorpb::DataIsNotReady::default()),
+                ..errorpb::Error::default()
+            },
+        };
+        Refusal::Region(Box::new(error))
+    }
+}
