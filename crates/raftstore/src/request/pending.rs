@@ -138,7 +138,10 @@ impl ReadTask {
         }
         // Planted: cleared data are not read.
         let moved = self.view.data_epoch() != self.data_epoch && !planted!(ReadWithoutSecondCheck);
-        moved.then_some(Error::NotLeader {
+        // A later leader's entries may be in the snapshot, and the caller would take it for one of its own term.
+        let is_deposed =
+            matches!(self.body, ReadBody::Snapshot { term } if term != self.view.term());
+        (moved || is_deposed).then_some(Error::NotLeader {
             region_id,
             leader: None,
         })

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use strata_proto::errorpb;
 use strata_proto::kvrpcpb::Context;
+use strata_raftstore::Error;
 use strata_txn::{
     Refusal as TxnRefusal, Refused, Request as Command, Response as Output, call_name, context_of,
 };
-use tonic::Response;
 use tonic::metadata::MetadataMap;
+use tonic::{Response, Status};
 
 use super::refusal::{Refusal, deadline_as_busy, outcome_of, refuse};
 use super::{TikvService, convert};
@@ -17,7 +18,10 @@ use crate::rpc::deadline::request_time;
 use crate::rpc::response_memory::Held;
 
 /// A command's response, its outcome in the metrics, and the memory that it holds until it is sent.
-pub(super) type Executed = (Output, Outcome, Option<Held>);
+///
+/// No response: the command may have committed its transaction. TiKV's clients report that to the application only
+/// after a transport error. After a region error they may give up, report a failure, and roll back.
+pub(super) type Executed = (Option<Output>, Outcome, Option<Held>);
 
 /// The unary form of each command.
 macro_rules! unary_commands {
@@ -34,7 +38,7 @@ macro_rules! unary_commands {
             Box::pin(async move {
                 let (metadata, _, message) = request.into_parts();
                 let command = strata_txn::Request::$command(message);
-                Ok(self.unary_command(&metadata, command).await.map(|output| match output {
+                Ok(self.unary_command(&metadata, command).await?.map(|output| match output {
                     strata_txn::Response::$command(response) => response,
                     other => unreachable!("{} returned {other:?}", stringify!($call)),
                 }))
@@ -49,7 +53,7 @@ impl TikvService {
         &self,
         metadata: &MetadataMap,
         command: Command,
-    ) -> Response<Output> {
+    ) -> Result<Response<Output>, Status> {
         let name = call_name(&command).expect("the command is transactional");
         let timer = self.metrics.call(
             name,
@@ -59,11 +63,13 @@ impl TikvService {
             .execute_command(command, request_time(metadata, &self.config), false)
             .await;
         timer.finish(outcome);
+        let output =
+            output.ok_or_else(|| Status::unavailable("the outcome of the commit is not known"))?;
         let mut response = Response::new(output);
         if let Some(held) = held {
             response.extensions_mut().insert(held);
         }
-        response
+        Ok(response)
     }
 
     /// `in_stream`: the command came in `BatchCommands`, whose clients still wait after the deadline.
@@ -79,6 +85,10 @@ impl TikvService {
             command,
             Command::Scan(_) | Command::BatchGet(_) | Command::ScanLock(_)
         );
+        let decides = match &command {
+            Command::Prewrite(prewrite) => prewrite.use_async_commit || prewrite.try_one_pc,
+            other => matches!(other, Command::Commit(_)),
+        };
         let refused = match self.check_cluster(context_of(&command)) {
             Err(refusal) => refused(refusal),
             Ok(()) => {
@@ -87,14 +97,19 @@ impl TikvService {
                 }
                 match self.txn.execute(command, deadline).await {
                     Err(refused) => refused,
-                    Ok(output) if !may_be_large => return (output, Outcome::Served, None),
+                    Ok(output) if !may_be_large => return (Some(output), Outcome::Served, None),
                     Ok(output) => match self.room.hold_bytes(output.encoded_len(), left()).await {
-                        Ok(held) => return (output, Outcome::Served, held),
+                        Ok(held) => return (Some(output), Outcome::Served, held),
                         Err(busy) => refused(TxnRefusal::Store(Box::new(busy))),
                     },
                 }
             }
         };
+        if decides
+            && matches!(&refused.refusal, TxnRefusal::Store(error) if matches!(**error, Error::Undetermined { .. }))
+        {
+            return (None, Outcome::Failed, None);
+        }
         let mut outcome = Outcome::Failed;
         let output = refused.into_response(|refusal| {
             let refusal = match refusal {
@@ -108,7 +123,7 @@ impl TikvService {
             let (region_error, text) = result.err().map(Refusal::into_fields).unwrap_or_default();
             region_error.ok_or(text)
         });
-        (output, outcome, None)
+        (Some(output), outcome, None)
     }
 
     /// Serves a call that is not a command of `BatchCommands`, and whose response has a text for errors. Returns its

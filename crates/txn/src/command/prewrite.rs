@@ -118,12 +118,12 @@ pub(crate) fn check(
             Err(other) => return Err(other),
         }
     }
-    // A repeated request must succeed at any age: its first attempt may have completed an async commit.
+    // A repeated request must succeed at any age, whatever its checks find now: its first attempt may have completed an async commit.
     let is_repeated = staged.earlier.is_some() && !adds_locks;
     if start_ts <= safe.txn && !is_repeated && !planted!(LockBelowSafePoint) {
         return Err(Error::too_old(start_ts, safe.txn));
     }
-    if errors.is_empty() {
+    if errors.is_empty() || is_repeated {
         Ok(staged)
     } else {
         Err(Error::Keys(errors))

@@ -12,13 +12,13 @@ use strata_storage::Direction;
 use super::commit::commit_lock;
 use super::rollback::rollback_lock;
 use crate::error::Result;
-use crate::mvcc::{Batch, Lock, Reader};
+use crate::mvcc::{Batch, Lock, Reader, SHORT_VALUE_BYTES_MAX};
 use crate::timestamp::{SafePoints, Timestamp};
 
 /// Most locks of one step.
 pub(crate) const STEP_LOCKS: usize = 256;
 /// A step takes no further lock once its keys have this many bytes.
-pub(crate) const STEP_KEY_BYTES: usize = 64 << 10;
+const STEP_KEY_BYTES: usize = 64 << 10;
 
 /// What to do with a transaction's locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +76,17 @@ pub(crate) fn find(
     Ok(found)
 }
 
+/// How many of these keys one step resolves, at least one. Its changes fit in an entry of `entry_bytes`.
+pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
+    let mut bytes = 0;
+    let fits = |key: &&Bytes| {
+        // Up to three encoded keys, and a write record with a short value.
+        bytes += 4 * key.len() + 2 * SHORT_VALUE_BYTES_MAX;
+        bytes < entry_bytes.min(8 * STEP_KEY_BYTES)
+    };
+    keys.iter().take(STEP_LOCKS).take_while(fits).count().max(1)
+}
+
 /// Keys without a lock of these transactions are skipped.
 pub(crate) fn resolve(
     reader: &Reader<'_>,
@@ -85,14 +96,26 @@ pub(crate) fn resolve(
 ) -> Result<Batch> {
     let mut batch = reader.batch();
     for key in keys {
-        let Some(lock) = reader.lock(key)? else {
+        let Some(mut lock) = reader.lock(key)? else {
             continue;
         };
+        // The Rust client derives an async commit's outcome from its secondary keys alone. Without any, it asks for a
+        // rollback, although the transaction is committed. Otherwise it may have committed other keys below this
+        // lock's minimum already, and refusing that timestamp would leave the lock for ever.
+        let sole_commit_ts =
+            (lock.use_async_commit && lock.primary == key && lock.secondaries.is_empty())
+                .then_some(lock.min_commit_ts);
+        if lock.use_async_commit {
+            lock.min_commit_ts = Timestamp::ZERO;
+        }
         match resolutions.get(&lock.start_ts) {
             Some(Resolution::Commit(commit_ts)) => {
                 commit_lock(reader, &mut batch, key, lock, *commit_ts)?
             }
-            Some(Resolution::Rollback) => rollback_lock(reader, &mut batch, key, &lock, safe)?,
+            Some(Resolution::Rollback) => match sole_commit_ts {
+                Some(commit_ts) => commit_lock(reader, &mut batch, key, lock, commit_ts)?,
+                None => rollback_lock(reader, &mut batch, key, &lock, safe)?,
+            },
             Some(Resolution::Release(up_to))
                 if lock.is_pessimistic() && lock.for_update_ts <= *up_to =>
             {

@@ -40,6 +40,7 @@ struct Table {
 }
 
 struct Prewrite {
+    region_id: u64,
     /// Without a key.
     lock: LockInfo,
     ended: Shared<oneshot::Receiver<()>>,
@@ -80,7 +81,12 @@ impl InFlight {
     }
 
     /// Raises `max_ts`, and returns one lock of each prewrite that may commit these keys at or before `ts`.
-    pub(crate) fn begin_read(&self, api: Api, keys: &KeySet<'_>, ts: Timestamp) -> Vec<Blocker> {
+    pub(crate) fn begin_read(
+        &self,
+        (api, region_id): (Api, u64),
+        keys: &KeySet<'_>,
+        ts: Timestamp,
+    ) -> Vec<Blocker> {
         let mut table = self.0.lock();
         if !planted!(ReadWithoutMaxTs) {
             table.raise(ts);
@@ -96,7 +102,8 @@ impl InFlight {
             for ((_, key, number), prewrite) in
                 later.take_while(|((of, key, _), _)| *of == api && contains(key))
             {
-                if prewrite.lock.min_commit_ts <= ts.0 {
+                // A range may reach beyond its region. Changes of a region's former range are applied or refused.
+                if prewrite.region_id == region_id && prewrite.lock.min_commit_ts <= ts.0 {
                     blockers.entry(*number).or_insert_with(|| Blocker {
                         lock: LockInfo {
                             key: key.clone(),
@@ -120,7 +127,7 @@ impl InFlight {
     /// is for a planted fault.
     pub(crate) fn enter(
         &self,
-        api: Api,
+        (api, region_id): (Api, u64),
         keys: impl Iterator<Item = Bytes>,
         lock: LockInfo,
         stale_max_ts: Option<Timestamp>,
@@ -132,6 +139,7 @@ impl InFlight {
             .next()
             .max(Timestamp(lock.min_commit_ts));
         let prewrite = Arc::new(Prewrite {
+            region_id,
             lock: LockInfo {
                 min_commit_ts: min_commit_ts.0,
                 ..lock

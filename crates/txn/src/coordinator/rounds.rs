@@ -53,6 +53,8 @@ pub(super) struct Rounds {
     resolved: Coverage,
     opened: Duration,
     attempted: Option<Duration>,
+    /// The requested point that counts, and a later one with the time from which it will.
+    requested: (u64, Option<(u64, Duration)>),
     stores: BTreeMap<u64, Heard>,
     held_by: String,
 }
@@ -66,6 +68,7 @@ impl Rounds {
             resolved: Coverage::default(),
             opened: now,
             attempted: None,
+            requested: (0, None),
             stores: BTreeMap::new(),
             held_by: String::new(),
         }
@@ -110,7 +113,8 @@ impl Rounds {
                 Step::Wait
             };
         }
-        let pause = if state.requested > txn_point.0 {
+        self.note_request(now, state.requested);
+        let pause = if self.requested.0 > txn_point.0 {
             interval
         } else {
             self.options.round_interval()
@@ -124,6 +128,18 @@ impl Rounds {
         Step::Begin
     }
 
+    /// A requested point may be recent. It counts once the stores have had time to report the transactions that were
+    /// sending heartbeats when it was requested.
+    fn note_request(&mut self, now: Duration, point: u64) {
+        let (counted, waiting) = &mut self.requested;
+        if let Some((due, _)) = waiting.take_if(|(_, from)| now >= *from) {
+            *counted = due;
+        }
+        if point > *counted {
+            waiting.get_or_insert((point, now + self.options.report_interval() * 2));
+        }
+    }
+
     /// The point of the next round; `None`: it would not be later than the last one.
     pub(super) fn next_point(&mut self, now_ts: Timestamp, state: &GcState) -> Option<Timestamp> {
         let ago = |age: Duration| {
@@ -132,7 +148,7 @@ impl Rounds {
                 0,
             )
         };
-        let mut point = ago(self.options.life_time).max(Timestamp(state.requested));
+        let mut point = ago(self.options.life_time).max(Timestamp(self.requested.0));
         self.held_by.clear();
         let live = self.stores.values().filter_map(|heard| heard.oldest_live);
         if let Some(start_ts) = live.filter(|ts| ts.0 > state.txn_safe_point).min() {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::GcOptions;
 use crate::timestamp::Timestamp;
 
 /// How long one heartbeat counts at most, whatever TTL it asks for. Clients send one every ten seconds.
-const HOLD_MAX: Duration = Duration::from_secs(60);
+const HOLD_MAX: Duration = Duration::from_secs(120);
 /// Most transactions that are tracked. The oldest ones matter.
 const TRANSACTIONS_MAX: usize = 64 << 10;
 
@@ -24,13 +25,16 @@ impl LiveTransactions {
         start_ts: Timestamp,
         ttl_ms: u64,
         recent_ts: Timestamp,
+        options: GcOptions,
     ) {
         let left_ms = start_ts
             .physical_ms()
             .saturating_add(ttl_ms)
             .saturating_sub(recent_ts.physical_ms());
         let mut live = self.0.lock();
-        live.insert(start_ts, now + HOLD_MAX.min(Duration::from_millis(left_ms)));
+        // The next heartbeat may go to a new leader, which must have reported it before this store stops.
+        let hold = Duration::from_millis(left_ms) + options.report_interval() * 2;
+        live.insert(start_ts, now + hold.min(HOLD_MAX));
         if live.len() > TRANSACTIONS_MAX {
             live.pop_last();
         }

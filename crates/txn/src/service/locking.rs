@@ -3,10 +3,12 @@
 //! A waiter that is woken tries again here, instead of returning an error: the Rust client would not retry it.
 
 use std::hash::{DefaultHasher, Hasher};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{Either, select};
 use prost::Message;
 use strata_proto::deadlock::WaitForEntry;
 use strata_proto::kvrpcpb::{
@@ -131,7 +133,11 @@ impl TxnService {
                 )
                 .await;
                 *reported = Some(entry.clone());
-                self.detect_deadlock(entry, until).await?;
+                // Region 1 may be slow, and those behind this waiter depend on its turn.
+                match select(pin!(self.detect_deadlock(entry, until)), &mut wait.woken).await {
+                    Either::Left((detected, _)) => detected?,
+                    Either::Right((turn, _)) => woken = Some(turn),
+                }
             }
             if woken.is_none() {
                 woken = within(&*self.host, until, &mut wait.woken).await;

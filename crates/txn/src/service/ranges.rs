@@ -11,7 +11,7 @@ use strata_storage::memcomparable;
 
 use super::admit::{check_commit_order, check_in_region};
 use super::{Target, TxnService};
-use crate::command::resolve_lock::{self, Resolution, Resolutions, STEP_KEY_BYTES, STEP_LOCKS};
+use crate::command::resolve_lock::{self, Resolution, Resolutions};
 use crate::concurrency::Scope;
 use crate::error::{Error, Refusal, Result};
 use crate::host::{Request, Response};
@@ -110,12 +110,8 @@ impl TxnService {
     ) -> Result<()> {
         let last = keys.last().cloned();
         while !keys.is_empty() {
-            let mut bytes = 0;
-            let fits = |key: &&Bytes| {
-                bytes += key.len();
-                bytes - key.len() < STEP_KEY_BYTES
-            };
-            let (step, rest) = keys.split_at(keys.iter().take(STEP_LOCKS).take_while(fits).count());
+            let (step, rest) =
+                keys.split_at(resolve_lock::step_len(keys, self.options.max_entry_bytes));
             let (resolutions, last) = (resolutions.clone(), last.clone());
             self.write_keys(target, step.to_vec(), move |reader, keys, safe| {
                 check_in_region(reader.region, last.as_slice())?;

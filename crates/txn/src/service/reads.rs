@@ -30,7 +30,9 @@ impl TxnService {
         ts: Timestamp,
     ) -> Result<Snapshot> {
         self.check_read_ts(ts, target.deadline()).await?;
-        let blockers = self.in_flight.begin_read(target.api, &keys, ts);
+        let blockers = self
+            .in_flight
+            .begin_read((target.api, target.header.region_id), &keys, ts);
         let early = match planted!(SnapshotBeforeInFlightWait) {
             true => Some(self.snapshot(target).await?),
             false => None,

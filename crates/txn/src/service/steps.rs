@@ -22,6 +22,9 @@ const INLINE_KEYS_MAX: usize = 16;
 /// Most records that its scans visit there.
 const INLINE_STEPS_MAX: usize = 256;
 
+/// A command with more keys latches its whole region: the store's latch table is locked while keys enter and leave.
+const LATCHED_KEYS_MAX: usize = 1024;
+
 /// A region's state on its synchronized leader.
 #[derive(Clone)]
 pub(crate) struct Snapshot {
@@ -59,14 +62,8 @@ impl TxnService {
         self.host
             .execute(request, Box::new(move |result| drop(reply.send(result))));
         let store = match answer.await.map_err(|_| stopping())?? {
-            Answer::Snapshot(snapshot) if snapshot.term != 0 => snapshot,
-            _ => {
-                return Err(StoreError::NotLeader {
-                    region_id: target.header.region_id,
-                    leader: None,
-                }
-                .into());
-            }
+            Answer::Snapshot(snapshot) => snapshot,
+            other => unreachable!("a snapshot request returned {other:?}"),
         };
         let safe = self.sync_leader(&store, target.deadline()).await?;
         Ok(Snapshot {
@@ -111,9 +108,12 @@ impl TxnService {
         keys: &[Bytes],
         bytes: usize,
     ) -> Result<Latched> {
-        let latched = self
-            .latch(target, Scope::Keys(keys.to_vec()), bytes)
-            .await?;
+        let scope = if keys.len() > LATCHED_KEYS_MAX {
+            Scope::Region
+        } else {
+            Scope::Keys(keys.to_vec())
+        };
+        let latched = self.latch(target, scope, bytes).await?;
         let region = &latched.snapshot.store.region;
         for ends in [keys.first(), keys.last()].into_iter().flatten() {
             check_in_region(region, std::slice::from_ref(ends))?;

@@ -63,7 +63,7 @@ impl TxnService {
                 ..LockInfo::default()
             };
             self.in_flight.enter(
-                target.api,
+                (target.api, target.header.region_id),
                 staged.keys.iter().map(|one| one.key.clone()),
                 lock,
                 stale_max_ts,
@@ -244,8 +244,13 @@ impl TxnService {
                 heartbeat::heartbeat(reader, &keys[0], start_ts, advised_ms)
             })
             .await?;
-        self.live
-            .on_heartbeat(self.host.now(), start_ts, lock_ttl, self.synced.newest_ts());
+        self.live.on_heartbeat(
+            self.host.now(),
+            start_ts,
+            lock_ttl,
+            self.synced.newest_ts(),
+            self.options.gc,
+        );
         Ok(TxnHeartBeatResponse {
             lock_ttl,
             ..TxnHeartBeatResponse::default()

@@ -24,7 +24,7 @@ const KEPT_MAX: usize = 256;
 pub(super) struct Answer {
     /// The client's id of the command.
     pub(super) id: u64,
-    /// `None`: the command is not known.
+    /// `None`: the command is not known, or its outcome is not. Go clients treat that as a transport error.
     pub(super) response: Option<Cmd>,
     /// Its name in the metrics.
     pub(super) name: &'static str,

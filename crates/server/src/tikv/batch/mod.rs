@@ -290,7 +290,7 @@ impl<M> CommandStream<M> {
                 id,
                 region_id,
                 outcome,
-                response: Some(response),
+                response,
                 name,
                 begun,
                 _held: held,
