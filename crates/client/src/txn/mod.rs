@@ -27,6 +27,8 @@ mod pessimistic;
 mod resolve;
 mod scan;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod transaction;
 
 pub use client::TxnClient;

@@ -1,0 +1,272 @@
+//! The protocol against scripted responses, for the paths that a healthy cluster rarely takes.
+
+use super::backend::{Backend, BoxFuture, Failure, Position, Request, Response};
+use super::keys::encode;
+use super::*;
+use crate::{Options, Route, Timestamp};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use strata_proto::kvrpcpb::{self, KeyError, LockInfo, Op};
+use strata_proto::metapb;
+use tokio::time::Instant;
+
+type Reply = Result<Response, Failure>;
+
+/// The first timestamp. Locks of transaction 1 with a short TTL have expired by then.
+const START: u64 = 1 << 40;
+
+/// Two regions that meet at the key `m`. Each request gets the next reply.
+struct Script {
+    replies: Mutex<VecDeque<Reply>>,
+    requests: Mutex<Vec<Request>>,
+    next_timestamp: AtomicU64,
+    origin: Instant,
+}
+
+impl Backend for Script {
+    fn timestamp(&self, _: Duration) -> BoxFuture<'_, Result<u64, Failure>> {
+        Box::pin(async { Ok(self.next_timestamp.fetch_add(10, Ordering::Relaxed)) })
+    }
+
+    fn locate(&self, at: Position, _: Duration) -> BoxFuture<'_, Result<Arc<Route>, Failure>> {
+        let mut region = metapb::Region::default();
+        match at {
+            Position::At(key) if key < encode(b"m") => region.end_key = encode(b"m"),
+            _ => region.start_key = encode(b"m"),
+        }
+        let leader = metapb::Peer::default();
+        Box::pin(async move { Ok(Arc::new(Route { region, leader })) })
+    }
+
+    fn send(&self, _: Arc<Route>, request: Request, _: Duration) -> BoxFuture<'_, Reply> {
+        self.requests.lock().push(request);
+        let reply = self.replies.lock().pop_front();
+        Box::pin(async { reply.unwrap_or(Err(Failure::Fatal("the script has ended".into()))) })
+    }
+
+    fn now(&self) -> Duration {
+        self.origin.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        tokio::spawn(task);
+    }
+}
+
+fn scripted(replies: Vec<Reply>) -> (TxnClient, Arc<Script>) {
+    let script = Arc::new(Script {
+        replies: Mutex::new(replies.into()),
+        requests: Mutex::default(),
+        next_timestamp: AtomicU64::new(START),
+        origin: Instant::now(),
+    });
+    let client = TxnClient::with_backend(script.clone(), Options::default());
+    (client, script)
+}
+
+/// The requests so far, in short. Timestamps from `START` on are relative to it.
+fn sent(script: &Script) -> Vec<String> {
+    let text = |keys: &[Bytes]| keys.concat().escape_ascii().to_string();
+    let short = |version: u64| version.checked_sub(START).unwrap_or(version);
+    let describe = |request: &Request| match request {
+        Request::Get(r) => format!("get {:?}", r.context.as_ref().unwrap().resolved_locks),
+        Request::Prewrite(r) => {
+            let keys = Vec::from_iter(r.mutations.iter().map(|mutation| mutation.key.clone()));
+            format!("prewrite {}", text(&keys))
+        }
+        Request::Commit(r) => format!("commit {} {}", text(&r.keys), short(r.commit_version)),
+        Request::BatchRollback(r) => format!("rollback {}", text(&r.keys)),
+        Request::CheckTxnStatus(r) if r.force_sync_commit => "status, forced".into(),
+        Request::CheckTxnStatus(_) => "status".into(),
+        Request::CheckSecondaryLocks(r) => format!("secondaries {}", text(&r.keys)),
+        Request::ResolveLock(r) => format!("resolve {} {}", text(&r.keys), r.commit_version),
+        Request::PessimisticLock(r) => format!("lock {}", short(r.for_update_ts)),
+        Request::PessimisticRollback(r) => format!("release {}", text(&r.keys)),
+        Request::TxnHeartBeat(r) => format!("heartbeat {}", r.advise_lock_ttl),
+        other => format!("{other:?}"),
+    };
+    script.requests.lock().iter().map(describe).collect()
+}
+
+/// A reply of the given kind with some fields set.
+macro_rules! reply {
+    ($variant:ident $type:ident $(, $field:ident: $value:expr)*) => {
+        Ok(Response::$variant(kvrpcpb::$type { $($field: $value,)* ..Default::default() }))
+    };
+}
+
+macro_rules! key_error {
+    ($field:ident: $value:expr) => {
+        KeyError {
+            $field: $value,
+            ..Default::default()
+        }
+    };
+}
+
+fn lost() -> Reply {
+    Err(Failure::Unknown("lost".into()))
+}
+
+fn prewritten(min_commit_ts: u64) -> Reply {
+    reply!(Prewrite PrewriteResponse, min_commit_ts: min_commit_ts)
+}
+
+fn prewrite_aborted() -> Reply {
+    reply!(Prewrite PrewriteResponse, errors: vec![key_error!(abort: "collected".into())])
+}
+
+fn committed() -> Reply {
+    reply!(Commit CommitResponse)
+}
+
+/// Writes `a` and `z`, which are in different regions. Returns the result relative to `START`.
+async fn commit(mode: CommitMode, replies: Vec<Reply>) -> (TxnResult<u64>, Vec<String>) {
+    let (client, script) = scripted(replies);
+    let options = TxnOptions::optimistic().with_commit_mode(mode);
+    let mut txn = client.begin_with(options).await.unwrap();
+    txn.put(b"a", "1").await.unwrap();
+    txn.put(b"z", "1").await.unwrap();
+    let result = txn.commit().await;
+    client.flush().await;
+    (result.map(|at| at.version() - START), sent(&script))
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_after_a_lost_deciding_request_is_unknown_and_rolls_nothing_back() {
+    let unknown = Err(TxnError::Unknown("lost".into()));
+    let aborted = reply!(Commit CommitResponse, error: Some(key_error!(abort: "collected".into())));
+    let replies = vec![prewritten(0), prewritten(0), lost(), aborted];
+    let (result, sent) = commit(CommitMode::TwoPhase, replies).await;
+    assert_eq!(result, unknown);
+    assert_eq!(sent[2..], ["commit a 10", "commit a 10"]);
+
+    let replies = vec![prewritten(START + 1), lost(), prewrite_aborted()];
+    let (result, sent) = commit(CommitMode::Async, replies).await;
+    assert_eq!(result, unknown);
+    assert_eq!(sent, ["prewrite a", "prewrite z", "prewrite z"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_cannot_succeed_rolls_back_the_keys_that_may_be_locked() {
+    let refused = Err(TxnError::Refused("collected".into()));
+    let replies = vec![prewritten(0), lost(), prewrite_aborted()];
+    let (result, sent) = commit(CommitMode::TwoPhase, replies).await;
+    assert_eq!(result, refused);
+    assert_eq!(sent[3..], ["rollback a", "rollback z"]);
+
+    // Key `z` is never locked, whatever has become of `a`.
+    let replies = vec![lost(), prewrite_aborted(), prewrite_aborted()];
+    let (result, sent) = commit(CommitMode::Async, replies).await;
+    assert_eq!(result, refused);
+    assert_eq!(sent[2..], ["prewrite z", "rollback a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_async_commit_takes_the_highest_minimum_or_falls_back() {
+    let replies = vec![prewritten(START + 7), prewritten(START + 3)];
+    let (result, sent) = commit(CommitMode::Async, replies).await;
+    assert_eq!(result, Ok(7));
+    assert_eq!(sent[2..], ["commit a 7", "commit z 7"]);
+
+    let expired = key_error!(commit_ts_expired: Some(Default::default()));
+    let expired = reply!(Commit CommitResponse, error: Some(expired));
+    let replies = vec![prewritten(START + 7), prewritten(0), expired, committed()];
+    let (result, sent) = commit(CommitMode::Async, replies).await;
+    assert_eq!(result, Ok(20));
+    assert_eq!(sent[2..], ["commit a 10", "commit a 20", "commit z 20"]);
+}
+
+/// A lock of transaction 1, whose primary is `a`.
+fn lock(key: &'static str, use_async_commit: bool, min_commit_ts: u64) -> LockInfo {
+    LockInfo {
+        primary_lock: "a".into(),
+        lock_version: 1,
+        key: key.into(),
+        lock_ttl: 1,
+        use_async_commit,
+        min_commit_ts,
+        secondaries: Vec::from_iter((key == "a").then(|| "z".into())),
+        ..Default::default()
+    }
+}
+
+/// Reads `z`, which is locked at first. Returns the requests after that first one.
+async fn read_past_lock(replies: Vec<Reply>) -> Vec<String> {
+    let locked = key_error!(locked: Some(lock("z", true, 5)));
+    let first = reply!(Get GetResponse, error: Some(locked));
+    let (client, script) = scripted([vec![first], replies, vec![reply!(Get GetResponse)]].concat());
+    let snapshot = client.snapshot(Timestamp::from_version(START));
+    snapshot.get(b"z").await.unwrap();
+    sent(&script).split_off(1)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_async_commit_is_decided_by_its_secondaries() {
+    let primary = lock("a", true, 9);
+    let status =
+        reply!(CheckTxnStatus CheckTxnStatusResponse, lock_ttl: 1, lock_info: Some(primary));
+    let resolved = reply!(ResolveLock ResolveLockResponse);
+    let secondaries = |locks, commit_ts| reply!(CheckSecondaryLocks CheckSecondaryLocksResponse, locks: locks, commit_ts: commit_ts);
+    for (reply, outcome) in [
+        (secondaries(vec![lock("z", true, 5)], 0), 9),
+        (secondaries(vec![lock("z", true, 11)], 0), 11),
+        (secondaries(vec![], 12), 12),
+        (secondaries(vec![], 0), 0),
+    ] {
+        let replies = vec![status.clone(), reply, resolved.clone(), resolved.clone()];
+        let expected = ["a", "z"].map(|key| format!("resolve {key} {outcome}"));
+        assert_eq!(read_past_lock(replies).await[2..4], expected);
+    }
+    let fell_back = secondaries(vec![lock("z", false, 5)], 0);
+    let rolled_back = reply!(CheckTxnStatus CheckTxnStatusResponse);
+    let sent = read_past_lock(vec![status, fell_back, rolled_back, resolved]).await;
+    assert_eq!(sent[2..], ["status, forced", "resolve z 0", "get []"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_ignores_a_transaction_that_it_has_pushed() {
+    let pushed = reply!(CheckTxnStatus CheckTxnStatusResponse,
+        lock_ttl: 1,
+        lock_info: Some(lock("a", false, START + 1)),
+        action: kvrpcpb::Action::MinCommitTsPushed.into());
+    assert_eq!(read_past_lock(vec![pushed]).await, ["status", "get [1]"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leftover_pessimistic_lock_is_released_alone_and_the_new_one_is_kept_alive() {
+    let mut leftover = lock("z", false, 0);
+    leftover.set_lock_type(Op::PessimisticLock);
+    let lock_info = Some(lock("a", false, 0));
+    let mismatch = key_error!(primary_mismatch: Some(kvrpcpb::PrimaryMismatch { lock_info }));
+    let (client, script) = scripted(vec![
+        reply!(PessimisticLock PessimisticLockResponse, errors: vec![key_error!(locked: Some(leftover))]),
+        reply!(CheckTxnStatus CheckTxnStatusResponse, error: Some(mismatch)),
+        reply!(PessimisticRollback PessimisticRollbackResponse),
+        reply!(PessimisticLock PessimisticLockResponse),
+    ]);
+    let mut txn = client.begin_with(TxnOptions::pessimistic()).await.unwrap();
+    txn.put(b"z", "1").await.unwrap();
+    tokio::time::sleep(Duration::from_millis(2500)).await;
+    drop(txn);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let sent = sent(&script);
+    assert_eq!(sent[..4], ["lock 0", "status", "release z", "lock 20"]);
+    assert_eq!(sent[4..], ["heartbeat 4000", "heartbeat 5000", "release z"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_without_writes_commits_without_a_request() {
+    let (client, script) = scripted(Vec::new());
+    let txn = client.begin_with(TxnOptions::pessimistic()).await.unwrap();
+    assert_eq!(txn.commit().await.unwrap().version(), START);
+    assert_eq!(sent(&script), [""; 0]);
+}
