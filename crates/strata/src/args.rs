@@ -8,6 +8,7 @@ mod debug;
 mod node;
 mod region;
 mod sim;
+mod txn;
 
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCo
 pub use node::NodeArgs;
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
+pub use txn::{Api, TxnArgs, TxnCommand};
 
 /// Version and commit of this program.
 pub const PROGRAM: &str = env!("STRATA_PROGRAM");
@@ -139,6 +141,8 @@ pub enum Command {
     Node(NodeArgs),
     /// Read and write raw keys.
     Kv(KvArgs),
+    /// Read and write transactional keys.
+    Txn(TxnArgs),
     /// Show the cluster's stores, leaders, regions and health.
     #[command(after_help = "Examples:
   strata status
@@ -161,7 +165,7 @@ pub enum Command {
     Operator(OperatorCommand),
     /// Run benchmarks.
     Bench(BenchArgs),
-    /// Check that the cluster is linearizable under concurrent load.
+    /// Check that the cluster is linearizable, or its transactions isolated, under concurrent load.
     Check(CheckArgs),
     /// Inspect the data directory of a stopped node.
     Debug(DebugArgs),

@@ -1,10 +1,11 @@
 //! From the global flags to a client.
 
-use crate::args::Global;
+use crate::args::{Api, Global};
 use crate::exit::Failure;
 use std::sync::Arc;
 use std::time::Duration;
-use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security};
+use strata_client::txn::ApiVersion;
+use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
 
 /// A wrong endpoint should be noticed soon, so the first response gets `--timeout` divided by this.
@@ -93,6 +94,14 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
         ))),
         Err(error) => Err(error.into()),
     }
+}
+
+/// A client for transactions over the same connections.
+pub fn transactions(scheduler: &Scheduler, api: Api) -> TxnClient {
+    TxnClient::new(scheduler.clone()).with_api_version(match api {
+        Api::V1 => ApiVersion::V1,
+        Api::V2 => ApiVersion::V2,
+    })
 }
 
 /// What to do if no node answers. With TLS, the nodes may be running and fail the handshake.

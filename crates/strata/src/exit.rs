@@ -37,6 +37,12 @@ impl From<strata_client::Error> for Failure {
     }
 }
 
+impl From<strata_client::TxnError> for Failure {
+    fn from(error: strata_client::TxnError) -> Self {
+        Failure::Error(error.to_string())
+    }
+}
+
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Failure::Error(error.to_string())

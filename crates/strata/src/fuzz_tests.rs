@@ -7,6 +7,7 @@ use strata_fuzz::run;
 use crate::args::{Cli, Rows};
 use crate::kv::rows::{self, Row};
 use crate::text;
+use crate::txn::script::{self, Operation};
 
 #[test]
 fn fuzz_rows_of_an_import() {
@@ -60,6 +61,46 @@ fn fuzz_rows_of_an_import() {
     if strata_fuzz::is_whole_run() {
         assert!(
             taken > 2_000 && refused > 3_000,
+            "{taken} taken, {refused} refused"
+        );
+    }
+}
+
+#[test]
+fn fuzz_transaction_scripts() {
+    let corpus = [
+        "put k v\nget k\n",
+        "# comment\nput \"a b\" \"\"\r\ndelete \\x00\\t\n",
+        "scan 61 7a 10\nscan\nput 6b 00ff",
+    ];
+    let (mut taken, mut refused) = (0, 0);
+    run("scripts", 10_000, |mutator| {
+        let input = mutator.pick(&corpus).as_bytes();
+        let input = mutator.bytes(input);
+        for hex in [false, true] {
+            match script::parse(&input, hex) {
+                Ok(operations) => {
+                    taken += 1;
+                    assert!(!operations.is_empty());
+                }
+                Err(reason) => {
+                    refused += 1;
+                    assert!(reason.starts_with("line ") || reason.contains("no operations"));
+                    assert!(!reason.contains(char::is_control), "{reason:?}");
+                }
+            }
+        }
+        // Whatever a scan prints can be written back.
+        let key = [&b"k"[..], &mutator.noise(20)].concat();
+        let value = mutator.noise(20);
+        let quoted = |bytes| format!("\"{}\"", text::escape(bytes).replace('"', "\\x22"));
+        let line = format!("put {} {}", quoted(&key), quoted(&value));
+        let put = Operation::Put(key.into(), value.into());
+        assert_eq!(script::parse(line.as_bytes(), false), Ok(vec![put]));
+    });
+    if strata_fuzz::is_whole_run() {
+        assert!(
+            taken > 500 && refused > 3_000,
             "{taken} taken, {refused} refused"
         );
     }

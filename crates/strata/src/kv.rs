@@ -98,12 +98,27 @@ async fn clerk(global: &Global) -> Result<Clerk, Failure> {
 
 async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {
     let value = connect(global).await?.get(key).await?;
-    let found = value.is_some();
+    print_value(global, key, value, hex, "--raw or --file")
+}
+
+/// The result of a get, as JSON.
+pub fn value_json(key: &[u8], value: Option<&Bytes>, hex: bool) -> serde_json::Value {
+    let value = value.map(|value| text::to_json(value, hex));
+    json!({ "key": text::to_json(key, hex), "found": value.is_some(), "value": value })
+}
+
+/// Prints the result of a get. `exact_flags` are the command's flags that print a value unchanged.
+pub fn print_value(
+    global: &Global,
+    key: &[u8],
+    value: Option<Bytes>,
+    hex: bool,
+    exact_flags: &str,
+) -> Outcome {
     if global.format == Format::Json {
-        let value = value.map(|value| text::to_json(&value, hex));
-        let line = json!({ "key": text::to_json(key, hex), "found": found, "value": value });
+        let line = value_json(key, value.as_ref(), hex);
         output::print(global.format, &line, String::new)?;
-        return if found {
+        return if value.is_some() {
             Ok(())
         } else {
             Err(Failure::Silent(1))
@@ -116,9 +131,9 @@ async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {
             line.push(b'\n');
             output::write_out(&line)?;
             if !std::io::stdout().is_terminal() && std::str::from_utf8(&value).is_err() {
-                output::note(
-                    "the value is binary, and a newline was appended: use --raw or --file for the exact bytes",
-                );
+                output::note(&format!(
+                    "the value is binary, and a newline was appended: use {exact_flags} for the exact bytes"
+                ));
             }
             Ok(())
         }
@@ -128,10 +143,8 @@ async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {
 
 /// Writes the value and nothing else, to a file or to stdout.
 async fn get_bytes(global: &Global, key: &[u8], file: Option<&Path>, hex: bool) -> Outcome {
-    if file.is_none() && global.format == Format::Json {
-        return Err(Failure::CommandLine(
-            "--raw prints only the value: omit --format json".into(),
-        ));
+    if file.is_none() {
+        check_raw_format(global)?;
     }
     let value = connect(global).await?.get(key).await?;
     let value = value.ok_or_else(|| absent(key, hex))?;
@@ -141,6 +154,16 @@ async fn get_bytes(global: &Global, key: &[u8], file: Option<&Path>, hex: bool) 
     export::write_whole(path, &value)?;
     let json = json!({ "bytes": value.len(), "file": path.display().to_string() });
     output::print(global.format, &json, || "ok".into())
+}
+
+/// Refuses `--raw` together with JSON output.
+pub fn check_raw_format(global: &Global) -> Outcome {
+    if global.format == Format::Json {
+        return Err(Failure::CommandLine(
+            "--raw prints only the value: omit --format json".into(),
+        ));
+    }
+    Ok(())
 }
 
 fn absent(key: &[u8], hex: bool) -> Failure {
@@ -154,23 +177,29 @@ async fn print_scan(global: &Global, scan: Scan, hex: bool) -> Outcome {
     let mut printed = Ok(());
     client
         .scan_each(scan, |key, value| {
-            if printed.is_err() {
-                return;
+            if printed.is_ok() {
+                printed = print_pair(global, &key, (!keys_only).then_some(&value), hex);
             }
-            let mut row = json!({ "key": text::to_json(&key, hex) });
-            if !keys_only {
-                row["value"] = text::to_json(&value, hex);
-            }
-            printed = output::print(global.format, &row, || {
-                if keys_only {
-                    text::show(&key, hex)
-                } else {
-                    format!("{}\t{}", text::show(&key, hex), text::show(&value, hex))
-                }
-            });
         })
         .await?;
     printed
+}
+
+/// Prints a row of a scan.
+pub fn print_pair(global: &Global, key: &Bytes, value: Option<&Bytes>, hex: bool) -> Outcome {
+    let mut row = json!({ "key": text::to_json(key, hex) });
+    if let Some(value) = value {
+        row["value"] = text::to_json(value, hex);
+    }
+    output::print(global.format, &row, || pair_text(key, value, hex))
+}
+
+/// A key, followed by a tab and its value if there is one.
+pub fn pair_text(key: &Bytes, value: Option<&Bytes>, hex: bool) -> String {
+    match value {
+        Some(value) => format!("{}\t{}", text::show(key, hex), text::show(value, hex)),
+        None => text::show(key, hex),
+    }
 }
 
 async fn cas(global: &Global, key: &[u8], old: Option<Bytes>, new: Bytes, hex: bool) -> Outcome {
@@ -196,11 +225,13 @@ async fn cas(global: &Global, key: &[u8], old: Option<Bytes>, new: Bytes, hex: b
     }))
 }
 
-fn done(global: &Global) -> Outcome {
+/// Reports a successful write.
+pub fn done(global: &Global) -> Outcome {
     output::print(global.format, &json!({ "ok": true }), || "ok".into())
 }
 
-fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
+/// Refuses an inverted range.
+pub fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
     if !end.is_empty() && end < start {
         return Err(Failure::error(
             "END precedes START: swap them (START is the lower bound, even with --reverse)",
@@ -211,7 +242,7 @@ fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
 
 /// The value from the command line, from stdin (`-`) or from a file. Bytes from stdin and files are not
 /// decoded.
-fn read_value(word: Option<&str>, file: Option<&Path>, hex: bool) -> Result<Bytes, Failure> {
+pub fn read_value(word: Option<&str>, file: Option<&Path>, hex: bool) -> Result<Bytes, Failure> {
     if let Some(path) = file {
         let value = std::fs::read(path)
             .map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))?;

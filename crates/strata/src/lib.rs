@@ -29,6 +29,7 @@ mod spread;
 mod status;
 mod store;
 mod text;
+mod txn;
 mod up;
 mod why;
 
@@ -65,6 +66,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Up(args) => up::run(&global, args),
         Command::Node(args) => processor::check().and_then(|()| node::run(&global, args)),
         Command::Kv(args) => block_on(kv::run(&global, args)),
+        Command::Txn(args) => block_on(txn::run(&global, args)),
         Command::Status => block_on(status::run(&global)),
         Command::Why(args) => block_on(why::run(&global, &args)),
         Command::Region(args) => block_on(region::run(&global, args.command)),

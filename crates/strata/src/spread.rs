@@ -1,7 +1,12 @@
 //! Keys that lie in a given region.
 
+use crate::args::Api;
 use bytes::Bytes;
 use strata_proto::metapb::Region;
+use strata_storage::memcomparable;
+
+/// What API v2 puts before the transactional keys of its default keyspace.
+const TXN_V2_PREFIX: &[u8] = b"x\0\0\0";
 
 /// A key in the region that ends with `name`, or `None` if the range is too narrow.
 ///
@@ -18,9 +23,45 @@ pub fn key_in(region: &Region, name: &str) -> Option<Bytes> {
     (0..=9).map(with_prefix).find(fits)
 }
 
+/// As [`key_in`], for a transactional key, whose encoding must lie in the region.
+pub fn txn_key_in(region: &Region, api: Api, name: &str) -> Option<Bytes> {
+    let prefix = match api {
+        Api::V1 => &[],
+        Api::V2 => TXN_V2_PREFIX,
+    };
+    let decode = |boundary: &[u8]| match boundary {
+        [] => Some(Vec::new()),
+        _ => memcomparable::decode(boundary).ok().map(|(key, _)| key),
+    };
+    let plain = Region {
+        start_key: decode(&region.start_key)?.max(prefix.to_vec()).into(),
+        end_key: decode(&region.end_key)?.into(),
+        ..Region::default()
+    };
+    let key = key_in(&plain, name)?;
+    key.starts_with(prefix).then(|| key.slice(prefix.len()..))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transactional_key_lies_in_its_region_and_its_key_space() {
+        let key = |start: &[u8], end: &[u8], api| {
+            let region = Region {
+                start_key: memcomparable::encode(start).into(),
+                end_key: memcomparable::encode(end).into(),
+                ..Default::default()
+            };
+            txn_key_in(&region, api, "name")
+        };
+        assert_eq!(key(b"a", b"b", Api::V1).unwrap(), "aname");
+        assert_eq!(key(b"a", b"z", Api::V2).unwrap(), "name");
+        assert_eq!(key(b"x\0\0\0m", b"z", Api::V2).unwrap(), "mname");
+        assert_eq!(key(b"a", b"x\0\0\0", Api::V2), None);
+        assert_eq!(key(b"x\0\0\x01", b"z", Api::V2), None);
+    }
 
     #[test]
     fn the_key_lies_in_its_region_or_there_is_none() {

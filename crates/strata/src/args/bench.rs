@@ -1,5 +1,6 @@
 //! The command line of `strata bench`.
 
+use super::Api;
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -50,6 +51,28 @@ The keys stay in the cluster; they contain `strata-bench-`.")]
   strata bench scan --clients 16
   strata bench scan --limit 100 --single-region")]
     Scan(ScanArgs),
+    /// Read random transactional keys at one timestamp, and verify every response. The keys are
+    /// written before the measurement starts.
+    #[command(after_help = "Examples:
+  strata bench txn-get
+  strata bench txn-get --api v1        spread the keys over all regions")]
+    TxnGet(TxnLoadArgs),
+    /// Commit transactions that write one random key each, then verify a sample.
+    #[command(after_help = "Examples:
+  strata bench txn-put --clients 64")]
+    TxnPut(TxnLoadArgs),
+    /// Commit transactions that read two random accounts and move one unit between them, then
+    /// verify the total. Conflicts are retried. --keys is the number of accounts, and --value-size
+    /// is ignored.
+    #[command(after_help = "Examples:
+  strata bench transfer --clients 64 --keys 10000
+  strata bench transfer --clients 64 --keys 10000 --target etcd --endpoints 127.0.0.1:22379")]
+    Transfer(TxnLoadArgs),
+    /// Get timestamps over one stream, which batches concurrent calls, and verify that they
+    /// increase. Options for keys and values are ignored.
+    #[command(after_help = "Examples:
+  strata bench timestamp --clients 256")]
+    Timestamp(LoadArgs),
     /// Iterate over a local data engine in one thread, without a server, as a baseline for scans.
     #[command(after_help = "Examples:
   strata bench iterator
@@ -103,6 +126,15 @@ pub struct LoadArgs {
 }
 
 #[derive(Debug, Clone, Args)]
+pub struct TxnLoadArgs {
+    #[command(flatten)]
+    pub load: LoadArgs,
+    /// Key space to use; the keys are spread over its regions.
+    #[arg(long, value_enum, default_value_t = Api::V2)]
+    pub api: Api,
+}
+
+#[derive(Debug, Clone, Args)]
 pub struct BatchArgs {
     #[command(flatten)]
     pub load: LoadArgs,
@@ -143,9 +175,9 @@ pub struct IteratorArgs {
 /// Whose protocol a load speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Target {
-    /// StrataKV: raw keys.
+    /// StrataKV.
     Strata,
-    /// etcd: Put, and linearizable Range of one key.
+    /// etcd: Put, linearizable Range of one key, and Txn for transfers.
     Etcd,
 }
 

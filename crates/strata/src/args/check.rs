@@ -1,5 +1,6 @@
 //! The command line of `strata check`.
 
+use super::Api;
 use clap::Args;
 use std::path::PathBuf;
 
@@ -8,6 +9,7 @@ use std::path::PathBuf;
   strata check                                   8 clients for 30 seconds
   strata check --clients 16 --seconds 60 --history run.jsonl
   strata check --verify run.jsonl                verify a recorded history without a cluster
+  strata check --txn                             check transactions instead of raw operations
 
 Clients run put, get, delete, append, compare-and-swap, scan, batch write and delete-range
 operations on shared test keys in up to eight regions, and the history is then verified.
@@ -17,6 +19,11 @@ no other client is writing, on all other keys. Test keys contain `strata-check-`
 at the end. Nodes may be killed, partitioned or restarted during the run; any violations found
 so far are always reported. Ctrl-C ends the workload early, and the history so far is verified;
 a second Ctrl-C exits at once.
+
+With --txn, clients transfer money between accounts in every locking and commit mode, abandon some
+commits, and audit the total. Each read must return the last commit at or before its timestamp,
+and the writers of a key must not overlap; a violation gives exit code 1. Leaders and replicas are
+not compared. The accounts are spread over the regions of their key space.
 
 Exit codes: 0 linearizable, with no other violation; 1 not linearizable, two leaders in a term,
 or inconsistent replicas; 2 usage error; 3 inconclusive (`not decided`), replicas could not be
@@ -38,4 +45,10 @@ pub struct CheckArgs {
     /// possibly executed; a truncated file is rejected.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["clients", "seconds", "seed", "history"])]
     pub verify: Option<PathBuf>,
+    /// Check that transactions have snapshot isolation.
+    #[arg(long, conflicts_with_all = ["history", "verify"])]
+    pub txn: bool,
+    /// Key space for --txn (default: v2).
+    #[arg(long, value_enum, requires = "txn", conflicts_with_all = ["history", "verify"])]
+    pub api: Option<Api>,
 }

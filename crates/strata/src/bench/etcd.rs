@@ -1,11 +1,11 @@
-//! A client for etcd's Put and Range, with hand-written messages.
+//! A client for etcd's Put, Range and Txn, with hand-written messages.
 //!
 //! The messages have only the fields that are used, with the numbers of etcd's `rpc.proto`; others are
 //! skipped when decoding. A get is linearizable, as Range is unless `serializable` is set.
 //!
 //! Requests go to all endpoints in turn, as with etcd's own client. Connections, pauses and time limits are
 //! those of StrataKV's client: a failed attempt is repeated at another endpoint until the operation's time
-//! is over, also for puts, which are idempotent.
+//! is over, also for puts, which are idempotent, and for conditional ones, whose repetition fails.
 
 use crate::exit::Failure;
 use bytes::Bytes;
@@ -19,6 +19,9 @@ use tonic_prost::ProstCodec;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const TXN: &str = "/etcdserverpb.KV/Txn";
+/// `Compare.CompareTarget.MOD`.
+const COMPARE_MOD_REVISION: i32 = 2;
 
 /// `etcdserverpb.PutRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -49,11 +52,58 @@ struct RangeResponse {
 
 /// `mvccpb.KeyValue`.
 #[derive(Clone, PartialEq, prost::Message)]
-struct KeyValue {
+pub struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
+    #[prost(int64, tag = "3")]
+    mod_revision: i64,
     #[prost(bytes = "bytes", tag = "5")]
-    value: Bytes,
+    pub value: Bytes,
+}
+
+/// `etcdserverpb.TxnRequest`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
+}
+
+/// `etcdserverpb.Compare`; without a `result` it tests for equality.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Compare {
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    key: Bytes,
+    #[prost(int64, tag = "6")]
+    mod_revision: i64,
+}
+
+/// `etcdserverpb.RequestOp`; one field is set.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = "1")]
+    range: Option<RangeRequest>,
+    #[prost(message, optional, tag = "2")]
+    put: Option<PutRequest>,
+}
+
+/// `etcdserverpb.TxnResponse`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TxnResponse {
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    responses: Vec<ResponseOp>,
+}
+
+/// `etcdserverpb.ResponseOp`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ResponseOp {
+    #[prost(message, optional, tag = "1")]
+    range: Option<RangeResponse>,
 }
 
 /// A client of an etcd cluster; clones share connections.
@@ -108,6 +158,49 @@ impl EtcdClient {
         let answer: RangeResponse = self.call(RANGE, request).await?;
         let found = answer.kvs.into_iter().find(|pair| pair.key == *key);
         Ok(found.map(|pair| pair.value))
+    }
+
+    /// Reads keys with one linearizable request, and returns those that exist, in the same order.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn get_all(&self, keys: &[Bytes]) -> Result<Vec<KeyValue>, String> {
+        let read = |key: &Bytes| RequestOp {
+            range: Some(RangeRequest { key: key.clone() }),
+            put: None,
+        };
+        let request = TxnRequest {
+            compare: Vec::new(),
+            success: keys.iter().map(read).collect(),
+        };
+        let response: TxnResponse = self.call(TXN, request).await?;
+        let ranges = response.responses.into_iter().filter_map(|op| op.range);
+        Ok(ranges.flat_map(|range| range.kvs).collect())
+    }
+
+    /// Writes all pairs, unless one has been modified since it was read. True if they were written.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn put_if_unchanged(&self, pairs: &[KeyValue]) -> Result<bool, String> {
+        let compare = |pair: &KeyValue| Compare {
+            target: COMPARE_MOD_REVISION,
+            key: pair.key.clone(),
+            mod_revision: pair.mod_revision,
+        };
+        let write = |pair: &KeyValue| RequestOp {
+            range: None,
+            put: Some(PutRequest {
+                key: pair.key.clone(),
+                value: pair.value.clone(),
+            }),
+        };
+        let request = TxnRequest {
+            compare: pairs.iter().map(compare).collect(),
+            success: pairs.iter().map(write).collect(),
+        };
+        let response: TxnResponse = self.call(TXN, request).await?;
+        Ok(response.succeeded)
     }
 
     async fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, String>
@@ -176,5 +269,6 @@ mod tests {
         assert_eq!(answer.kvs.len(), 1);
         assert_eq!(answer.kvs[0].key, "k");
         assert_eq!(answer.kvs[0].value, "v");
+        assert_eq!(answer.kvs[0].mod_revision, 3);
     }
 }

@@ -58,7 +58,11 @@ impl tonic::server::UnaryService<RangeRequest> for Fake {
         let RangeRequest { key } = request.into_inner();
         std::future::ready(self.admit().map(|()| {
             let value = self.0.lock().pairs.get(&key).cloned();
-            let kvs = Vec::from_iter(value.map(|value| KeyValue { key, value }));
+            let kvs = Vec::from_iter(value.map(|value| KeyValue {
+                key,
+                value,
+                mod_revision: 1,
+            }));
             tonic::Response::new(RangeResponse { kvs })
         }))
     }

@@ -6,7 +6,8 @@
 
 use super::plan::Plan;
 use super::server::Server;
-use crate::args::Target;
+use super::txn;
+use crate::args::{Api, Target};
 use crate::exit::Failure;
 use bytes::Bytes;
 use rand::Rng;
@@ -33,6 +34,14 @@ pub enum Kind {
         /// Keys in each.
         limit: u64,
     },
+    /// One get of a transactional key.
+    TxnGet(Api),
+    /// One transaction that writes one key.
+    TxnPut(Api),
+    /// One transaction that reads and writes two accounts, which may be in different regions.
+    Transfer(Api),
+    /// One timestamp.
+    Timestamp,
 }
 
 impl Kind {
@@ -44,33 +53,43 @@ impl Kind {
             Kind::BatchPut { .. } => "batch-put",
             Kind::BatchGet { .. } => "batch-get",
             Kind::Scan { .. } => "scan",
+            Kind::TxnGet(_) => "txn-get",
+            Kind::TxnPut(_) => "txn-put",
+            Kind::Transfer(_) => "transfer",
+            Kind::Timestamp => "timestamp",
         }
     }
 
-    /// Number of keys of a call.
+    /// The key space of a kind that needs a transactional client.
+    pub fn api(self) -> Option<Api> {
+        match self {
+            Kind::TxnGet(api) | Kind::TxnPut(api) | Kind::Transfer(api) => Some(api),
+            Kind::Timestamp => Some(Api::V2),
+            _ => None,
+        }
+    }
+
+    /// Number of operations that a call counts for: its keys, or 1 for a transaction.
     pub fn keys_per_call(self) -> u64 {
         match self {
-            Kind::Put | Kind::Get => 1,
             Kind::BatchPut { batch } | Kind::BatchGet { batch } => batch,
             Kind::Scan { limit } => limit,
+            _ => 1,
         }
     }
 
-    /// True for writes.
+    /// True if it writes the values of the plan.
     pub fn is_write(self) -> bool {
-        match self {
-            Kind::Put | Kind::BatchPut { .. } => true,
-            Kind::Get | Kind::BatchGet { .. } | Kind::Scan { .. } => false,
-        }
+        matches!(self, Kind::Put | Kind::BatchPut { .. } | Kind::TxnPut(_))
     }
 
     /// Refuses kinds that the target does not support.
     ///
     /// # Errors
-    /// A wrong command line for batches and scans on etcd.
+    /// A wrong command line for anything but puts, gets and transfers on etcd.
     pub fn check_target(self, target: Target) -> Result<(), Failure> {
         match (self, target) {
-            (Kind::Put | Kind::Get, _) | (_, Target::Strata) => Ok(()),
+            (Kind::Put | Kind::Get | Kind::Transfer(_), _) | (_, Target::Strata) => Ok(()),
             (_, Target::Etcd) => Err(Failure::CommandLine(format!(
                 "`bench {}` supports only StrataKV's protocol: omit --target",
                 self.name()
@@ -82,7 +101,16 @@ impl Kind {
     pub fn choose(self, plan: &Plan, random: &mut impl Rng, chosen: &mut Vec<u64>) {
         chosen.clear();
         match self {
-            Kind::Put | Kind::Get => chosen.push(random.random_range(0..plan.keys())),
+            Kind::Put | Kind::Get | Kind::TxnPut(_) | Kind::TxnGet(_) | Kind::Timestamp => {
+                chosen.push(random.random_range(0..plan.keys()));
+            }
+            Kind::Transfer(_) => {
+                let from = random.random_range(0..plan.keys());
+                chosen.extend([
+                    from,
+                    (from + random.random_range(1..plan.keys())) % plan.keys(),
+                ]);
+            }
             Kind::BatchPut { batch } | Kind::BatchGet { batch } => {
                 let place = random.random_range(0..plan.places());
                 // Ends, as `Plan::check_calls` has refused larger batches.
@@ -114,11 +142,11 @@ impl Kind {
         };
         let pair = |index: &u64| (plan.key(*index), plan.value(*index));
         match self {
-            Kind::Put => {
+            Kind::Put | Kind::TxnPut(_) => {
                 let put = server.put(&plan.key(first), plan.value(first)).await;
                 put.map(|()| true)
             }
-            Kind::Get => {
+            Kind::Get | Kind::TxnGet(_) => {
                 let value = server.get(&plan.key(first)).await?;
                 Ok(value.is_some_and(|value| plan.is_value(first, &value)))
             }
@@ -132,6 +160,14 @@ impl Kind {
                 let found = Box::pin(server.batch_get(keys)).await?;
                 Ok(are_pairs(plan, chosen, &found))
             }
+            Kind::Transfer(_) => {
+                Box::pin(txn::transfer(
+                    server,
+                    [plan.key(first), plan.key(chosen[1])],
+                ))
+                .await
+            }
+            Kind::Timestamp => Box::pin(server.transactions()?.timestamp()).await,
             Kind::Scan { .. } => {
                 let found = Box::pin(server.scan(plan.key(first), chosen.len())).await?;
                 Ok(are_pairs(plan, chosen, &found))

@@ -179,9 +179,9 @@ impl Worker {
         let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.seen.latency.saturating_record(micros);
         self.seen.wrong += u64::from(!right);
-        let keys = self.chosen.len() as u64;
+        let keys = self.kind.keys_per_call();
         self.seen.operations += keys;
-        // All keys of a call are in one region.
+        // Only a transfer has keys in two regions, and each region holds the first key of some.
         let first = self.chosen.first().copied().unwrap_or_default();
         self.seen.touched.insert(self.plan.region_place(first));
         if self.kind.is_write() {

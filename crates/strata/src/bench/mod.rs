@@ -7,7 +7,7 @@
 //!
 //! `bench noop` runs the same load against a process that answers from constants (`noop`), `--target etcd`
 //! against an etcd cluster (`server`, `etcd`). `bench iterator` reads an engine without a server
-//! (`iterator`).
+//! (`iterator`). `txn` has the calls of transactional loads.
 //!
 //! Every answer is verified: a get compares the whole value, and after puts a sample of the acknowledged
 //! keys is read back.
@@ -22,6 +22,7 @@ mod plan;
 mod report;
 mod schedule;
 mod server;
+mod txn;
 mod usage;
 
 use crate::args::{BenchCommand, Global, LoadArgs, Target};
@@ -70,6 +71,10 @@ pub fn run(global: &Global, command: BenchCommand) -> Outcome {
         BenchCommand::BatchPut(args) => (Kind::BatchPut { batch: args.batch }, args.load),
         BenchCommand::BatchGet(args) => (Kind::BatchGet { batch: args.batch }, args.load),
         BenchCommand::Scan(args) => (Kind::Scan { limit: args.limit }, args.load),
+        BenchCommand::TxnGet(args) => (Kind::TxnGet(args.api), args.load),
+        BenchCommand::TxnPut(args) => (Kind::TxnPut(args.api), args.load),
+        BenchCommand::Transfer(args) => (Kind::Transfer(args.api), args.load),
+        BenchCommand::Timestamp(args) => (Kind::Timestamp, args),
         BenchCommand::Iterator(args) => return iterator::run(global, &args),
         BenchCommand::Noop(args) => return run_noop(global, args),
     };
@@ -90,7 +95,7 @@ fn run_noop(global: &Global, mut args: LoadArgs) -> Outcome {
         ..global.clone()
     };
     runtime(&args)?.block_on(async {
-        let server = Server::connect(&global, &args).await?;
+        let server = Server::connect(&global, Kind::Put, &args).await?;
         for kind in [Kind::Put, Kind::Get] {
             let plan = Plan::new(&server, kind, &args).await?;
             let plan = plan.with_constant_values();
@@ -112,18 +117,26 @@ fn command_line() -> Vec<String> {
 /// Runs one kind of load. Keys for reads are written first; after writes a sample is read back.
 async fn run_load(global: &Global, kind: Kind, args: &LoadArgs) -> Outcome {
     kind.check_target(args.target)?;
-    let server = Server::connect(global, args).await?;
+    let mut server = Server::connect(global, kind, args).await?;
     let plan = Plan::new(&server, kind, args).await?;
-    if kind.is_write() {
-        let mut report = measure(&server, kind, &plan, args).await?;
-        report.seen.wrong += verify_sample(&server, &plan, &report.seen).await?;
-        return finish(global, &report);
-    }
-    if !args.loaded {
-        let pairs = (0..plan.keys()).map(|index| (plan.key(index), plan.value(index)));
+    let is_transfer = matches!(kind, Kind::Transfer(_));
+    if !args.loaded && !kind.is_write() && kind != Kind::Timestamp {
+        let pairs = (0..plan.keys()).map(|index| match is_transfer {
+            true => (plan.key(index), txn::opening_balance()),
+            false => (plan.key(index), plan.value(index)),
+        });
         server.load(pairs).await.map_err(Failure::error)?;
+        server.settle().await?;
     }
-    finish(global, &measure(&server, kind, &plan, args).await?)
+    let mut report = measure(&server, kind, &plan, args).await?;
+    server.settle().await?;
+    if kind.is_write() {
+        report.seen.wrong += verify_sample(&server, &plan, &report.seen).await?;
+    } else if is_transfer {
+        let unchanged = txn::is_total_unchanged(&server, &plan).await;
+        report.seen.wrong += u64::from(!unchanged.map_err(Failure::error)?);
+    }
+    finish(global, &report)
 }
 
 /// Applies the load and makes the report.
@@ -142,8 +155,8 @@ async fn measure(
         .filter_map(|place| Some(plan.regions.get(*place)?.region.id))
         .collect();
     let mut stores = BTreeSet::new();
-    if let Server::Strata(client) = server {
-        for info in client.scheduler().all_regions().await? {
+    if let Some(scheduler) = server.scheduler() {
+        for info in scheduler.all_regions().await? {
             if regions.contains(&info.region.id) {
                 stores.extend(info.leader.map(|leader| leader.store_id));
             }

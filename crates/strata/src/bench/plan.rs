@@ -50,12 +50,29 @@ impl Plan {
                     regions.truncate(1);
                 }
                 let count = regions.len();
-                keys_in(&regions, args.keys, |index| match kind {
-                    Kind::Scan { .. } => format!("strata-bench-scan-{count:05}-{index:020}"),
-                    _ => name(index),
+                keys_in(&regions, args.keys, |info, index| {
+                    let name = match kind {
+                        Kind::Scan { .. } => format!("strata-bench-scan-{count:05}-{index:020}"),
+                        _ => name(index),
+                    };
+                    spread::key_in(&info.region, &name)
                 })?
             }
-            Server::Etcd(_) => (0..args.keys).map(|index| name(index).into()).collect(),
+            Server::Txn(_) if kind == Kind::Timestamp => vec![Bytes::new()],
+            Server::Txn(txn) => {
+                let key_in = |info: &RegionInfo, index| {
+                    spread::txn_key_in(&info.region, txn.api, &name_for(kind, index))
+                };
+                regions = txn.scheduler.all_regions().await?;
+                regions.retain(|info| key_in(info, u64::MAX).is_some());
+                if args.single_region {
+                    regions.truncate(1);
+                }
+                keys_in(&regions, args.keys, key_in)?
+            }
+            Server::Etcd(_) => (0..args.keys)
+                .map(|index| name_for(kind, index).into())
+                .collect(),
         };
         let plan = Self::of(regions, keys, args.value_size);
         plan.check_calls(kind)?;
@@ -83,6 +100,11 @@ impl Plan {
 
     /// Refuses calls on more keys than a region has.
     fn check_calls(&self, kind: Kind) -> Result<(), Failure> {
+        if matches!(kind, Kind::Transfer(_)) && self.keys() < 2 {
+            return Err(Failure::CommandLine(
+                "a transfer needs two accounts: use --keys 2 or more".into(),
+            ));
+        }
         let keys_per_call = kind.keys_per_call();
         // No place has fewer keys than the last.
         if self.keys_of(self.places() - 1) < keys_per_call && keys_per_call > 1 {
@@ -171,7 +193,7 @@ impl Plan {
 fn keys_in(
     regions: &[RegionInfo],
     count: u64,
-    name: impl Fn(u64) -> String,
+    key_in: impl Fn(&RegionInfo, u64) -> Option<Bytes>,
 ) -> Result<Vec<Bytes>, Failure> {
     if regions.is_empty() {
         return Err(Failure::error(
@@ -181,7 +203,7 @@ fn keys_in(
     (0..count)
         .map(|index| {
             let info = &regions[(index % regions.len() as u64) as usize];
-            spread::key_in(&info.region, &name(index)).ok_or_else(|| {
+            key_in(info, index).ok_or_else(|| {
                 Failure::error(
                     "a region is too narrow for the benchmark keys: see `strata region list`",
                 )
@@ -192,6 +214,14 @@ fn keys_in(
 
 fn name(index: u64) -> String {
     format!("strata-bench-{index:020}")
+}
+
+/// Accounts have their own names, because their values are not those of the plan.
+fn name_for(kind: Kind, index: u64) -> String {
+    match kind {
+        Kind::Transfer(_) => format!("strata-bench-account-{index:020}"),
+        _ => name(index),
+    }
 }
 
 #[cfg(test)]

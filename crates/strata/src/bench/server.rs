@@ -1,11 +1,13 @@
 //! The cluster under load: StrataKV or etcd.
 
 use super::etcd::EtcdClient;
+use super::kind::Kind;
+use super::txn::Transactions;
 use crate::args::{Global, LoadArgs, Target};
 use crate::connect;
 use crate::exit::Failure;
 use bytes::Bytes;
-use strata_client::{Options, RawClient, Scan};
+use strata_client::{Options, RawClient, Scan, Scheduler};
 use tokio::task::JoinSet;
 
 /// Keys of a batch when many keys are written.
@@ -18,6 +20,8 @@ const PUTS_AT_ONCE: usize = 128;
 pub enum Server {
     /// StrataKV's raw keys.
     Strata(RawClient),
+    /// StrataKV's transactional keys.
+    Txn(Transactions),
     /// etcd's keys.
     Etcd(EtcdClient),
 }
@@ -27,15 +31,41 @@ impl Server {
     ///
     /// # Errors
     /// As [`connect::connect_with`].
-    pub async fn connect(global: &Global, args: &LoadArgs) -> Result<Self, Failure> {
+    pub async fn connect(global: &Global, kind: Kind, args: &LoadArgs) -> Result<Self, Failure> {
         let options = Options {
             connections_per_store: args.connections as usize,
             ..connect::options(global)
         };
         Ok(match args.target {
-            Target::Strata => Server::Strata(connect::connect_with(global, options).await?),
+            Target::Strata => {
+                let client = connect::connect_with(global, options).await?;
+                match kind.api() {
+                    Some(api) => Server::Txn(Transactions::new(client.scheduler(), api).await?),
+                    None => Server::Strata(client),
+                }
+            }
             Target::Etcd => Server::Etcd(EtcdClient::new(&global.endpoints, options)?),
         })
+    }
+
+    /// StrataKV's scheduler.
+    pub fn scheduler(&self) -> Option<&Scheduler> {
+        match self {
+            Server::Strata(client) => Some(client.scheduler()),
+            Server::Txn(txn) => Some(&txn.scheduler),
+            Server::Etcd(_) => None,
+        }
+    }
+
+    /// Makes all writes so far visible to later gets.
+    ///
+    /// # Errors
+    /// If there is no timestamp.
+    pub async fn settle(&mut self) -> Result<(), Failure> {
+        if let Server::Txn(txn) = self {
+            txn.settle().await?;
+        }
+        Ok(())
     }
 
     /// Writes one key.
@@ -48,17 +78,19 @@ impl Server {
                 let put = client.put(key, value).await;
                 put.map_err(|error| error.to_string())
             }
+            Server::Txn(txn) => Box::pin(txn.put(vec![(key.clone(), value)])).await,
             Server::Etcd(client) => client.put(key, value).await,
         }
     }
 
-    /// Reads one key, linearizably.
+    /// Reads one key: linearizably, or a transactional one as of [`Self::settle`].
     ///
     /// # Errors
     /// As [`Self::put`].
     pub async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, String> {
         match self {
             Server::Strata(client) => client.get(key).await.map_err(|error| error.to_string()),
+            Server::Txn(txn) => Box::pin(txn.get(key)).await,
             Server::Etcd(client) => client.get(key).await,
         }
     }
@@ -98,7 +130,18 @@ impl Server {
     fn raw(&self) -> Result<&RawClient, String> {
         match self {
             Server::Strata(client) => Ok(client),
-            Server::Etcd(_) => Err("only single-key requests are supported for etcd".into()),
+            _ => Err("batches and scans are supported only for raw keys".into()),
+        }
+    }
+
+    /// The transactional client.
+    ///
+    /// # Errors
+    /// If the load is on other keys.
+    pub fn transactions(&self) -> Result<&Transactions, String> {
+        match self {
+            Server::Txn(txn) => Ok(txn),
+            _ => Err("the load has no transactional client".into()),
         }
     }
 
@@ -117,6 +160,11 @@ impl Server {
                     let batch = pairs.by_ref().take(BATCH).collect();
                     let put = client.batch_put(batch, 0).await;
                     put.map_err(|error| error.to_string())?;
+                }
+            }
+            Server::Txn(txn) => {
+                while pairs.peek().is_some() {
+                    txn.put(pairs.by_ref().take(BATCH).collect()).await?;
                 }
             }
             Server::Etcd(client) => {

@@ -19,11 +19,12 @@
 //! * If regions changed their ranges meanwhile, operations on several keys were not atomic: then only
 //!   violations on single keys count.
 //!
-//! `--verify` judges a history from a file instead.
+//! `--verify` judges a history from a file instead. `--txn` checks transactions (`txn`).
 
 mod leaders;
 mod plan;
 mod replicas;
+mod txn;
 mod verdict;
 mod workload;
 
@@ -56,6 +57,9 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
         .enable_all()
         .build()
         .map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?;
+    if args.txn {
+        return runtime.block_on(txn::run(global, &args));
+    }
     let run = runtime.block_on(Run::begin(global, &args))?;
     let (history, length, leaders) = runtime.block_on(run.load());
     if let (Some(mut file), Some(path)) = (file, &args.history) {
@@ -74,6 +78,13 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
     };
     report.live = Some(live);
     report.finish(global.format)
+}
+
+fn seed(args: &CheckArgs) -> u64 {
+    args.seed.unwrap_or_else(|| {
+        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        now.map_or(0, |now| now.as_nanos() as u64)
+    })
 }
 
 /// Checks a history.
@@ -99,10 +110,7 @@ struct Run {
 
 impl Run {
     async fn begin(global: &Global, args: &CheckArgs) -> Result<Run, Failure> {
-        let seed = args.seed.unwrap_or_else(|| {
-            let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-            now.map_or(0, |now| now.as_nanos() as u64)
-        });
+        let seed = seed(args);
         let options = Options {
             operation_timeout: OPERATION_TIMEOUT.min(Duration::from_secs_f64(global.timeout)),
             // Without a session a repeated write would be a second operation.

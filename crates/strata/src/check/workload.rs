@@ -72,10 +72,7 @@ pub(super) async fn run(check: &Run) -> (History, Duration) {
     let _ = tokio::time::timeout(check.length, interrupted()).await;
     stop.store(true, Ordering::Relaxed);
     let length = recorder.began.elapsed().min(check.length);
-    tokio::spawn(async {
-        interrupted().await;
-        std::process::exit(INTERRUPTED_EXIT_CODE);
-    });
+    exit_on_interrupt();
     while let Some(worker) = workers.join_next().await {
         worker.expect("a client does not panic");
     }
@@ -97,7 +94,15 @@ pub(super) async fn run(check: &Run) -> (History, Duration) {
     (recorder.lock().clone(), length)
 }
 
-async fn interrupted() {
+/// From now on, Ctrl-C ends the process at once.
+pub(super) fn exit_on_interrupt() {
+    tokio::spawn(async {
+        interrupted().await;
+        std::process::exit(INTERRUPTED_EXIT_CODE);
+    });
+}
+
+pub(super) async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
         std::future::pending().await
     }

@@ -106,7 +106,11 @@ fn json_bytes(name: &str, field: &Value, hex: bool) -> Result<Bytes, String> {
     from_hex(name, digits)
 }
 
-fn from_hex(name: &str, digits: &str) -> Result<Bytes, String> {
+/// The bytes of hexadecimal digits.
+///
+/// # Errors
+/// That `name` is not hexadecimal.
+pub fn from_hex(name: &str, digits: &str) -> Result<Bytes, String> {
     text::parse(digits, true)
         .map_err(|_| format!("{name} is not hexadecimal: expected two digits 0-9 a-f per byte"))
 }
@@ -169,7 +173,10 @@ pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
 }
 
 /// Undoes [`text::escape`], and knows `\t`, `\n` and `\r` besides.
-fn unescape(cell: &[u8]) -> Result<Bytes, String> {
+///
+/// # Errors
+/// Why an escape is not valid.
+pub fn unescape(cell: &[u8]) -> Result<Bytes, String> {
     let mut bytes = Vec::with_capacity(cell.len());
     let mut rest = cell;
     while let Some((first, behind)) = rest.split_first() {

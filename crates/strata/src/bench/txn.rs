@@ -1,0 +1,141 @@
+//! Loads on transactional keys, and the transfer that etcd is compared with.
+
+use super::etcd::EtcdClient;
+use super::plan::Plan;
+use super::server::Server;
+use crate::args::Api;
+use crate::connect;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use strata_client::txn::{Snapshot, TxnResult};
+use strata_client::{Scheduler, TxnClient};
+
+/// What each account holds before the transfers.
+const OPENING_BALANCE: i64 = 1000;
+/// How often etcd's transfer is attempted, as many times as StrataKV's.
+const TRANSFER_ATTEMPTS: u32 = 64;
+
+/// StrataKV's transactional keys; clones share connections.
+#[derive(Clone)]
+pub struct Transactions {
+    pub scheduler: Scheduler,
+    pub api: Api,
+    client: TxnClient,
+    /// What gets read.
+    snapshot: Snapshot,
+    /// The highest timestamp that a client has received.
+    highest: Arc<AtomicU64>,
+}
+
+impl Transactions {
+    pub async fn new(scheduler: &Scheduler, api: Api) -> TxnResult<Self> {
+        let client = connect::transactions(scheduler, api);
+        Ok(Self {
+            scheduler: scheduler.clone(),
+            api,
+            snapshot: client.snapshot(client.timestamp().await?),
+            client,
+            highest: Arc::default(),
+        })
+    }
+
+    /// Waits until earlier commits have released their locks, and makes them visible to gets.
+    pub async fn settle(&mut self) -> TxnResult<()> {
+        self.client.flush().await;
+        self.snapshot = self.client.snapshot(self.client.timestamp().await?);
+        Ok(())
+    }
+
+    pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+        let value = self.snapshot.get(key).await;
+        value.map_err(|error| error.to_string())
+    }
+
+    /// Writes pairs in one transaction.
+    pub async fn put(&self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), String> {
+        let written = self.client.run(async move |txn| {
+            for (key, value) in &pairs {
+                txn.put(key, value.clone()).await?;
+            }
+            Ok(())
+        });
+        written.await.map_err(|error| error.to_string())
+    }
+
+    /// Gets a timestamp. True if it is above all that were received before the call.
+    pub async fn timestamp(&self) -> Result<bool, String> {
+        let before = self.highest.load(Ordering::SeqCst);
+        let timestamp = self.client.timestamp().await;
+        let version = timestamp.map_err(|error| error.to_string())?.version();
+        self.highest.fetch_max(version, Ordering::SeqCst);
+        Ok(version > before)
+    }
+
+    async fn transfer(&self, keys: [Bytes; 2]) -> Result<bool, String> {
+        let transferred = self.client.run(async move |txn| {
+            let found = txn.batch_get(&keys).await?;
+            let value = |key: &Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| &pair.1);
+            let Some(values) = after_transfer([value(&keys[0]), value(&keys[1])]) else {
+                return Ok(false);
+            };
+            for (key, value) in keys.iter().zip(values) {
+                txn.put(key, value).await?;
+            }
+            Ok(true)
+        });
+        transferred.await.map_err(|error| error.to_string())
+    }
+}
+
+pub fn opening_balance() -> Bytes {
+    OPENING_BALANCE.to_string().into()
+}
+
+fn balance(value: Option<&Bytes>) -> Option<i64> {
+    std::str::from_utf8(value?).ok()?.parse().ok()
+}
+
+/// The values after one unit has moved from the first account to the second. `None`: one is no balance.
+fn after_transfer([from, to]: [Option<&Bytes>; 2]) -> Option<[Bytes; 2]> {
+    let balances = [balance(from)?.checked_sub(1)?, balance(to)?.checked_add(1)?];
+    Some(balances.map(|balance| balance.to_string().into()))
+}
+
+/// Reads two accounts with one call and writes both atomically, starting over after a conflict. False if
+/// an account has no balance.
+pub async fn transfer(server: &Server, keys: [Bytes; 2]) -> Result<bool, String> {
+    match server {
+        Server::Etcd(client) => transfer_in_etcd(client, keys).await,
+        _ => server.transactions()?.transfer(keys).await,
+    }
+}
+
+async fn transfer_in_etcd(client: &EtcdClient, keys: [Bytes; 2]) -> Result<bool, String> {
+    for _ in 0..TRANSFER_ATTEMPTS {
+        let Ok(mut pairs) = <[_; 2]>::try_from(client.get_all(&keys).await?) else {
+            return Ok(false);
+        };
+        let Some([from, to]) = after_transfer([Some(&pairs[0].value), Some(&pairs[1].value)])
+        else {
+            return Ok(false);
+        };
+        (pairs[0].value, pairs[1].value) = (from, to);
+        if client.put_if_unchanged(&pairs).await? {
+            return Ok(true);
+        }
+    }
+    Err(format!("a transfer conflicted {TRANSFER_ATTEMPTS} times"))
+}
+
+/// True if the accounts still hold their opening total.
+pub async fn is_total_unchanged(server: &Server, plan: &Plan) -> Result<bool, String> {
+    let mut difference = 0;
+    for index in 0..plan.keys() {
+        let Some(balance) = balance(server.get(&plan.key(index)).await?.as_ref()) else {
+            return Ok(false);
+        };
+        difference += i128::from(balance) - i128::from(OPENING_BALANCE);
+    }
+    Ok(difference == 0)
+}

@@ -1,0 +1,262 @@
+//! The workload: transfers in every locking and commit mode, and audits with every kind of read.
+
+use super::history::{ACCOUNTS, Access, Balance, End, Record};
+use crate::args::Api;
+use crate::check::workload::{exit_on_interrupt, interrupted};
+use crate::exit::Failure;
+use crate::{connect, spread};
+use bytes::Bytes;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use strata_client::txn::{CommitMode, TxnResult};
+use strata_client::{Scan, Scheduler, Timestamp, Transaction, TxnClient, TxnError, TxnOptions};
+use tokio::task::JoinSet;
+
+/// Most regions with accounts.
+const REGIONS_MAX: usize = 8;
+/// Longest pause of a client between two transactions.
+const PAUSE_MAX: Duration = Duration::from_millis(8);
+/// Pause after an error other than a conflict, which spares an overloaded cluster.
+const FAILED_PAUSE: Duration = Duration::from_millis(50);
+/// One transaction in so many is an audit.
+const AUDIT_ONE_IN: u32 = 4;
+/// One transfer in so many writes values of [`PADDED_BYTES`].
+const PADDED_ONE_IN: u32 = 4;
+/// Two such values need two requests, so a commit has several parts even within one region.
+const PADDED_BYTES: usize = 9 << 10;
+/// One transfer in so many is abandoned during its commit, so that others must resolve its locks.
+const ABANDONED_ONE_IN: u32 = 50;
+/// It is abandoned within this time.
+const ABANDONED_WITHIN: Duration = Duration::from_millis(5);
+/// Its locks expire after this time.
+const ABANDONED_TTL: Duration = Duration::from_millis(100);
+
+/// The accounts of one check.
+pub struct Bank {
+    client: TxnClient,
+    /// One key prefix in each region, which no other check uses.
+    prefixes: Vec<Bytes>,
+    keys: Vec<Bytes>,
+    /// The highest commit timestamp that has been returned.
+    last_commit: AtomicU64,
+    /// Apart from conflicts.
+    first_error: OnceLock<String>,
+    stop: AtomicBool,
+}
+
+impl Bank {
+    /// Chooses the keys. An account without a value has its opening balance.
+    pub async fn open(scheduler: &Scheduler, api: Api) -> Result<Self, Failure> {
+        let name = format!("strata-check-{}-", scheduler.alloc_ids(1).await?);
+        let regions = scheduler.all_regions().await?;
+        let prefixes = regions.iter().map(|info| &info.region);
+        let prefixes = Vec::from_iter(prefixes.filter_map(|r| spread::txn_key_in(r, api, &name)));
+        let step = prefixes.len().div_ceil(REGIONS_MAX).max(1);
+        let prefixes: Vec<Bytes> = prefixes.into_iter().step_by(step).collect();
+        if prefixes.is_empty() {
+            return Err(Failure::error(
+                "no region can hold transactional keys; see `strata status`",
+            ));
+        }
+        let key = |account: usize| {
+            let prefix = &prefixes[account % prefixes.len()];
+            Bytes::from([prefix, format!("{account:02}").as_bytes()].concat())
+        };
+        Ok(Self {
+            client: connect::transactions(scheduler, api),
+            keys: (0..ACCOUNTS).map(key).collect(),
+            prefixes,
+            last_commit: AtomicU64::new(0),
+            first_error: OnceLock::new(),
+            stop: AtomicBool::new(false),
+        })
+    }
+
+    pub fn regions(&self) -> usize {
+        self.prefixes.len()
+    }
+
+    pub fn first_error(&self) -> Option<&str> {
+        self.first_error.get().map(String::as_str)
+    }
+
+    /// Runs the clients, then a last audit. Returns the history and the duration of the load, which Ctrl-C
+    /// cuts short.
+    pub async fn run(
+        self: &Arc<Self>,
+        clients: u64,
+        length: Duration,
+        seed: u64,
+    ) -> (Vec<Record>, Duration) {
+        let began = Instant::now();
+        let mut workers = JoinSet::new();
+        for number in 1..=clients {
+            let random = ChaCha8Rng::seed_from_u64(seed.wrapping_add(number));
+            workers.spawn(self.clone().work(random));
+        }
+        let _ = tokio::time::timeout(length, interrupted()).await;
+        self.stop.store(true, Ordering::Relaxed);
+        let length = began.elapsed().min(length);
+        exit_on_interrupt();
+        let mut records: Vec<Record> = workers.join_all().await.into_iter().flatten().collect();
+        match self.audit(&mut ChaCha8Rng::seed_from_u64(seed)).await {
+            Ok(record) => records.push(record),
+            Err(error) => self.on_error(&error).await,
+        }
+        (records, length)
+    }
+
+    /// Removes the accounts; tries again until it succeeds.
+    pub async fn close(&self) {
+        self.client.flush().await;
+        for Scan { start, end, .. } in self.prefixes.iter().map(range) {
+            while self.client.destroy_range(&start, &end).await.is_err() {
+                tokio::time::sleep(FAILED_PAUSE).await;
+            }
+        }
+    }
+
+    async fn work(self: Arc<Self>, mut random: ChaCha8Rng) -> Vec<Record> {
+        let mut records = Vec::new();
+        while !self.stop.load(Ordering::Relaxed) {
+            let record = match random.random_ratio(1, AUDIT_ONE_IN) {
+                true => self.audit(&mut random).await,
+                false => self.transfer(&mut random).await,
+            };
+            match record {
+                Ok(record) => records.push(record),
+                Err(error) => self.on_error(&error).await,
+            }
+            tokio::time::sleep(random.random_range(Duration::ZERO..PAUSE_MAX)).await;
+        }
+        records
+    }
+
+    async fn on_error(&self, error: &TxnError) {
+        if !error.is_conflict() {
+            self.first_error.get_or_init(|| error.to_string());
+            tokio::time::sleep(FAILED_PAUSE).await;
+        }
+    }
+
+    async fn begin(&self, options: TxnOptions) -> TxnResult<(Transaction, Record)> {
+        let earlier_commit = self.last_commit.load(Ordering::SeqCst);
+        let txn = self.client.begin_with(options).await?;
+        let record = Record {
+            start: txn.start_timestamp().version(),
+            earlier_commit,
+            accesses: Vec::new(),
+            end: End::Failed,
+        };
+        Ok((txn, record))
+    }
+
+    async fn audit(&self, random: &mut ChaCha8Rng) -> TxnResult<Record> {
+        let (txn, mut record) = self.begin(TxnOptions::optimistic()).await?;
+        let mut pairs = Vec::new();
+        if random.random() {
+            pairs = txn.batch_get(&self.keys).await?;
+        } else {
+            for prefix in &self.prefixes {
+                let reverse = random.random();
+                pairs.extend(
+                    txn.scan(Scan {
+                        reverse,
+                        ..range(prefix)
+                    })
+                    .await?,
+                );
+            }
+        }
+        for (account, key) in self.keys.iter().enumerate() {
+            let pair = pairs.iter().find(|pair| pair.0 == key);
+            record.accesses.push(Access {
+                account,
+                at: record.start,
+                read: Balance::parse(pair.map(|pair| &pair.1[..])),
+                written: None,
+            });
+        }
+        record.end = End::Audited;
+        Ok(record)
+    }
+
+    async fn transfer(&self, random: &mut ChaCha8Rng) -> TxnResult<Record> {
+        let modes = [
+            CommitMode::TwoPhase,
+            CommitMode::Async,
+            CommitMode::OnePhase,
+        ];
+        let mut options = TxnOptions::default();
+        options.commit_mode = modes[random.random_range(0..modes.len())];
+        options.pessimistic = random.random();
+        let mut patience = Duration::MAX;
+        if random.random_ratio(1, ABANDONED_ONE_IN) {
+            options.lock_ttl = ABANDONED_TTL;
+            patience = random.random_range(Duration::ZERO..ABANDONED_WITHIN);
+        }
+        let (mut txn, mut record) = self.begin(options).await?;
+        if let Err(error) = self.move_money(&mut txn, &mut record, random).await {
+            txn.rollback().await;
+            self.on_error(&error).await;
+            return Ok(record);
+        }
+        match tokio::time::timeout(patience, txn.commit()).await {
+            Ok(Ok(timestamp)) => {
+                record.end = End::Committed(timestamp.version());
+                self.last_commit
+                    .fetch_max(timestamp.version(), Ordering::SeqCst);
+            }
+            Ok(Err(error)) => {
+                if matches!(error, TxnError::Unknown(_)) {
+                    record.end = End::Unknown;
+                }
+                self.on_error(&error).await;
+            }
+            Err(_) => record.end = End::Unknown,
+        }
+        Ok(record)
+    }
+
+    /// The accounts are in random order, so pessimistic transfers also deadlock.
+    async fn move_money(
+        &self,
+        txn: &mut Transaction,
+        record: &mut Record,
+        random: &mut ChaCha8Rng,
+    ) -> TxnResult<()> {
+        let from = random.random_range(0..ACCOUNTS);
+        let to = (from + random.random_range(1..ACCOUNTS)) % ACCOUNTS;
+        let amount = random.random_range(1..=10);
+        let length = PADDED_BYTES * usize::from(random.random_ratio(1, PADDED_ONE_IN));
+        for (account, change) in [(from, -amount), (to, amount)] {
+            let key = &self.keys[account];
+            let read = Balance::parse(txn.get_for_update(key).await?.as_deref());
+            let written = Balance {
+                amount: read.map_or(0, |read| read.amount).wrapping_add(change),
+                writer: record.start,
+            };
+            let locked_at = txn.lock_timestamp(key);
+            record.accesses.push(Access {
+                account,
+                at: locked_at.map_or(record.start, Timestamp::version),
+                read,
+                written: Some(written.amount),
+            });
+            txn.put(key, written.to_text(length)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The accounts under a prefix, whose numbers are digits.
+fn range(prefix: &Bytes) -> Scan {
+    Scan {
+        start: prefix.clone(),
+        end: [prefix, &b":"[..]].concat().into(),
+        ..Scan::default()
+    }
+}

@@ -1,0 +1,87 @@
+//! `strata check --txn`: do a live cluster's transactions have snapshot isolation?
+//!
+//! Clients move money between a few accounts and audit the total (`bank`). Every value names the
+//! transaction that wrote it, so each read can be checked against the commit timestamps (`history`).
+
+mod bank;
+mod history;
+
+use super::{OPERATION_TIMEOUT, REMOVAL_MAX};
+use crate::args::{Api, CheckArgs, Global};
+use crate::exit::{Failure, Outcome};
+use crate::{connect, output};
+use bank::Bank;
+use history::{End, Record};
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+use strata_client::Options;
+
+/// Most violations that are printed.
+const PRINTED_MAX: usize = 10;
+
+pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
+    let seed = super::seed(args);
+    let options = Options {
+        operation_timeout: OPERATION_TIMEOUT.min(Duration::from_secs_f64(global.timeout)),
+        seed,
+        ..connect::options(global)
+    };
+    let raw = connect::connect_with(global, options).await?;
+    let bank = Arc::new(Bank::open(raw.scheduler(), args.api.unwrap_or(Api::V2)).await?);
+    let length = Duration::from_secs(args.seconds);
+    let (records, length) = bank.run(args.clients, length, seed).await;
+    // Keys that cannot be removed in time stay; no other check uses them.
+    let _ = tokio::time::timeout(REMOVAL_MAX, bank.close()).await;
+
+    let violations = history::violations(&records);
+    let count = |has: fn(&Record) -> bool| records.iter().filter(|record| has(record)).count();
+    let committed = count(|record| matches!(record.end, End::Committed(_)));
+    let failed = count(|record| record.end == End::Failed);
+    let unknown = count(|record| record.end == End::Unknown);
+    let audits = count(|record| record.end == End::Audited);
+    if violations.is_empty() && (committed == 0 || audits == 0) {
+        return Err(Failure::error(format!(
+            "{committed} transfers and {audits} audits completed, too few for a verdict ({})",
+            bank.first_error().unwrap_or("use a longer run")
+        )));
+    }
+    let verdict = match violations.is_empty() {
+        true => "snapshot isolation holds",
+        false => "snapshot isolation is violated",
+    };
+    let printed = &violations[..violations.len().min(PRINTED_MAX)];
+    let json = json!({
+        "verdict": verdict,
+        "seed": seed,
+        "clients": args.clients,
+        "seconds": length.as_secs(),
+        "regions": bank.regions(),
+        "committed": committed,
+        "failed": failed,
+        "unknown": unknown,
+        "audits": audits,
+        "first_error": bank.first_error(),
+        "violation_count": violations.len(),
+        "violations": printed,
+    });
+    output::print(global.format, &json, || {
+        let mut lines = vec![format!(
+            "{verdict}: {committed} transfers committed, {failed} failed, {unknown} abandoned or \
+             unknown; {audits} audits; {} in {} for {} s",
+            output::count(args.clients, "client"),
+            output::count(bank.regions() as u64, "region"),
+            length.as_secs(),
+        )];
+        lines.extend(printed.iter().cloned());
+        lines.extend(
+            bank.first_error()
+                .map(|error| format!("first error: {error}")),
+        );
+        lines.join("\n")
+    })?;
+    match violations.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Silent(1)),
+    }
+}

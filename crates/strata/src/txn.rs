@@ -1,0 +1,146 @@
+//! `strata txn`: one operation, or a script from stdin, as a transaction.
+
+pub mod script;
+
+use crate::args::{Api, Global, TxnArgs, TxnCommand};
+use crate::exit::{Failure, Outcome};
+use crate::{connect, kv, output, text};
+use bytes::Bytes;
+use script::Operation;
+use std::io::{IsTerminal, Read};
+use strata_client::txn::{Snapshot, TxnResult};
+use strata_client::{Scan, Transaction, TxnClient};
+
+/// Largest script. A transaction is buffered in memory.
+const SCRIPT_BYTES_MAX: u64 = 256 << 20;
+
+/// What an operation of a script has read.
+enum Row {
+    Get(Bytes, Option<Bytes>),
+    Scanned(Bytes, Bytes),
+}
+
+/// Runs one transaction.
+pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
+    let TxnArgs { hex, api, command } = args;
+    let parse_key = |word: &str| match text::parse(word, hex)? {
+        key if key.is_empty() => Err(Failure::CommandLine("the key is empty".into())),
+        key => Ok(key),
+    };
+    let operations = match command {
+        None => read_script(hex)?,
+        Some(TxnCommand::Put { key, value, file }) => {
+            let key = parse_key(&key)?;
+            let value = kv::read_value(value.as_deref(), file.as_deref(), hex)?;
+            vec![Operation::Put(key, value)]
+        }
+        Some(TxnCommand::Delete { key }) => vec![Operation::Delete(parse_key(&key)?)],
+        Some(TxnCommand::Get { key, raw }) => {
+            let key = parse_key(&key)?;
+            if raw {
+                kv::check_raw_format(global)?;
+            }
+            let value = snapshot(global, api).await?.get(&key).await?;
+            return match value {
+                Some(value) if raw => output::write_out(&value),
+                value => kv::print_value(global, &key, value, hex, "--raw"),
+            };
+        }
+        Some(TxnCommand::Scan {
+            start,
+            end,
+            limit,
+            reverse,
+            keys_only,
+        }) => {
+            let scan = Scan {
+                start: text::parse(start.as_deref().unwrap_or_default(), hex)?,
+                end: text::parse(end.as_deref().unwrap_or_default(), hex)?,
+                limit,
+                reverse,
+                keys_only,
+            };
+            return print_scan(global, api, scan, hex).await;
+        }
+    };
+    let client = client(global, api).await?;
+    let rows = client.run(async |txn| execute(txn, &operations).await);
+    let rows = rows.await;
+    // Locks that this process left behind would block other clients until they expire.
+    client.flush().await;
+    for row in rows? {
+        print_row(global, &row, hex)?;
+    }
+    kv::done(global)
+}
+
+async fn client(global: &Global, api: Api) -> Result<TxnClient, Failure> {
+    let raw = connect::connect(global).await?;
+    Ok(connect::transactions(raw.scheduler(), api))
+}
+
+async fn snapshot(global: &Global, api: Api) -> Result<Snapshot, Failure> {
+    let client = client(global, api).await?;
+    Ok(client.snapshot(client.timestamp().await?))
+}
+
+fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
+    let stdin = std::io::stdin();
+    if stdin.is_terminal() {
+        return Err(Failure::CommandLine(
+            "specify get, put, delete or scan, or pipe operations to stdin; see --help".into(),
+        ));
+    }
+    let mut input = Vec::new();
+    let read = stdin.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut input);
+    read.map_err(|error| Failure::error(format!("cannot read stdin: {error}")))?;
+    if input.len() as u64 > SCRIPT_BYTES_MAX {
+        return Err(Failure::error(format!(
+            "the input exceeds {}: split it into several transactions; nothing was written",
+            output::bytes(SCRIPT_BYTES_MAX)
+        )));
+    }
+    script::parse(&input, hex)
+        .map_err(|reason| Failure::error(format!("{reason}; nothing was written")))
+}
+
+async fn execute(txn: &mut Transaction, operations: &[Operation]) -> TxnResult<Vec<Row>> {
+    let mut rows = Vec::new();
+    for operation in operations {
+        match operation {
+            Operation::Get(key) => rows.push(Row::Get(key.clone(), txn.get(key).await?)),
+            Operation::Put(key, value) => txn.put(key, value.clone()).await?,
+            Operation::Delete(key) => txn.delete(key).await?,
+            Operation::Scan(scan) => {
+                let pairs = txn.scan(scan.clone()).await?.into_iter();
+                rows.extend(pairs.map(|(key, value)| Row::Scanned(key, value)));
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {
+    match row {
+        Row::Scanned(key, value) => kv::print_pair(global, key, Some(value), hex),
+        Row::Get(key, value) => {
+            let json = kv::value_json(key, value.as_ref(), hex);
+            output::print(global.format, &json, || {
+                kv::pair_text(key, value.as_ref(), hex)
+            })
+        }
+    }
+}
+
+async fn print_scan(global: &Global, api: Api, scan: Scan, hex: bool) -> Outcome {
+    kv::check_range(&scan.start, &scan.end)?;
+    let keys_only = scan.keys_only;
+    let mut printed = Ok(());
+    let print = |key, value| {
+        if printed.is_ok() {
+            printed = kv::print_pair(global, &key, (!keys_only).then_some(&value), hex);
+        }
+    };
+    snapshot(global, api).await?.scan_each(scan, print).await?;
+    printed
+}
