@@ -34,5 +34,6 @@ mod split;
 mod syncs;
 mod tikv_client_raw;
 mod tls;
+mod txn_cli;
 mod wall_clock;
 mod why;

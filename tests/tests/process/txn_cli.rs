@@ -1,0 +1,280 @@
+//! Transactions through strata-client and the commands that are built on it.
+
+#[allow(dead_code, reason = "its `main` is not called")]
+#[path = "../../../crates/client/examples/transfer.rs"]
+mod example;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+use std::time::Duration;
+use strata_client::txn::{ApiVersion, CommitMode};
+use strata_client::{Options, Scan, TxnClient, TxnError, TxnOptions};
+use strata_storage::memcomparable;
+use strata_tests::{Cluster, DEADLINE, Finished, strata};
+
+/// With API v1, the first regions of a new cluster separate these keys.
+const SPREAD: [&str; 3] = ["a", "s", "y"];
+
+async fn client(cluster: &Cluster) -> TxnClient {
+    let options = Options {
+        operation_timeout: DEADLINE,
+        attempt_timeout: DEADLINE,
+        ..Options::default()
+    };
+    let client = TxnClient::connect(&cluster.endpoints(), options).await;
+    client.unwrap()
+}
+
+/// Locks do not expire, however slow the machine is.
+fn options(pessimistic: bool, mode: CommitMode) -> TxnOptions {
+    let mut options = TxnOptions::default().with_commit_mode(mode);
+    options.pessimistic = pessimistic;
+    options.lock_ttl = DEADLINE;
+    options
+}
+
+fn every_mode() -> impl Iterator<Item = TxnOptions> {
+    let modes = [
+        CommitMode::TwoPhase,
+        CommitMode::Async,
+        CommitMode::OnePhase,
+    ];
+    modes
+        .into_iter()
+        .flat_map(|mode| [options(false, mode), options(true, mode)])
+}
+
+fn command(cluster: &Cluster, words: &str, input: &str) -> Finished {
+    let (endpoints, timeout) = (cluster.endpoints_flag(), DEADLINE.as_secs());
+    let line = format!("--endpoints {endpoints} --timeout {timeout} {words}");
+    strata(&Vec::from_iter(line.split(' ')), input.as_bytes())
+}
+
+fn text(pairs: Vec<(Bytes, Bytes)>) -> String {
+    let pair =
+        |(key, value): (Bytes, Bytes)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
+    Vec::from_iter(pairs.into_iter().map(pair)).join(" ")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_span_regions_in_every_mode() {
+    let cluster = Cluster::start_stable().await;
+    let v1 = client(&cluster).await;
+    for client in [v1.clone(), v1.with_api_version(ApiVersion::V2)] {
+        for options in every_mode() {
+            let mut txn = client.begin_with(options.clone()).await.unwrap();
+            for key in SPREAD {
+                txn.insert(key.as_bytes(), "1").await.unwrap();
+            }
+            let before = client.snapshot(txn.start_timestamp());
+            let first = client.snapshot(txn.commit().await.unwrap());
+
+            let mut txn = client.begin_with(options.clone()).await.unwrap();
+            assert_eq!(txn.get_for_update(b"y").await.unwrap().unwrap(), "1");
+            txn.delete(b"a").await.unwrap();
+            txn.put(b"t", "").await.unwrap();
+            assert_eq!(txn.get(b"a").await.unwrap(), None);
+            let found = txn.batch_get(&["y", "a", "t", "b"]).await.unwrap();
+            assert_eq!(text(found), "t= y=1");
+            for (reverse, limit, expected) in [(false, 1, "s=1"), (true, 9, "y=1 t= s=1")] {
+                let scan = Scan {
+                    reverse,
+                    limit: Some(limit),
+                    ..Scan::default()
+                };
+                assert_eq!(text(txn.scan(scan).await.unwrap()), expected);
+            }
+            let second = client.snapshot(txn.commit().await.unwrap());
+
+            for (snapshot, expected) in
+                [(before, ""), (first, "a=1 s=1 y=1"), (second, "s=1 t= y=1")]
+            {
+                let found = snapshot.scan(Scan::default()).await.unwrap();
+                assert_eq!(text(found), expected, "{options:?}");
+            }
+            for deletes_it in [false, true] {
+                let inserted = client.run_with(options.clone(), async |txn| {
+                    txn.insert(b"s", "2").await?;
+                    match deletes_it {
+                        true => txn.delete(b"s").await,
+                        false => Ok(()),
+                    }
+                });
+                let exists = TxnError::AlreadyExists { key: "s".into() };
+                assert_eq!(inserted.await, Err(exists), "{options:?}");
+            }
+            client.flush().await;
+            client.destroy_range(b"", b"").await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_increments_in_mixed_modes_are_all_counted() {
+    const INCREMENTS: u8 = 5;
+    let cluster = Cluster::start_stable().await;
+    let client = client(&cluster).await;
+    let mut workers = tokio::task::JoinSet::new();
+    for mut options in every_mode() {
+        options.attempts = u32::MAX;
+        let client = client.clone();
+        workers.spawn(async move {
+            for _ in 0..INCREMENTS {
+                let incremented = client.run_with(options.clone(), async |txn| {
+                    for key in SPREAD {
+                        let count = txn.get_for_update(key.as_bytes()).await?;
+                        let count = count.map_or(0, |count| count[0]);
+                        txn.put(key.as_bytes(), vec![count + 1]).await?;
+                    }
+                    Ok(())
+                });
+                incremented.await.unwrap();
+            }
+        });
+    }
+    let finished = tokio::time::timeout(DEADLINE, workers.join_all()).await;
+    let total = finished.unwrap().len() as u8 * INCREMENTS;
+    let found = client.begin().await.unwrap().batch_get(&SPREAD).await;
+    let counts = found.unwrap().into_iter().map(|(_, count)| count[0]);
+    assert_eq!(Vec::from_iter(counts), [total; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_transaction_commits_over_regions_that_split_after_it_cached_them() {
+    let cluster = Cluster::start_stable().await;
+    let client = client(&cluster).await.with_api_version(ApiVersion::V2);
+    let keys = Vec::from_iter((0..3000).map(|number| format!("{number:04}")));
+    let mut txn = client.begin().await.unwrap();
+    assert_eq!(txn.batch_get(&keys).await.unwrap(), []);
+
+    let raw = cluster.client().await;
+    let boundaries = ["x\0\0\x000100", "x\0\0\x002000"];
+    let boundaries = boundaries.map(|key| Bytes::from(memcomparable::encode(key.as_bytes())));
+    let id = cluster.region_of(&raw, &boundaries[0]).await.region.id;
+    raw.admin().split_region(id, &boundaries).await.unwrap();
+
+    for key in &keys {
+        txn.put(key.as_bytes(), key.repeat(10)).await.unwrap();
+    }
+    let snapshot = client.snapshot(txn.commit().await.unwrap());
+    let pair = |key: &String| (Bytes::from(key.clone()), Bytes::from(key.repeat(10)));
+    let mut expected = Vec::from_iter(keys.iter().map(pair));
+    for reverse in [false, true] {
+        let scan = Scan {
+            reverse,
+            ..Scan::default()
+        };
+        assert!(snapshot.scan(scan).await.unwrap() == expected);
+        expected.reverse();
+    }
+    assert!(snapshot.batch_get(&keys).await.unwrap() == expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_locks_of_a_client_that_has_vanished_expire() {
+    let cluster = Cluster::start_stable().await;
+    let endpoints = cluster.endpoints();
+    let vanished = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(async {
+            let client = TxnClient::connect(&endpoints, Options::default()).await;
+            let mut options = TxnOptions::pessimistic();
+            options.lock_ttl = Duration::from_millis(500);
+            let mut txn = client.unwrap().begin_with(options).await.unwrap();
+            txn.lock_keys(&SPREAD).await.unwrap();
+            // Without a rollback; the heartbeats end with the runtime.
+            std::mem::forget(txn);
+        });
+    });
+    vanished.await.unwrap();
+    let client = client(&cluster).await;
+    let mut txn = client
+        .begin_with(options(true, CommitMode::Async))
+        .await
+        .unwrap();
+    for key in SPREAD.iter().rev() {
+        txn.put(key.as_bytes(), "new").await.unwrap();
+    }
+    txn.commit().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_transfer_example_moves_money() {
+    let cluster = Cluster::start_stable().await;
+    for expected in [(90, 110), (80, 120)] {
+        let balances = example::transfer(&cluster.address(1)).await.unwrap();
+        assert_eq!(balances, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn txn_runs_one_operation_or_a_whole_script() {
+    let cluster = Cluster::start_stable().await;
+    let txn =
+        |words: &str, input: &str| command(&cluster, format!("txn {words}").trim_end(), input);
+    let printed = |words: &str| txn(words, "").expect(0).stdout;
+    assert_eq!(printed("put a -5"), "ok\n");
+    assert_eq!(printed("get a"), "-5\n");
+    assert_eq!(printed("get --hex 61"), "2d35\n");
+    txn("put y -", "two\nlines").expect(0);
+    assert_eq!(printed("get y --raw"), "two\nlines");
+    txn("get a --api v2", "").expect(1);
+    command(&cluster, "kv get a", "").expect(1);
+
+    let script = "put \"s 1\" \"\"\ndelete a\nget a\nget y\nscan\n";
+    let rows = "a\ny\ttwo\\x0alines\ns 1\t\ny\ttwo\\x0alines\nok\n";
+    assert_eq!(txn("", script).expect(0).stdout, rows);
+    assert_eq!(printed("scan --reverse --keys-only"), "y\ns 1\n");
+    let rows = txn("--format json", "get a").expect(0).stdout;
+    let rows: Vec<Value> = rows.lines().map(|row| row.parse().unwrap()).collect();
+    let absent = json!({ "key": "a", "found": false, "value": null });
+    assert_eq!(rows, [absent, json!({ "ok": true })]);
+
+    let refused = txn("", "put b 1\nput c\n").expect(3);
+    assert!(refused.stderr.contains("line 2: "), "{refused:?}");
+    let long_key = "z".repeat(100_000);
+    txn("", &format!("put b 1\nput {long_key} 1\n")).expect(3);
+    txn("get b", "").expect(1);
+    txn("", "").expect(3);
+    txn("scan b a", "").expect(3);
+    txn("put --hex 6 1", "").expect(2);
+    assert_eq!(printed("delete y"), "ok\n");
+    txn("get y", "").expect(1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_txn_passes_and_removes_its_keys() {
+    let cluster = Cluster::start_stable().await;
+    for (flags, api, regions) in [("", "v2", 1), (" --api v1", "v1", 6)] {
+        let words = format!("check --txn --seconds 2 --format json{flags}");
+        let report: Value = command(&cluster, &words, "")
+            .expect(0)
+            .stdout
+            .parse()
+            .unwrap();
+        assert_eq!(report["verdict"], "snapshot isolation holds");
+        assert_eq!(report["regions"], regions);
+        let left = command(&cluster, &format!("txn scan --api {api}"), "");
+        assert_eq!(left.expect(0).stdout, "");
+    }
+    command(&cluster, "check --txn --history file", "").expect(2);
+    command(&cluster, "check --api v1", "").expect(2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bench_verifies_transactional_loads() {
+    let cluster = Cluster::start_stable().await;
+    let bench = |kind: &str| {
+        let words = format!("bench {kind} --seconds 1 --clients 4 --keys 100 --format json");
+        command(&cluster, &words, "")
+    };
+    for kind in ["txn-get", "txn-put", "transfer", "timestamp"] {
+        let report: Value = bench(kind).expect(0).stdout.parse().unwrap();
+        assert_eq!(report["kind"], kind);
+        assert_eq!(report["failures"], 0, "{report}");
+    }
+    let account = format!("strata-bench-account-{:020}", 7);
+    command(&cluster, &format!("txn put --api v2 {account} 999999"), "").expect(0);
+    bench("transfer --loaded").expect(1);
+    command(&cluster, "bench transfer --keys 1", "").expect(2);
+}
