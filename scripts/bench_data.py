@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures large data sets, slow disks, queues, expiring values and scheduling.
+"""Measures large data sets, slow disks, queues, expiring values, scheduling and transactions.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
 
@@ -20,6 +20,7 @@ from typing import Any
 
 import bench_plots
 import bench_scheduling
+import bench_txn
 from bench import commit
 from bench_clusters import (
     ONE_REGION,
@@ -207,7 +208,9 @@ def expiry(run: Run) -> Table:
 PARTS: dict[str, Callable[[Run], Table]] = {
     "sizes": sizes, "etcd": etcd, "slow-disk": slow_disk, "queues": queues, "expiry": expiry,
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
-    "restart": bench_scheduling.restart, "policies": bench_scheduling.policies}
+    "restart": bench_scheduling.restart, "policies": bench_scheduling.policies,
+    "txn-rates": bench_txn.rates, "txn-versions": bench_txn.versions, "txn-large": bench_txn.large,
+    "txn-overwrite": bench_txn.overwrite}
 
 
 def write(name: str, lines: Table, measured_commit: str) -> None:
@@ -229,7 +232,8 @@ def main() -> None:
     if not set(names) <= set(PARTS):
         parser.error(f"--only takes these parts: {', '.join(PARTS)}")
     measured_commit = commit()
-    with prepared(2 if options.quick else options.seconds, options.quick, "etcd" in names) as run:
+    needs_etcd = "etcd" in names or "txn-rates" in names
+    with prepared(2 if options.quick else options.seconds, options.quick, needs_etcd) as run:
         for name in names:
             lines = PARTS[name](run)
             print(name, *lines, sep="\n", flush=True)
