@@ -1,0 +1,458 @@
+//! What surrounds the services: regions, one engine for all replicas, region 1 and the clock.
+//!
+//! It keeps the promises of `strata_raftstore::Changes`: changes are proposed only in their term and before their
+//! deadline, and applied only in their range version.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, Either, ready, select};
+use parking_lot::Mutex;
+use strata_proto::metapb::{Peer, Region, RegionEpoch};
+use strata_proto::stratapb::coordinate_request::Body;
+use strata_proto::stratapb::update_gc::Change;
+use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, Version1Use};
+use strata_raftstore::{
+    Answer, Changes, CommandOutcome, Error, ReadClass, ReadJob, RegionSnapshot, ReplyFn,
+    RequestBody, RequestHeader, TRANSACTION_LEVEL, family_cf,
+};
+use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys, memcomparable};
+use strata_txn::{
+    Coordinator, GcOptions, Host, Refusal, Request, Response, SystemHost, Timestamp, TxnService,
+};
+
+use super::view::{CountingView, Work};
+
+/// Where a test can hold work back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gate {
+    /// Before a snapshot is taken.
+    Snapshot,
+    /// Before a reader thread runs a job.
+    Job,
+    /// After changes are proposed, before they are applied.
+    Apply,
+    /// After region 1 has answered a request for a timestamp, before the store hears of it.
+    Sync,
+}
+
+/// The leader of a region.
+pub struct Replica {
+    pub region: Region,
+    pub store_id: u64,
+    pub term: u64,
+}
+
+impl Replica {
+    pub fn leader(&self) -> Peer {
+        Peer {
+            store_id: self.store_id,
+            ..Peer::default()
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct State {
+    pub now: Duration,
+    /// In the order of their keys.
+    pub regions: Vec<Replica>,
+    pub level: u64,
+    pub outdated_store: Option<u64>,
+    pub v1_use: Version1Use,
+    pub raw_v1_bytes: u64,
+    /// How often a store has asked to make API v1 transactional.
+    pub v1_requests: usize,
+    /// Reads on the calling thread fail with `NotCached`.
+    pub is_cold: bool,
+    pub region_1_is_down: bool,
+    pub gc: GcState,
+    /// The last timestamp that region 1 has given out.
+    pub last_ts: u64,
+    /// All proposals so far, with their regions.
+    pub proposals: Vec<(u64, Changes)>,
+    pub snapshots: usize,
+    pub jobs: usize,
+    pub syncs: usize,
+    /// Reports of lock waits that began, and that ended.
+    pub waits: (usize, usize),
+    pub(super) closed: Vec<Gate>,
+    pub(super) parked: Vec<(Gate, ReadJob)>,
+    pub(super) services: Vec<Arc<TxnService>>,
+    timers: BTreeMap<(Duration, u64), oneshot::Sender<()>>,
+    last_timer: u64,
+}
+
+impl State {
+    pub(super) fn position(&self, boundary: &[u8]) -> usize {
+        let holds = |Replica { region, .. }: &Replica| {
+            keys::range_contains(&region.start_key, &region.end_key, boundary)
+        };
+        self.regions
+            .iter()
+            .position(holds)
+            .expect("regions cover all keys")
+    }
+
+    /// The new region takes the keys from `key` on.
+    pub(super) fn split(&mut self, key: &[u8]) {
+        let boundary = Bytes::from(memcomparable::encode(key));
+        let (place, id) = (self.position(&boundary), self.regions.len() as u64 + 2);
+        let left = &mut self.regions[place];
+        left.region.region_epoch.as_mut().unwrap().version += 1;
+        let region = Region {
+            id,
+            start_key: boundary.clone(),
+            ..left.region.clone()
+        };
+        left.region.end_key = boundary;
+        let right = Replica { region, ..*left };
+        self.regions.insert(place + 1, right);
+    }
+
+    pub(super) fn elect(&mut self, key: &[u8], store_id: u64) {
+        let place = self.position(&memcomparable::encode(key));
+        self.regions[place].store_id = store_id;
+        self.regions[place].term += 1;
+    }
+
+    /// The region that a request addresses, if this store leads it in that range version.
+    fn addressed(&self, store_id: u64, header: &RequestHeader) -> Result<&Replica, Error> {
+        let region_id = header.region_id;
+        let replica = self
+            .regions
+            .iter()
+            .find(|replica| replica.region.id == region_id);
+        let replica = replica.ok_or(Error::RegionNotFound { region_id })?;
+        if replica.store_id != store_id {
+            return Err(Error::NotLeader {
+                region_id,
+                leader: None,
+            });
+        }
+        if header.epoch.is_some() && header.epoch != replica.region.region_epoch {
+            return Err(Error::EpochNotMatch {
+                region_id,
+                current: Vec::new(),
+            });
+        }
+        Ok(replica)
+    }
+}
+
+pub struct World {
+    pub state: Mutex<State>,
+    pub engine: MemEngine,
+    pub work: Arc<Mutex<Work>>,
+    pub coordinator: Coordinator,
+    pub gc_options: GcOptions,
+}
+
+impl World {
+    pub fn new(gc_options: GcOptions) -> Self {
+        let region = Region {
+            id: 2,
+            region_epoch: Some(RegionEpoch {
+                conf_ver: 1,
+                version: 1,
+            }),
+            ..Region::default()
+        };
+        let state = State {
+            regions: vec![Replica {
+                region,
+                store_id: 1,
+                term: 1,
+            }],
+            level: TRANSACTION_LEVEL,
+            v1_use: Version1Use::Transactional,
+            ..State::default()
+        };
+        World {
+            state: Mutex::new(state),
+            engine: MemEngine::new(EngineKind::Kv),
+            work: Arc::default(),
+            coordinator: Coordinator::new(gc_options, Duration::ZERO),
+            gc_options,
+        }
+    }
+
+    pub fn service(&self, store_id: u64) -> Arc<TxnService> {
+        self.state.lock().services[store_id as usize - 1].clone()
+    }
+
+    /// Moves the clock to the next timer and fires it. False: there is none until then, and the clock is at `until`.
+    pub fn fire_timer(&self, until: Duration) -> bool {
+        let mut state = self.state.lock();
+        let next = state
+            .timers
+            .first_entry()
+            .filter(|timer| timer.key().0 <= until)
+            .map(|timer| timer.remove_entry());
+        state.now = next.as_ref().map_or(until, |((at, _), _)| *at);
+        next.map(|(_, timer)| timer.send(())).is_some()
+    }
+
+    fn pass(&self, gate: Gate, work: ReadJob) {
+        let mut state = self.state.lock();
+        if state.closed.contains(&gate) {
+            return state.parked.push((gate, work));
+        }
+        drop(state);
+        work();
+    }
+
+    fn snapshot(&self, store_id: u64, header: &RequestHeader) -> Result<Answer, Error> {
+        let mut state = self.state.lock();
+        state.snapshots += 1;
+        if state.now >= header.deadline {
+            return Err(Error::DeadlineExceeded);
+        }
+        let replica = state.addressed(store_id, header)?;
+        let view = CountingView {
+            snapshot: self.engine.snapshot(),
+            work: self.work.clone(),
+            is_cached: !state.is_cold,
+        };
+        Ok(Answer::Snapshot(RegionSnapshot {
+            view: Arc::new(view),
+            region: Arc::new(replica.region.clone()),
+            term: replica.term,
+        }))
+    }
+
+    fn propose(
+        &self,
+        store_id: u64,
+        header: &RequestHeader,
+        changes: &Changes,
+    ) -> Result<(), Error> {
+        let (mut state, region_id) = (self.state.lock(), header.region_id);
+        assert!(
+            header.epoch.is_some(),
+            "changes name the range version of their snapshot"
+        );
+        if state.now >= header.deadline {
+            return Err(Error::DeadlineExceeded);
+        }
+        if state.addressed(store_id, header)?.term != changes.term {
+            return Err(Error::StaleCommand { region_id });
+        }
+        state.proposals.push((region_id, changes.clone()));
+        Ok(())
+    }
+
+    /// An election loses the entries that are not applied yet.
+    fn apply(
+        &self,
+        store_id: u64,
+        header: &RequestHeader,
+        changes: &Changes,
+    ) -> Result<Answer, Error> {
+        let (state, region_id) = (self.state.lock(), header.region_id);
+        if state
+            .regions
+            .iter()
+            .any(|replica| replica.region.id == region_id && replica.term != changes.term)
+        {
+            return Err(Error::Undetermined {
+                region_id,
+                leader: None,
+            });
+        }
+        let region = &state.addressed(store_id, header)?.region;
+        let (start, end) = keys::data_range(&region.start_key, &region.end_key);
+        let mut batch = WriteBatch::default();
+        for change in changes.changes() {
+            assert!(
+                start <= change.key && change.key < end && change.end_key <= end,
+                "{change:?} is outside {region:?}"
+            );
+            let (cf, key) = (family_cf(change.family()), change.key.clone());
+            match &change.value {
+                Some(value) => batch.put(cf, key, value.clone()),
+                None if change.end_key.is_empty() => batch.delete(cf, key),
+                None => batch.delete_range(cf, key, change.end_key.clone()),
+            }
+        }
+        self.engine.write(&batch, Durability::Unsynced).unwrap();
+        Ok(Answer::Written(vec![CommandOutcome::Done]))
+    }
+}
+
+impl SystemHost for World {
+    fn now(&self) -> Duration {
+        self.state.lock().now
+    }
+
+    fn timestamp(&self) -> BoxFuture<'_, Result<Timestamp, String>> {
+        let mut state = self.state.lock();
+        state.last_ts = Timestamp::compose(state.now.as_millis() as u64, 0)
+            .0
+            .max(state.last_ts + 1);
+        Box::pin(ready(Ok(Timestamp(state.last_ts))))
+    }
+
+    fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>> {
+        Box::pin(ready(Ok(self.state.lock().gc.clone())))
+    }
+
+    /// Unlike the scheduler, it does not correct a point that is too high: the tests see what was asked for.
+    fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
+        match update.change {
+            Some(Change::BeginRound(point)) => self.state.lock().gc.txn_safe_point = point,
+            Some(Change::CompleteRound(point)) => self.state.lock().gc.gc_safe_point = point,
+            other => panic!("the coordinator sent {other:?}"),
+        }
+        self.read_gc_state()
+    }
+}
+
+/// One store.
+pub struct Node {
+    pub id: u64,
+    pub world: Arc<World>,
+}
+
+impl Host for Node {
+    fn store_id(&self) -> u64 {
+        self.id
+    }
+
+    fn now(&self) -> Duration {
+        self.world.now()
+    }
+
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
+        let (mut state, (timer, fired)) = (self.world.state.lock(), oneshot::channel());
+        if at > state.now {
+            state.last_timer += 1;
+            let place = (at, state.last_timer);
+            state.timers.insert(place, timer);
+        }
+        Box::pin(async { fired.await.unwrap_or_default() })
+    }
+
+    fn execute(&self, request: strata_raftstore::Request, reply: ReplyFn) {
+        let (id, world, header) = (self.id, self.world.clone(), request.header);
+        match request.body {
+            RequestBody::Snapshot => self.world.pass(
+                Gate::Snapshot,
+                Box::new(move || reply(world.snapshot(id, &header))),
+            ),
+            RequestBody::Changes(changes) => match world.propose(id, &header, &changes) {
+                Ok(()) => self.world.pass(
+                    Gate::Apply,
+                    Box::new(move || reply(world.apply(id, &header, &changes))),
+                ),
+                Err(error) => reply(Err(error)),
+            },
+            other => panic!("transactions sent {other:?}"),
+        }
+    }
+
+    fn run_read(&self, _: ReadClass, job: ReadJob) -> Result<(), Error> {
+        self.world.state.lock().jobs += 1;
+        self.world.pass(Gate::Job, job);
+        Ok(())
+    }
+
+    fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
+
+    fn led_regions(&self) -> Vec<Region> {
+        let state = self.world.state.lock();
+        let led = state
+            .regions
+            .iter()
+            .filter(|replica| replica.store_id == self.id);
+        led.map(|replica| replica.region.clone()).collect()
+    }
+
+    fn cluster_level(&self) -> u64 {
+        self.world.state.lock().level
+    }
+
+    fn outdated_store(&self, _: Duration) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(ready(self.world.state.lock().outdated_store))
+    }
+
+    fn v1_use(&self) -> Version1Use {
+        self.world.state.lock().v1_use
+    }
+
+    fn raw_v1_bytes(&self) -> u64 {
+        self.world.state.lock().raw_v1_bytes
+    }
+
+    fn request_transactional_v1(&self) {
+        self.world.state.lock().v1_requests += 1;
+    }
+
+    fn coordinate(
+        &self,
+        request: Body,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
+        let (world, is_sync) = (&*self.world, matches!(request, Body::Sync(_)));
+        let mut state = world.state.lock();
+        if state.region_1_is_down {
+            return Box::pin(ready(Err("it has no leader".to_owned())));
+        }
+        match request {
+            Body::Sync(_) => state.syncs += 1,
+            Body::BeginWait(_) => state.waits.0 += 1,
+            Body::EndWait(_) => state.waits.1 += 1,
+            Body::GcReport(_) => {}
+        }
+        Box::pin(async move {
+            let response = world.coordinator.coordinate(world, request).await;
+            if is_sync {
+                let (deliver, delivered) = oneshot::channel::<()>();
+                world.pass(Gate::Sync, Box::new(move || drop(deliver)));
+                if let Either::Right(_) = select(delivered, self.sleep_until(deadline)).await {
+                    return Err("timed out".to_owned());
+                }
+            }
+            response
+        })
+    }
+
+    fn locate(&self, boundary: Bytes, _: Duration) -> BoxFuture<'_, Option<(Region, Peer)>> {
+        let state = self.world.state.lock();
+        let replica = &state.regions[state.position(&boundary)];
+        Box::pin(ready(
+            (replica.store_id != 0).then(|| (replica.region.clone(), replica.leader())),
+        ))
+    }
+
+    fn send(
+        &self,
+        store_id: u64,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Option<Response>> {
+        Box::pin(async move {
+            respond(self.world.service(store_id), request, deadline)
+                .await
+                .ok()
+        })
+    }
+}
+
+/// Executes a request as the server does: an abort goes into the response, and other refusals are region errors.
+pub async fn respond(
+    service: Arc<TxnService>,
+    request: Request,
+    deadline: Duration,
+) -> Result<Response, Refusal> {
+    service
+        .execute(request, deadline)
+        .await
+        .or_else(|refused| match refused.refusal.clone() {
+            Refusal::Abort(text) => Ok(refused.into_response(|_| Err(text))),
+            other => Err(other),
+        })
+}

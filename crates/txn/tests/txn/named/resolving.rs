@@ -1,0 +1,248 @@
+//! Rollbacks, status checks, heartbeats and lock resolution (TinyKV 4C).
+
+use crate::harness::script;
+
+#[test]
+fn empty_rollback() {
+    script(
+        "prewrite 10 a=1
+         rollback 10
+         dump => lock a Put start=10 primary=a ttl=100 value=1",
+    );
+}
+
+#[test]
+fn rollback_replaces_the_lock_with_a_record() {
+    script(
+        "prewrite 10 a=v*300
+         rollback 10 a
+         dump => write a@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn rollback_duplicate_keys() {
+    script(
+        "prewrite 10 a=1 b=2
+         rollback 10 a b a
+         dump => write a@10 Rollback start=10
+             => write b@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn rollback_missing_prewrite() {
+    script(
+        "rollback 10 a
+         dump => write a@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn rollback_committed_fails_for_all_keys() {
+    script(
+        "prewrite 10 a=1 b=2
+         commit 10 20 b
+         rollback 10 a b => abort: transaction 10 cannot be rolled back: it committed key \"b\" at 20
+         dump => lock a Put start=10 primary=a ttl=100 value=1
+             => write b@20 Put start=10 value=2",
+    );
+}
+
+#[test]
+fn rollback_duplicate_request() {
+    script(
+        "prewrite 10 a=1
+         rollback 10 a
+         rollback 10 a
+         dump => write a@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn rollback_other_txn_keeps_its_lock() {
+    script(
+        "prewrite 8 a=v*300
+         rollback 10 a
+         dump => lock a Put start=8 primary=a ttl=100
+             => write a@10 Rollback start=10
+             => default a@8 v*300",
+    );
+}
+
+#[test]
+fn cleanup_rolls_back_only_expired_locks() {
+    script(
+        "prewrite 10 a=1 b=2
+         cleanup 10 a --current=100ms => locked: a ...
+         cleanup 10 a --current=101ms
+         cleanup 10 b
+         dump => write a@10 Rollback start=10
+             => write b@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn cleanup_reports_a_commit_and_leaves_async_locks() {
+    script(
+        "write 10 20 a=1
+         cleanup 10 a => ok commit=20
+         prewrite 30 b=1 --async => ok min_commit=31
+         cleanup 30 b --current=max => locked: b ...",
+    );
+}
+
+#[test]
+fn check_txn_status_ttl_expired() {
+    script(
+        "prewrite 5ms a=v*300
+         status 5ms a --current=106ms => rolled back (TtlExpireRollback)
+         dump => write a@5ms Rollback start=5ms",
+    );
+}
+
+#[test]
+fn check_txn_status_ttl_not_expired() {
+    script(
+        "prewrite 5ms a=1
+         status 5ms a --current=105ms+9 => live: a Put start=5ms primary=a ttl=100
+         dump => lock a Put start=5ms primary=a ttl=100 value=1",
+    );
+}
+
+#[test]
+fn check_txn_status_rolled_back() {
+    script(
+        "rollback 10 a
+         prewrite 20 a=1
+         status 10 a --current=max => rolled back
+         dump => lock a Put start=20 primary=a ttl=100 value=1
+             => write a@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn check_txn_status_committed() {
+    script(
+        "write 10 20 a=1
+         status 10 a --current=max --rollback-missing => committed at 20
+         dump => write a@20 Put start=10 value=1",
+    );
+}
+
+#[test]
+fn check_txn_status_no_lock_no_write() {
+    script(
+        "status 10 a => txn_not_found: a start=10
+         status 10 a --rollback-missing --pessimistic => rolled back (LockNotExistDoNothing)
+         dump => empty
+         status 10 a --rollback-missing => rolled back (LockNotExistRollback)
+         dump => write a@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn extreme_ttls_keep_their_meaning() {
+    script(
+        "prewrite 10 a=1 --ttl=0
+         status 10 a --current=11 => live: a Put start=10 primary=a ttl=0
+         prewrite 5ms b=1 --ttl=max
+         status 5ms b --current=900ms => live: b ...
+         status 5ms b --current=max => rolled back (TtlExpireRollback)",
+    );
+}
+
+#[test]
+fn an_expired_async_lock_is_rolled_back_only_by_force() {
+    script(
+        "prewrite 10 a=1 --async --secondaries=b => ok min_commit=11
+         status 10 a --caller=20 --current=max => live: a Put start=10 primary=a ttl=100 min_commit=11 async secondaries=b
+         status 10 a --current=max --force-sync => rolled back (TtlExpireRollback)",
+    );
+}
+
+#[test]
+fn heartbeats_only_extend_the_ttl() {
+    script(
+        "prewrite 10 a=1
+         heartbeat 10 a --ttl=500 => ttl=500
+         heartbeat 10 a --ttl=200 => ttl=500
+         heartbeat 11 a --ttl=900 => txn_not_found: a start=11
+         status 10 a --current=400ms => live: a Put start=10 primary=a ttl=500
+         commit 10 20 a
+         heartbeat 10 a --ttl=900 => txn_not_found: a start=10",
+    );
+}
+
+#[test]
+fn empty_resolve() {
+    script(
+        "resolve 10 20
+         prewrite 10 a=1
+         resolve 0 0
+         dump => lock a Put start=10 primary=a ttl=100 value=1",
+    );
+}
+
+#[test]
+fn resolve_commit() {
+    script(
+        "prewrite 10 a=1 del:c
+         prewrite 11 b=2
+         resolve 10 20
+         dump => lock b Put start=11 primary=b ttl=100 value=2
+             => write a@20 Put start=10 value=1
+             => write c@20 Del start=10",
+    );
+}
+
+#[test]
+fn resolve_rollback() {
+    script(
+        "prewrite 10 a=v*300 del:c
+         prewrite 11 b=2
+         resolve 10 0
+         dump => lock b Put start=11 primary=b ttl=100 value=2
+             => write a@10 Rollback start=10
+             => write c@10 Rollback start=10",
+    );
+}
+
+#[test]
+fn resolve_commit_written_keys_stay_as_they_are() {
+    script(
+        "write 10 20 a=1
+         rollback 11 b
+         resolve 10 25
+         resolve 11 25 b
+         dump => write a@20 Put start=10 value=1
+             => write b@11 Rollback start=11",
+    );
+}
+
+#[test]
+fn resolve_rollback_written_keys_stay_as_they_are() {
+    script(
+        "write 10 20 a=1
+         rollback 11 b
+         resolve 10 0 a
+         resolve 11 0
+         dump => write a@20 Put start=10 value=1
+             => write b@11 Rollback start=11",
+    );
+}
+
+#[test]
+fn resolving_takes_several_transactions_or_some_keys() {
+    script(
+        "prewrite 10 a=1
+         prewrite 11 b=2
+         prewrite 12 c=3 d=4
+         resolve 0 0 --txns=10:20,11:0
+         resolve 12 22 c
+         dump => lock d Put start=12 primary=c ttl=100 value=4
+             => write a@20 Put start=10 value=1
+             => write b@11 Rollback start=11
+             => write c@22 Put start=12 value=3",
+    );
+}
