@@ -221,4 +221,45 @@ mod tests {
             assert_eq!((found.bytes > 10, found.cuts), (true, vec![]));
         }
     }
+
+    /// Each key has a lock, and a write record and a long value for each version.
+    fn versioned(names: &[String], versions: u64, [lock, write, default]: [Cf; 3]) -> MemEngine {
+        let (kv, mut batch) = (MemEngine::new_pair().kv, WriteBatch::new());
+        for name in names.iter().map(String::as_bytes) {
+            batch.put(lock, keys::mvcc_key(name, None), vec![0; 30]);
+            for n in 1..=versions {
+                batch.put(write, keys::mvcc_key(name, Some(2 * n + 1)), vec![0; 10]);
+                batch.put(default, keys::mvcc_key(name, Some(2 * n)), vec![0; 300]);
+            }
+        }
+        kv.write(&batch, Durability::Unsynced).unwrap();
+        kv
+    }
+
+    #[test]
+    fn versions_of_one_key_are_never_separated() {
+        for families in [
+            [Cf::Lock, Cf::Write, Cf::Default],
+            [Cf::Lock2, Cf::Write2, Cf::Default2],
+        ] {
+            for (count, versions, cuts) in [
+                (1, 600, 0..=0),
+                (2, 300, 1..=1),
+                (6, 100, 2..=4),
+                (300, 2, 3..=4),
+            ] {
+                let names: Vec<_> = (0..count)
+                    .map(|n| format!("usertable:user{n:03}"))
+                    .collect();
+                let kv = versioned(&names, versions, families);
+                let bytes = measure(&kv, &region("", ""), u64::MAX).unwrap().bytes;
+                assert!(bytes > 600 * 310, "{bytes}");
+                let found = measure(&kv, &region("", ""), bytes / 3).unwrap().cuts;
+                assert!(cuts.contains(&found.len()), "{count} keys: {found:?}");
+                // All records of a key start with its encoding, so no encoding lies between them.
+                let is_encoding = |cut: &Bytes| strata_storage::memcomparable::is_encoding(cut);
+                assert!(found.iter().all(is_encoding), "{found:?}");
+            }
+        }
+    }
 }

@@ -136,7 +136,9 @@ fn large_snapshot_holds_up_neither_small_ones_nor_installs() {
     receive(&mut worker, 6);
     let ended = run(&mut worker);
     assert_eq!(order(&ended)[3..], [2, 3]);
-    assert!(ended[2].0 < 80, "{ended:?}");
+    // A small snapshot takes a few steps for each kind of content, also for an empty one.
+    let contents = strata_storage::snapshot::Content::ALL.len();
+    assert!(ended[2].0 < 11 * contents, "{ended:?}");
     // The second large one has not slowed down the first.
     assert!(ended[4].0 - ended[3].0 >= 100, "{ended:?}");
 }

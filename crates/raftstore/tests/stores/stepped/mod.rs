@@ -12,6 +12,7 @@ use strata_raftstore::{
 };
 use strata_storage::Engines;
 
+mod changes;
 mod leaders;
 mod log_fetch;
 mod reads;

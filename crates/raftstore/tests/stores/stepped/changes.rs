@@ -1,0 +1,355 @@
+//! Region snapshots, and the changes that are computed from them.
+
+use std::sync::mpsc::Receiver;
+
+use strata_proto::stratapb::{ChangedFamily, EngineChange};
+use strata_raftstore::{
+    Changes, ClusterLevel, InvalidRequest, RegionSnapshot, TRANSACTION_LEVEL, family_cf,
+};
+use strata_storage::keys::{data_key, mvcc_key};
+use strata_storage::{Cf, ReadView};
+
+use super::*;
+
+fn options() -> StoreOptions {
+    StoreOptions {
+        cluster_level: ClusterLevel::new(TRANSACTION_LEVEL),
+        ..StoreOptions::default()
+    }
+}
+
+/// Three stores, and a snapshot of the region that holds the keys of these tests.
+fn start(options: StoreOptions) -> (Cluster, RegionSnapshot) {
+    let mut cluster = Cluster::new(3, options);
+    cluster.elect_all();
+    let snapshot = take_snapshot(&mut cluster);
+    (cluster, snapshot)
+}
+
+fn take_snapshot(cluster: &mut Cluster) -> RegionSnapshot {
+    snapshot_in(cluster.call(cluster.region_of(b"a"), RequestBody::Snapshot))
+}
+
+fn snapshot_in(outcome: Outcome) -> RegionSnapshot {
+    match outcome {
+        Ok(Answer::Snapshot(snapshot)) => snapshot,
+        other => panic!("no snapshot: {other:?}"),
+    }
+}
+
+fn put(key: &str) -> EngineChange {
+    EngineChange {
+        family: ChangedFamily::Lock.into(),
+        key: mvcc_key(key.as_bytes(), None).into(),
+        value: Some(bytes("v")),
+        end_key: Bytes::new(),
+    }
+}
+
+fn holds(view: &dyn ReadView, key: &str) -> bool {
+    view.get(Cf::Lock, &put(key).key).unwrap().is_some()
+}
+
+fn send(
+    cluster: &mut Cluster,
+    store: u64,
+    from: &RegionSnapshot,
+    changes: Vec<EngineChange>,
+    needs_space: bool,
+) -> Receiver<Outcome> {
+    let header = RequestHeader {
+        epoch: from.region.region_epoch,
+        ..cluster.header(from.region.id)
+    };
+    let changes = Changes::new(from.term, changes, needs_space);
+    cluster.send_with(store, header, RequestBody::Changes(Box::new(changes)))
+}
+
+fn replicate(cluster: &mut Cluster, from: &RegionSnapshot, changes: Vec<EngineChange>) -> Outcome {
+    let leader = cluster.leader(from.region.id).unwrap();
+    let answer = send(cluster, leader, from, changes, true);
+    cluster.wait(&answer)
+}
+
+fn transfer(cluster: &mut Cluster, region_id: u64, to_store_id: u64) {
+    cluster
+        .call(region_id, RequestBody::TransferLeader { to_store_id })
+        .unwrap();
+}
+
+#[test]
+fn changes_reach_every_replica_and_later_snapshots_only() {
+    let (mut cluster, before) = start(options());
+    let families = [
+        ChangedFamily::Default,
+        ChangedFamily::Lock,
+        ChangedFamily::Write,
+        ChangedFamily::Default2,
+        ChangedFamily::Lock2,
+        ChangedFamily::Write2,
+    ];
+    let mut changes = Vec::from(families.map(|family| EngineChange {
+        family: family.into(),
+        ..put("a")
+    }));
+    changes.extend(["b", "c", "d", "e"].map(put));
+    changes.push(EngineChange {
+        value: None,
+        ..put("b")
+    });
+    changes.push(EngineChange {
+        value: None,
+        end_key: put("e").key,
+        ..put("c")
+    });
+    assert_eq!(
+        written(replicate(&mut cluster, &before, changes)),
+        [CommandOutcome::Done]
+    );
+    assert!(holds(&*take_snapshot(&mut cluster).view, "a") && !holds(&*before.view, "a"));
+    cluster.run(Duration::from_millis(300));
+    for node in cluster.nodes.values() {
+        let kv = &node.engines.kv;
+        assert_eq!(
+            ["b", "c", "d", "e"].map(|key| holds(kv, key)),
+            [false, false, false, true]
+        );
+        for family in families {
+            assert_eq!(
+                kv.get(family_cf(family), &put("a").key),
+                Ok(Some(bytes("v")))
+            );
+        }
+    }
+}
+
+#[test]
+fn only_the_leader_of_a_user_region_takes_snapshots() {
+    let (mut cluster, snapshot) = start(options());
+    let region_id = snapshot.region.id;
+    let answer = cluster.send(
+        cluster.leader(region_id).unwrap() % 3 + 1,
+        region_id,
+        RequestBody::Snapshot,
+    );
+    let error = refused(cluster.wait(&answer));
+    assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
+    let error = refused(cluster.call(1, RequestBody::Snapshot));
+    assert!(
+        matches!(error, Error::Invalid(_) | Error::RegionNotFound { .. }),
+        "{error:?}"
+    );
+}
+
+#[test]
+fn a_new_leaders_snapshot_waits_for_the_entries_of_earlier_terms() {
+    let (mut cluster, before) = start(options());
+    let region_id = before.region.id;
+    let old = cluster.leader(region_id).unwrap();
+    let (new, third) = (old % 3 + 1, (old + 1) % 3 + 1);
+    for store in [new, third] {
+        cluster.nodes.get_mut(&store).unwrap().apply_works = false;
+    }
+    written(replicate(&mut cluster, &before, vec![put("a")]));
+    cluster.cut.insert(old);
+    cluster.until("another store leads", |cluster| {
+        cluster.leader(region_id).is_some()
+    });
+    let leader = cluster.leader(region_id).unwrap();
+    let answer = cluster.send(leader, region_id, RequestBody::Snapshot);
+    cluster.run(Duration::from_millis(200));
+    assert!(answer.try_recv().is_err());
+    cluster.release_apply(leader);
+    let after = snapshot_in(cluster.wait(&answer));
+    assert!(after.term > before.term && holds(&*after.view, "a"));
+}
+
+#[test]
+fn changes_are_refused_in_another_term_of_the_same_leader() {
+    let (mut cluster, before) = start(options());
+    let region_id = before.region.id;
+    let leader = cluster.leader(region_id).unwrap();
+    transfer(&mut cluster, region_id, leader % 3 + 1);
+    transfer(&mut cluster, region_id, leader);
+    assert_eq!(
+        refused(replicate(&mut cluster, &before, vec![put("a")])),
+        Error::StaleCommand { region_id }
+    );
+    let after = take_snapshot(&mut cluster);
+    assert!(!holds(&*after.view, "a"));
+    written(replicate(&mut cluster, &after, vec![put("a")]));
+}
+
+/// Whether they arrive while the split is in the log, or after it.
+#[test]
+fn changes_are_refused_in_another_range_version() {
+    let (mut cluster, before) = start(options());
+    let region_id = before.region.id;
+    let leader = cluster.leader(region_id).unwrap();
+    cluster.nodes.get_mut(&leader).unwrap().apply_works = false;
+    let split = cluster.send(
+        leader,
+        region_id,
+        RequestBody::Split {
+            keys: vec![bytes("b")],
+            ids: 5_000_000..5_000_100,
+        },
+    );
+    // The key stays in the region that keeps the ID.
+    let during = send(&mut cluster, leader, &before, vec![put("c")], true);
+    cluster.release_apply(leader);
+    cluster.wait(&split).unwrap();
+    for outcome in [
+        cluster.wait(&during),
+        replicate(&mut cluster, &before, vec![put("c")]),
+    ] {
+        assert!(
+            matches!(outcome, Err(Error::EpochNotMatch { .. })),
+            "{outcome:?}"
+        );
+    }
+    assert!(!holds(&cluster.nodes[&leader].engines.kv, "c"));
+}
+
+#[test]
+fn changes_wait_for_the_level_of_the_cluster() {
+    let (mut cluster, snapshot) = start(StoreOptions {
+        cluster_level: ClusterLevel::new(TRANSACTION_LEVEL - 1),
+        ..options()
+    });
+    assert_eq!(
+        refused(replicate(&mut cluster, &snapshot, vec![put("a")])),
+        InvalidRequest::TransactionsNotYet.into()
+    );
+}
+
+#[test]
+fn bad_input_changes_outside_the_region_write_nothing() {
+    let (mut cluster, snapshot) = start(options());
+    let end = data_key(&snapshot.region.end_key);
+    for bad in [
+        EngineChange {
+            key: end.clone().into(),
+            ..put("b")
+        },
+        EngineChange {
+            key: bytes("\x01local"),
+            ..put("b")
+        },
+        EngineChange {
+            value: None,
+            end_key: [&end[..], b"\0"].concat().into(),
+            ..put("b")
+        },
+        EngineChange {
+            family: 99,
+            ..put("b")
+        },
+    ] {
+        let outcomes = written(replicate(&mut cluster, &snapshot, vec![put("a"), bad]));
+        assert_eq!(outcomes, [CommandOutcome::Refused]);
+    }
+    assert!(!holds(&*take_snapshot(&mut cluster).view, "a"));
+}
+
+#[test]
+fn changes_have_a_deadline_only_until_they_are_proposed() {
+    let (mut cluster, snapshot) = start(options());
+    let region_id = snapshot.region.id;
+    let leader = cluster.leader(region_id).unwrap();
+    let header = RequestHeader {
+        deadline: cluster.now - TICK,
+        ..cluster.header(region_id)
+    };
+    let late = cluster.send_with(
+        leader,
+        header,
+        RequestBody::Changes(Box::new(Changes::new(snapshot.term, vec![put("b")], true))),
+    );
+    assert_eq!(refused(cluster.wait(&late)), Error::DeadlineExceeded);
+
+    cluster
+        .no_entries_to
+        .extend((1..=3).filter(|store| *store != leader));
+    let raw = cluster.send(leader, region_id, write(&[("a", Some("1"), 0)]));
+    let answer = send(&mut cluster, leader, &snapshot, vec![put("a")], true);
+    cluster.run(Duration::from_secs(5));
+    assert!(matches!(
+        raw.try_recv(),
+        Ok(Err(Error::Undetermined { .. }))
+    ));
+    assert!(answer.try_recv().is_err(), "the entry may still be applied");
+    cluster.no_entries_to.clear();
+    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    let view = take_snapshot(&mut cluster).view;
+    assert!(holds(&*view, "a") && !holds(&*view, "b"));
+}
+
+#[test]
+fn proposed_changes_are_answered_only_after_lost_leadership_is_published() {
+    let (mut cluster, snapshot) = start(options());
+    let region_id = snapshot.region.id;
+    let leader = cluster.leader(region_id).unwrap();
+    cluster.cut.insert(leader);
+    let answer = send(&mut cluster, leader, &snapshot, vec![put("a")], true);
+    let error = refused(cluster.wait(&answer));
+    assert!(matches!(error, Error::Undetermined { .. }), "{error:?}");
+    assert!(
+        !cluster.nodes[&leader]
+            .core
+            .directory()
+            .entry(region_id)
+            .unwrap()
+            .leads()
+    );
+}
+
+/// The new log is shorter than the index of the changes, so no applied entry ever answers them.
+#[test]
+fn overwritten_changes_are_answered_when_their_peer_leads_again() {
+    let (mut cluster, snapshot) = start(StoreOptions {
+        park_time: Duration::from_secs(60),
+        ..options()
+    });
+    let region_id = snapshot.region.id;
+    let leader = cluster.leader(region_id).unwrap();
+    cluster.cut.insert(leader);
+    let answers = ["a", "b", "c", "d", "e", "f"]
+        .map(|key| send(&mut cluster, leader, &snapshot, vec![put(key)], true));
+    cluster.until("another store leads", |cluster| {
+        cluster.leader(region_id).is_some()
+    });
+    cluster.cut.clear();
+    cluster.run(Duration::from_millis(300));
+    transfer(&mut cluster, region_id, leader);
+    for answer in &answers {
+        let error = refused(cluster.wait(answer));
+        assert!(
+            matches!(
+                error,
+                Error::Undetermined { .. } | Error::StaleCommand { .. } | Error::NotLeader { .. }
+            ),
+            "{error:?}"
+        );
+    }
+    let view = take_snapshot(&mut cluster).view;
+    assert!(!holds(&*view, "a") && !holds(&*view, "f"));
+}
+
+#[test]
+fn a_nearly_full_disk_refuses_only_changes_that_need_space() {
+    let (mut cluster, snapshot) = start(options());
+    let store_id = cluster.leader(snapshot.region.id).unwrap();
+    cluster.event(store_id, StoreEvent::DiskNearlyFull(Some(SHORTAGE)));
+    assert_eq!(
+        refused(replicate(&mut cluster, &snapshot, vec![put("a")])),
+        Error::DiskFull {
+            store_id,
+            shortage: SHORTAGE
+        }
+    );
+    let answer = send(&mut cluster, store_id, &snapshot, vec![put("b")], false);
+    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    let view = take_snapshot(&mut cluster).view;
+    assert!(!holds(&*view, "a") && holds(&*view, "b"));
+}
