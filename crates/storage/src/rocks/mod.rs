@@ -30,7 +30,7 @@ pub use snapshot::RocksSnapshot;
 pub use table::SnapshotTable;
 
 #[cfg(test)]
-pub(crate) use tests::image;
+pub(crate) use tests::{families::created_on_demand, image};
 #[cfg(test)]
 mod tests;
 

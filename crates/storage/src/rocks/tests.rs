@@ -3,6 +3,7 @@
 mod cache;
 mod crash;
 mod expiry;
+pub(super) mod families;
 pub(crate) mod image;
 mod queues;
 mod reclaim;

@@ -343,3 +343,54 @@ fn a_file_that_was_read_back_is_read_again_after_a_write_or_a_restart() {
     let again = open(&to.files).find_received(id, index, term).unwrap();
     assert!(damaged(again.verify_changed_file(raw)), "another process");
 }
+
+#[test]
+fn snapshot_creates_only_the_column_families_of_which_it_carries_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    let (from, to) = (
+        node(&folder.path().join("from"), false),
+        node(&folder.path().join("to"), false),
+    );
+    let (sent, received, region) = (open(&from.files), open(&to.files), region(REGION));
+    let created = || crate::rocks::created_on_demand(&folder.path().join("to/kv"));
+    let checksum = |kv| crate::region_checksum(kv, &region, CLOCK_MS).unwrap();
+    write_states(&from.engines.kv, &region, INDEX);
+    put(&from.engines.kv, Cf::Write, "zc", "v");
+    let snapshot = generate(&sent, &from.engines.kv, REGION);
+    let is_known_to_earlier_releases = |name: &str| {
+        !Content::from_name(name)
+            .unwrap()
+            .cf()
+            .is_created_on_demand()
+    };
+    assert!(
+        snapshot
+            .meta()
+            .files
+            .iter()
+            .all(|file| is_known_to_earlier_releases(&file.name))
+    );
+    install(&to.engines, transfer(&snapshot, &received));
+    assert_eq!(created(), []);
+
+    write_states(&from.engines.kv, &region, INDEX + 1);
+    for (cf, key) in [(Cf::Lock2, "zz"), (Cf::Write2, "zc"), (Cf::Default2, "zc")] {
+        put(&from.engines.kv, cf, key, "v");
+    }
+    assert_ne!(checksum(&from.engines.kv), checksum(&to.engines.kv));
+    let to = node(&folder.path().join("later"), false);
+    install(
+        &to.engines,
+        transfer(&generate(&sent, &from.engines.kv, REGION), &open(&to.files)),
+    );
+    let to = to.reopen(false);
+    assert_eq!(
+        crate::rocks::created_on_demand(&folder.path().join("later/kv")),
+        [Cf::Default2, Cf::Write2]
+    );
+    assert_eq!(
+        carried(&to.engines.kv, &region),
+        carried(&from.engines.kv, &region)
+    );
+    assert_eq!(checksum(&from.engines.kv), checksum(&to.engines.kv));
+}
