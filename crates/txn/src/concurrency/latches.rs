@@ -202,3 +202,99 @@ impl Drop for Latch {
         wakers.into_iter().for_each(Waker::wake);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::{Context, Wake};
+
+    use super::*;
+
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    struct Queued {
+        latch: Latch,
+        /// A bit for each key; `None`: the whole region.
+        keys: Option<u8>,
+        woken: Arc<Woken>,
+        runs: bool,
+    }
+
+    impl Queued {
+        fn conflicts_with(&self, other: &Queued) -> bool {
+            let overlaps = self.keys.zip(other.keys).is_none_or(|(a, b)| a & b != 0);
+            self.latch.region_id == other.latch.region_id && overlaps
+        }
+
+        fn poll_if_woken(&mut self) {
+            if self.woken.0.swap(false, Ordering::Relaxed) {
+                let waker = Waker::from(self.woken.clone());
+                let acquired = std::pin::pin!(self.latch.acquired());
+                self.runs = acquired.poll(&mut Context::from_waker(&waker)).is_ready();
+            }
+        }
+    }
+
+    #[test]
+    fn a_command_runs_exactly_when_no_earlier_one_conflicts() {
+        strata_fuzz::run("latches", 300, |random| {
+            let (latches, mut queue) = (Latches::default(), Vec::<Queued>::new());
+            for _ in 0..60 {
+                if queue.is_empty() || !random.one_in(2) {
+                    let keys =
+                        (!random.one_in(5)).then(|| *random.pick(&[0, 1, 2, 3, 4, 6, 8, 13]));
+                    let named = |bits: u8| {
+                        (0..4)
+                            .filter(move |bit| bits >> bit & 1 == 1)
+                            .map(|bit| Bytes::from(vec![bit]))
+                    };
+                    let scope =
+                        keys.map_or(Scope::Region, |bits| Scope::Keys(named(bits).collect()));
+                    let latch = latches
+                        .enqueue(*random.pick(&[2, 2, 2, 3]), scope, 10)
+                        .unwrap();
+                    queue.push(Queued {
+                        latch,
+                        keys,
+                        woken: Arc::new(Woken(true.into())),
+                        runs: false,
+                    });
+                } else {
+                    let ticket = random.pick(&queue).latch.ticket;
+                    queue.retain(|command| command.latch.ticket != ticket);
+                }
+                queue.iter_mut().for_each(Queued::poll_if_woken);
+                for (place, command) in queue.iter().enumerate() {
+                    let waits = queue[..place]
+                        .iter()
+                        .any(|earlier| earlier.conflicts_with(command));
+                    assert_eq!(command.runs, !waits, "command {place}");
+                }
+            }
+            drop(queue);
+            let table = latches.0.lock();
+            assert_eq!(
+                (table.regions.len(), table.commands, table.bytes),
+                (0, 0, 0)
+            );
+        });
+    }
+
+    #[test]
+    fn the_queue_is_bounded_in_commands_and_bytes() {
+        for (count, bytes) in [(COMMANDS_MAX, 1), (4, BYTES_MAX / 4)] {
+            let latches = Latches::default();
+            let enqueue = || latches.enqueue(2, Scope::Keys(vec!["a".into()]), bytes);
+            let mut held: Vec<Latch> = (0..count).map(|_| enqueue().unwrap()).collect();
+            assert!(enqueue().is_none());
+            held.pop();
+            assert!(enqueue().is_some());
+        }
+    }
+}

@@ -61,3 +61,46 @@ impl Coverage {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CELLS: usize = 8;
+
+    /// Cell `n` holds the keys from boundary `n` to boundary `n + 1`.
+    fn boundary(n: usize) -> Bytes {
+        match n {
+            0 | CELLS => Bytes::new(),
+            _ => vec![n as u8].into(),
+        }
+    }
+
+    #[test]
+    fn coverage_agrees_with_a_set_of_cells() {
+        let ranges: Vec<_> = (0..CELLS)
+            .flat_map(|start| (1..=CELLS).map(move |end| (start, end)))
+            .collect();
+        strata_fuzz::run("coverage", 500, |random| {
+            let (mut coverage, mut cells) = (Coverage::default(), [false; CELLS]);
+            for _ in 0..8 {
+                let (start, end) = *random.pick(&ranges);
+                coverage.add(boundary(start), boundary(end));
+                (start..end).for_each(|cell| cells[cell] = true);
+                for (start, end) in ranges.iter().copied().filter(|(start, end)| start < end) {
+                    assert_eq!(
+                        coverage.covers(&boundary(start), &boundary(end)),
+                        !cells[start..end].contains(&false),
+                        "{coverage:?}"
+                    );
+                }
+                assert_eq!(
+                    coverage.first_gap(),
+                    cells.iter().position(|cell| !cell).map(boundary)
+                );
+                let runs = cells.split(|cell| !cell).filter(|run| !run.is_empty());
+                assert_eq!(coverage.ranges().len(), runs.count());
+            }
+        });
+    }
+}

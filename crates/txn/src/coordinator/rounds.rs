@@ -192,3 +192,92 @@ impl Rounds {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use strata_proto::kvrpcpb::KeyRange;
+
+    use super::*;
+
+    const OPTIONS: GcOptions = GcOptions {
+        life_time: Duration::from_secs(3 * 3600),
+    };
+
+    fn state(txn_safe_point: u64, gc_safe_point: u64) -> GcState {
+        GcState {
+            txn_safe_point,
+            gc_safe_point,
+            ..GcState::default()
+        }
+    }
+
+    #[test]
+    fn only_reports_of_the_open_round_complete_it() {
+        let mut rounds = Rounds::new(OPTIONS, Duration::ZERO);
+        for (open, round, start, end, completes) in [
+            (20, 20, "", "m", false),
+            (20, 10, "m", "", false),
+            (30, 30, "m", "", false),
+            // It has read the state before the round at 30 began.
+            (20, 20, "", "", false),
+            (30, 30, "", "m", true),
+        ] {
+            let resolved = vec![KeyRange {
+                start_key: start.into(),
+                end_key: end.into(),
+            }];
+            let step = rounds.on_report(
+                Duration::ZERO,
+                GcReport {
+                    round,
+                    resolved,
+                    ..GcReport::default()
+                },
+                &state(open, 10),
+            );
+            assert_eq!(
+                matches!(step, Step::Complete),
+                completes,
+                "round {round} of {open}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_new_leader_hears_of_live_transactions_before_it_begins_a_round() {
+        let (started, patience) = (
+            Duration::from_secs(1000),
+            OPTIONS.report_interval() * REPORT_INTERVALS,
+        );
+        let (mut rounds, state) = (
+            Rounds::new(OPTIONS, started),
+            GcState {
+                requested: 50,
+                ..state(10, 10)
+            },
+        );
+        let report = |store_id, oldest_live_ts| GcReport {
+            store_id,
+            oldest_live_ts,
+            ..GcReport::default()
+        };
+        assert!(matches!(
+            rounds.on_report(started + patience / 2, report(1, 30), &state),
+            Step::Wait
+        ));
+        assert!(matches!(
+            rounds.on_report(started + patience, report(2, 0), &state),
+            Step::Begin
+        ));
+        assert_eq!(
+            rounds.next_point(Timestamp(60), &state),
+            Some(Timestamp(29))
+        );
+        // A store that has stopped reporting holds nothing back.
+        rounds.on_report(started + 2 * patience, report(2, 0), &state);
+        assert_eq!(
+            rounds.next_point(Timestamp(60), &state),
+            Some(Timestamp(50))
+        );
+    }
+}

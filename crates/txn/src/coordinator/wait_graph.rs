@@ -59,3 +59,80 @@ impl WaitGraph {
         path
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wait(txn: u64, wait_for_txn: u64, key_hash: u64) -> WaitForEntry {
+        WaitForEntry {
+            txn,
+            wait_for_txn,
+            key_hash,
+            ..WaitForEntry::default()
+        }
+    }
+
+    /// The waits of the model never form a cycle, so the recursion ends.
+    fn distance(waits: &[(WaitForEntry, Duration)], from: u64, to: u64) -> Option<usize> {
+        if from == to {
+            return Some(0);
+        }
+        let next = waits.iter().filter(|(wait, _)| wait.txn == from);
+        next.filter_map(|(wait, _)| Some(1 + distance(waits, wait.wait_for_txn, to)?))
+            .min()
+    }
+
+    #[test]
+    fn a_wait_gets_the_shortest_cycle_that_it_would_close() {
+        let all: Vec<_> = (0..72)
+            .map(|n| wait(n % 6, n / 6 % 6, n / 36))
+            .filter(|wait| wait.txn != wait.wait_for_txn)
+            .collect();
+        strata_fuzz::run("wait graph", 300, |random| {
+            let (mut graph, mut model, mut now) = (
+                WaitGraph::default(),
+                Vec::<(WaitForEntry, Duration)>::new(),
+                Duration::ZERO,
+            );
+            for _ in 0..60 {
+                now += Duration::from_millis(*random.pick(&[0, 0, 0, 50, 250]));
+                let entry = random.pick(&all).clone();
+                model.retain(|(other, since)| {
+                    now < *since + LOCK_WAIT_MAX
+                        && (other.txn, other.key_hash) != (entry.txn, entry.key_hash)
+                });
+                if random.one_in(5) {
+                    graph.end(&entry);
+                    continue;
+                }
+                let cycle = graph.begin(now, entry.clone());
+                assert_eq!(
+                    cycle.len(),
+                    distance(&model, entry.wait_for_txn, entry.txn).unwrap_or(0)
+                );
+                if cycle.is_empty() {
+                    model.push((entry, now));
+                    continue;
+                }
+                let reached = cycle.iter().fold(entry.wait_for_txn, |txn, step| {
+                    assert!(step.txn == txn && model.iter().any(|(wait, _)| wait == step));
+                    step.wait_for_txn
+                });
+                assert_eq!(reached, entry.txn);
+            }
+        });
+    }
+
+    #[test]
+    fn a_full_graph_still_finds_cycles_and_empties_itself() {
+        let mut graph = WaitGraph::default();
+        for txn in 1..=WAITS_MAX as u64 + 10 {
+            graph.begin(Duration::ZERO, wait(txn, 0, 0));
+        }
+        assert_eq!(graph.waits.len(), WAITS_MAX);
+        assert_eq!(graph.begin(Duration::ZERO, wait(0, 1, 0)), [wait(1, 0, 0)]);
+        assert_eq!(graph.begin(LOCK_WAIT_MAX, wait(0, 1, 0)), []);
+        assert_eq!(graph.waits.len(), 1);
+    }
+}

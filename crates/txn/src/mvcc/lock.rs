@@ -143,3 +143,55 @@ impl Lock {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn full_lock() -> Lock {
+        Lock {
+            kind: Op::Del,
+            primary: "primary".into(),
+            start_ts: Timestamp(1),
+            ttl_ms: 2,
+            short_value: Some("".into()),
+            for_update_ts: Timestamp(3),
+            txn_size: 4,
+            min_commit_ts: Timestamp(5),
+            use_async_commit: true,
+            secondaries: vec!["".into(), "secondary".into()],
+            last_change_ts: Some(Timestamp::ZERO),
+        }
+    }
+
+    #[test]
+    fn locks_survive_their_encoding() {
+        for lock in [
+            full_lock(),
+            Lock {
+                short_value: None,
+                last_change_ts: None,
+                ..full_lock()
+            },
+        ] {
+            assert_eq!(Lock::decode(lock.clone().encode().into()), Some(lock));
+        }
+    }
+
+    #[test]
+    fn fuzz_locks_that_decode_are_usable() {
+        let valid = full_lock().encode();
+        strata_fuzz::run("lock records", 20_000, |random| {
+            let damaged = if random.one_in(2) {
+                random.bytes(&valid)
+            } else {
+                random.message(&valid)
+            };
+            if let Some(lock) = Lock::decode(damaged.into()) {
+                assert!(lock.start_ts != Timestamp::ZERO && !lock.primary.is_empty());
+                assert!(lock.is_expired(Timestamp::MAX) && !lock.is_expired(Timestamp::ZERO));
+                assert_eq!(Lock::decode(lock.clone().encode().into()), Some(lock));
+            }
+        });
+    }
+}

@@ -130,3 +130,66 @@ impl Write {
         self.kind == WriteKind::Put && self.short_value.is_none()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn corpus() -> Vec<Write> {
+        let base = Write::rollback(Timestamp(0x0102_0304_0506_0708));
+        let kinds = [
+            Write {
+                kind: WriteKind::Put,
+                ..base.clone()
+            },
+            Write {
+                kind: WriteKind::Put,
+                short_value: Some("".into()),
+                ..base.clone()
+            },
+            Write {
+                kind: WriteKind::Put,
+                short_value: Some("value".into()),
+                ..base.clone()
+            },
+            Write {
+                kind: WriteKind::Delete,
+                ..base.clone()
+            },
+            Write {
+                kind: WriteKind::Lock,
+                ..base.clone()
+            },
+            Write {
+                kind: WriteKind::Lock,
+                last_change_ts: Some(Timestamp::ZERO),
+                ..base.clone()
+            },
+            base,
+        ];
+        let overlapped = kinds.clone().map(|write| Write {
+            has_overlapped_rollback: true,
+            ..write
+        });
+        [kinds, overlapped].concat()
+    }
+
+    #[test]
+    fn write_records_survive_their_encoding() {
+        for write in corpus() {
+            assert_eq!(Write::decode(&write.encode()), Some(write));
+        }
+    }
+
+    #[test]
+    fn fuzz_write_records_have_one_encoding() {
+        let corpus = corpus();
+        strata_fuzz::run("write records", 20_000, |random| {
+            let valid = random.pick(&corpus).encode();
+            let damaged = random.bytes(&valid);
+            if let Some(write) = Write::decode(&damaged) {
+                assert_eq!(write.encode(), damaged);
+            }
+        });
+    }
+}
