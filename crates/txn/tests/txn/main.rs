@@ -7,5 +7,9 @@
 //! `bad_input`   requests and records that must fail their call and change nothing.
 //! `properties`  random histories against a map of versions, and random requests.
 
+mod bad_input;
+mod golden;
 mod harness;
 mod named;
+mod properties;
+mod service;

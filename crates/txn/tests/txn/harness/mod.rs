@@ -27,7 +27,7 @@ use strata_storage::{Cf, Durability, Engine, WriteBatch, memcomparable};
 use strata_txn::{GcOptions, GcProgress, Refusal, Request, Response, TxnOptions, TxnService};
 
 pub use language::{Line, bytes, timestamp};
-pub use render::{show, show_ts};
+pub use render::show;
 pub use view::Work;
 pub use world::{Gate, State};
 use world::{Node, World, respond};
@@ -81,16 +81,24 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new() -> Self {
-        Self::with_life_time(3 * HOUR)
+        Self::with(3 * HOUR, ENTRY_BYTES_MAX)
     }
 
     pub fn with_life_time(life_time: Duration) -> Self {
+        Self::with(life_time, ENTRY_BYTES_MAX)
+    }
+
+    pub fn with_entry_bytes_max(bytes: usize) -> Self {
+        Self::with(3 * HOUR, bytes)
+    }
+
+    fn with(life_time: Duration, max_entry_bytes: usize) -> Self {
         let gc = GcOptions { life_time };
-        let world = Arc::new(World::new(gc));
+        let world = Arc::new(World::new(gc, max_entry_bytes));
         for id in [1, 2] {
             let options = TxnOptions {
                 max_key_bytes: KEY_BYTES_MAX,
-                max_entry_bytes: ENTRY_BYTES_MAX,
+                max_entry_bytes,
                 max_response_bytes: RESPONSE_BYTES_MAX,
                 gc,
             };

@@ -27,7 +27,7 @@ pub fn show(bytes: &[u8]) -> String {
 }
 
 /// The inverse of [`super::timestamp`].
-pub fn show_ts(ts: u64) -> String {
+fn show_ts(ts: u64) -> String {
     let physical = Timestamp(ts).physical_ms();
     match (physical, ts - Timestamp::compose(physical, 0).0) {
         (0, logical) => logical.to_string(),

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either, ready, select};
 use parking_lot::Mutex;
+use prost::Message;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
@@ -37,6 +38,8 @@ pub enum Gate {
     Apply,
     /// After region 1 has answered a request for a timestamp, before the store hears of it.
     Sync,
+    /// The same for the report of a lock wait.
+    Detection,
 }
 
 /// The leader of a region.
@@ -149,10 +152,11 @@ pub struct World {
     pub work: Arc<Mutex<Work>>,
     pub coordinator: Coordinator,
     pub gc_options: GcOptions,
+    entry_bytes_max: usize,
 }
 
 impl World {
-    pub fn new(gc_options: GcOptions) -> Self {
+    pub fn new(gc_options: GcOptions, entry_bytes_max: usize) -> Self {
         let region = Region {
             id: 2,
             region_epoch: Some(RegionEpoch {
@@ -177,6 +181,7 @@ impl World {
             work: Arc::default(),
             coordinator: Coordinator::new(gc_options, Duration::ZERO),
             gc_options,
+            entry_bytes_max,
         }
     }
 
@@ -240,6 +245,14 @@ impl World {
         }
         if state.addressed(store_id, header)?.term != changes.term {
             return Err(Error::StaleCommand { region_id });
+        }
+        let entry_bytes: usize = changes.changes().iter().map(Message::encoded_len).sum();
+        if entry_bytes > self.entry_bytes_max {
+            return Err(Error::RaftEntryTooLarge {
+                region_id,
+                entry_bytes: entry_bytes as u64,
+                limit_bytes: self.entry_bytes_max as u64,
+            });
         }
         state.proposals.push((region_id, changes.clone()));
         Ok(())
@@ -396,7 +409,12 @@ impl Host for Node {
         request: Body,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
-        let (world, is_sync) = (&*self.world, matches!(request, Body::Sync(_)));
+        let world = &*self.world;
+        let gate = match request {
+            Body::Sync(_) => Some(Gate::Sync),
+            Body::BeginWait(_) => Some(Gate::Detection),
+            Body::EndWait(_) | Body::GcReport(_) => None,
+        };
         let mut state = world.state.lock();
         if state.region_1_is_down {
             return Box::pin(ready(Err("it has no leader".to_owned())));
@@ -409,9 +427,9 @@ impl Host for Node {
         }
         Box::pin(async move {
             let response = world.coordinator.coordinate(world, request).await;
-            if is_sync {
+            if let Some(gate) = gate {
                 let (deliver, delivered) = oneshot::channel::<()>();
-                world.pass(Gate::Sync, Box::new(move || drop(deliver)));
+                world.pass(gate, Box::new(move || drop(deliver)));
                 if let Either::Right(_) = select(delivered, self.sleep_until(deadline)).await {
                     return Err("timed out".to_owned());
                 }

@@ -246,3 +246,29 @@ fn resolving_takes_several_transactions_or_some_keys() {
              => write c@22 Put start=12 value=3",
     );
 }
+
+/// The Rust client ignores the primary lock's minimum, and may have committed the secondaries below it.
+#[test]
+fn resolving_commits_an_async_lock_below_its_minimum() {
+    script(
+        "prewrite 10 a=1 --async --secondaries=b --min-commit=30 => ok min_commit=30
+         prewrite 11 c=1 --min-commit=30
+         resolve 10 20
+         resolve 11 20 => commit_ts_expired: c attempted=20 min_commit=30
+         dump => lock c ...
+              => write a@20 Put start=10 value=1",
+    );
+}
+
+#[test]
+fn resolving_cannot_undo_an_async_commit_of_one_key() {
+    script(
+        "prewrite 10 a=1 --async --min-commit=15 => ok min_commit=15
+         prewrite 11 b=1 --async --secondaries=c => ok min_commit=12
+         prewrite 12 d=1 --async --primary=e => ok min_commit=13
+         resolve 0 0 --txns=10:0,11:0,12:0
+         dump => write a@15 Put start=10 value=1
+              => write b@11 Rollback start=11
+              => write d@12 Rollback start=12",
+    );
+}

@@ -237,3 +237,14 @@ fn commit_missing_prewrite() {
          dump => empty",
     );
 }
+
+/// Its first attempt may have completed an async commit.
+#[test]
+fn a_repeated_prewrite_is_not_failed_by_a_key_that_it_only_checks() {
+    script(
+        "prewrite 10 a=1 absent:b --async => ok min_commit=11
+         write 20 30 b=1
+         prewrite 10 a=1 absent:b --async => ok min_commit=11
+         prewrite 10 a=1 absent:b c=1 --async => conflict: b ...",
+    );
+}

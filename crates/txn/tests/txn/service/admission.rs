@@ -1,0 +1,212 @@
+//! The cluster level, the use of API v1, a nearly full disk, and what operators can inspect.
+
+use strata_proto::kvrpcpb::{MvccGetByKeyRequest, MvccGetByStartTsRequest, Op};
+use strata_proto::stratapb::Version1Use;
+use strata_raftstore::TRANSACTION_LEVEL;
+
+use crate::harness::{CALL_TIME, Cluster, ms};
+
+fn undecided(raw_v1_bytes: u64) -> Cluster {
+    let cluster = Cluster::new();
+    cluster.state().v1_use = Version1Use::Undecided;
+    cluster.state().raw_v1_bytes = raw_v1_bytes;
+    cluster
+}
+
+#[test]
+fn below_the_level_calls_name_the_outdated_store() {
+    let cluster = Cluster::new();
+    cluster.state().level = TRANSACTION_LEVEL - 1;
+    cluster.state().outdated_store = Some(7);
+    for line in [
+        "get 10 a",
+        "scan 10",
+        "prewrite 10 a=1",
+        "lock 10 ~a --api=2",
+        "destroy_range",
+    ] {
+        cluster.script(&format!(
+            "{line} => abort: transactions are not available: store 7 runs an earlier version..."
+        ));
+    }
+    assert_eq!(cluster.state().snapshots, 0);
+}
+
+#[test]
+fn a_call_waits_for_a_level_that_is_about_to_rise() {
+    let cluster = Cluster::new();
+    cluster.state().level = TRANSACTION_LEVEL - 1;
+    let early = cluster.start("prewrite 10 a=1");
+    cluster.advance(CALL_TIME - ms(1));
+    early.expect("unavailable: transactions are available once every node ...");
+    let retry = cluster.start("prewrite 10 a=1");
+    cluster.state().level = TRANSACTION_LEVEL;
+    cluster.advance(ms(50));
+    retry.expect("ok");
+}
+
+#[test]
+fn the_first_v1_write_waits_for_the_decision_of_region_1() {
+    for (decision, expected, proposals) in [
+        (Version1Use::Transactional, "ok", 1),
+        (
+            Version1Use::Raw,
+            "abort: API v1 keys are raw in this cluster...",
+            0,
+        ),
+        (
+            Version1Use::Undecided,
+            "unavailable: region 1 has not decided ...",
+            0,
+        ),
+    ] {
+        let cluster = undecided(64 << 20);
+        let write = cluster.start("prewrite 10 a=1");
+        cluster.advance(ms(100));
+        assert!(write.is_pending() && cluster.state().proposals.is_empty());
+        assert_eq!(cluster.state().v1_requests, 1);
+        cluster.state().v1_use = decision;
+        cluster.advance(CALL_TIME - ms(101));
+        write.expect(expected);
+        assert_eq!(cluster.state().proposals.len(), proposals);
+    }
+}
+
+#[test]
+fn only_v1_writes_decide() {
+    let cluster = undecided(0);
+    cluster.script(
+        "get 10 a => none
+         scan 10 => none
+         resolve 10 0
+         destroy_range
+         prewrite 10 absent:a
+         prewrite 10 ~a=1 --api=2",
+    );
+    cluster.start_gc();
+    cluster.collect(20);
+    assert_eq!(cluster.state().v1_requests, 0);
+}
+
+#[test]
+fn above_64_mib_of_raw_data_only_an_operator_decides() {
+    let cluster = undecided((64 << 20) + 1);
+    for line in ["prewrite 10 a=1", "lock 10 a", "rollback 10 a"] {
+        cluster.script(&format!("{line} => abort: ... 64 MiB of raw API v1 data... `strata cluster set api-v1 transactional`"));
+    }
+    assert_eq!(cluster.state().v1_requests, 0);
+    cluster.state().v1_use = Version1Use::Transactional;
+    cluster.script("dump => empty\nprewrite 10 a=1");
+}
+
+#[test]
+fn a_raw_cluster_serves_only_v2_transactions() {
+    let cluster = Cluster::new();
+    cluster.state().v1_use = Version1Use::Raw;
+    cluster.script(
+        "get 10 a => abort: API v1 keys are raw in this cluster... use API v2 ...
+         prewrite 10 a=1 => abort: API v1 keys are raw ...
+         prewrite 10 ~a=1 ~b=1 --api=2
+         commit 10 20 ~a --api=2",
+    );
+    cluster.start_gc();
+    cluster.collect(30);
+    cluster.script("scan 30 --api=2 => ~a=1, ~b=1");
+}
+
+#[test]
+fn only_commands_that_create_locks_need_disk_space() {
+    let cluster = Cluster::new();
+    let take = || {
+        cluster
+            .state()
+            .proposals
+            .drain(..)
+            .map(|(_, changes)| changes.needs_space)
+            .collect::<Vec<_>>()
+    };
+    cluster.script("prewrite 10 a=1 b=1 c=1 d=1 e=1 --min-commit=11\nlock 11 f\nprewrite 12 g=1 --1pc => ok ...");
+    assert_eq!(take(), [true; 3]);
+    cluster.script(
+        "prewrite 10 a=1
+         heartbeat 10 a --ttl=500 => ttl=500
+         status 10 a --caller=15 => live: ...
+         commit 10 20 a
+         resolve 10 20 b
+         rollback 30 h
+         cleanup 31 h
+         secondaries 32 h => none
+         unlock 11 f
+         delete_range --start=g --end=h",
+    );
+    assert_eq!(take(), [false; 9]);
+    cluster.start_gc();
+    cluster.collect(40);
+    assert_eq!(take(), [false; 2]);
+}
+
+#[test]
+fn metrics_count_modes_conflicts_and_locks() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "prewrite 10 a=1 --1pc --async => ok one_pc_commit=11
+         prewrite 10 b=1 --async => ok min_commit=11
+         prewrite 10 c=1
+         prewrite 10 d=1 --async --max-commit=5
+         prewrite 9 a=2 => conflict: ...
+         prewrite 20 c=2 => locked: ...
+         get 20 c => locked: ...
+         scan 20 => a=1, locked: ...",
+    );
+    let service = cluster.service(1);
+    let it = service.metrics();
+    let counters = [
+        &it.one_pc_prewrites,
+        &it.async_prewrites,
+        &it.two_phase_prewrites,
+        &it.write_conflicts,
+        &it.locks_met,
+    ];
+    assert_eq!(counters.map(|counter| counter.get()), [1, 1, 2, 1, 3]);
+}
+
+#[test]
+fn the_debug_calls_show_all_records_of_a_key() {
+    let cluster = Cluster::new();
+    cluster.script("write 5 6 a=0\nwrite 10 20 b=v*300\nrollback 25 b\nprewrite 30 b=w*400");
+    let (service, context) = (cluster.service(1), Some(cluster.context(b"b")));
+    let call = cluster.spawn(async move {
+        let by_key = MvccGetByKeyRequest {
+            context: context.clone(),
+            key: "b".into(),
+        };
+        let info = service.mvcc_by_key(by_key, CALL_TIME).await.unwrap();
+        for (start_ts, is_found) in [(10, true), (25, true), (30, true), (20, false)] {
+            let request = MvccGetByStartTsRequest {
+                context: context.clone(),
+                start_ts,
+            };
+            let found = service.mvcc_by_start_ts(request, CALL_TIME).await.unwrap();
+            assert_eq!(
+                found,
+                is_found.then(|| ("b".into(), info.clone())),
+                "{start_ts}"
+            );
+        }
+        info
+    });
+    let info = call.take();
+    assert_eq!(info.lock.map(|lock| lock.start_ts), Some(30));
+    let writes: Vec<_> = info
+        .writes
+        .iter()
+        .map(|write| (write.r#type(), write.start_ts, write.commit_ts))
+        .collect();
+    assert_eq!(writes, [(Op::Rollback, 25, 25), (Op::Put, 10, 20)]);
+    let values: Vec<_> = info
+        .values
+        .iter()
+        .map(|value| (value.start_ts, value.value.len()))
+        .collect();
+    assert_eq!(values, [(30, 400), (10, 300)]);
+}

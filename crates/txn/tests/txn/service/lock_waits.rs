@@ -1,0 +1,242 @@
+//! Pessimistic lock requests that wait, and deadlocks among them.
+
+use crate::harness::{Cluster, Gate, ms};
+
+/// Longer than a wait goes unreported, and much shorter than it may last.
+const DETECTION_MS: u64 = 50;
+
+#[test]
+fn waiters_get_the_lock_oldest_first() {
+    let cluster = Cluster::new();
+    cluster.script("lock 50 a");
+    let [third, first, second] =
+        [30, 10, 20].map(|ts| cluster.start(&format!("lock {ts} a --wait=0")));
+    cluster.advance(ms(7));
+    let listed: Vec<_> = cluster
+        .service(1)
+        .lock_waiters()
+        .iter()
+        .map(|wait| (wait.txn, wait.wait_for_txn, wait.wait_time))
+        .collect();
+    assert_eq!(listed, [(10, 50, 7), (20, 50, 7), (30, 50, 7)]);
+    for (holder, next, left) in [(50, first, 2), (10, second, 1), (20, third, 0)] {
+        assert!(next.is_pending());
+        cluster.script(&format!("unlock {holder} a"));
+        next.expect("ok");
+        assert_eq!(cluster.service(1).lock_waiter_count(), left);
+    }
+}
+
+#[test]
+fn every_way_to_release_a_lock_wakes_its_waiter() {
+    for release in [
+        "unlock 10 a",
+        "unlock 10",
+        "rollback 10 a",
+        "cleanup 10 a",
+        "resolve 10 0",
+        "secondaries 10 a => none",
+        "status 10 a --current=max --pessimistic => rolled back ...",
+        "prewrite 10 a=1 --for-update=10\ncommit 10 20 a",
+    ] {
+        let cluster = Cluster::new();
+        cluster.script("lock 10 a");
+        let waiter = cluster.start("lock 30 a --wait=0");
+        cluster.script(release);
+        assert!(!waiter.is_pending(), "after {release}");
+        waiter.expect("ok");
+    }
+}
+
+#[test]
+fn a_woken_waiter_conflicts_only_with_a_newer_commit() {
+    let cluster = Cluster::new();
+    cluster.script("prewrite 10 a=1");
+    let [before, after] =
+        [15, 25].map(|ts| cluster.start(&format!("lock {ts} a --wait=0 --values")));
+    cluster.script("commit 10 20 a");
+    before.expect("conflict: a PessimisticRetry with start=10 commit=20");
+    after.expect("ok values=1 not_founds=[false]");
+    let late = cluster.start("lock 26 a --wait=0");
+    cluster.script("prewrite 25 a=2 --for-update=25 --1pc => ok one_pc_commit=27");
+    late.expect("conflict: a PessimisticRetry with start=25 commit=27");
+}
+
+#[test]
+fn a_release_that_is_queued_behind_the_waiter_is_not_missed() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a");
+    cluster.hold(Gate::Snapshot);
+    let [waiter, release] = ["lock 20 a --wait=0", "unlock 10 a"].map(|line| cluster.start(line));
+    cluster.release(Gate::Snapshot);
+    release.expect("ok");
+    waiter.expect("ok");
+}
+
+#[test]
+fn a_wait_ends_at_its_timeout_after_one_second_or_at_the_deadline() {
+    for (options, waited) in [
+        ("--wait=300", 300),
+        ("--wait=0", 1000),
+        ("--wait=60000", 1000),
+        ("--wait=0 --timeout=400", 400),
+    ] {
+        let cluster = Cluster::new();
+        cluster.script("lock 10 a");
+        let waiter = cluster.start(&format!("lock 20 a {options}"));
+        cluster.advance(ms(waited - 1));
+        assert!(waiter.is_pending(), "{options}");
+        cluster.advance(ms(1));
+        waiter.expect("locked: a PessimisticLock start=10 ...");
+        let service = cluster.service(1);
+        let metrics = service.metrics();
+        assert_eq!(
+            (
+                metrics.lock_wait_timeouts.get(),
+                metrics.lock_wait_micros.get(),
+                service.lock_waiter_count()
+            ),
+            (1, waited * 1000, 0)
+        );
+    }
+}
+
+#[test]
+fn losing_to_another_waiter_does_not_extend_the_wait() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a");
+    let [winner, loser] = [20, 30].map(|ts| cluster.start(&format!("lock {ts} a --wait=0")));
+    cluster.advance(ms(600));
+    cluster.script("unlock 10 a");
+    winner.expect("ok");
+    cluster.advance(ms(400));
+    loser.expect("locked: a PessimisticLock start=20 ...");
+}
+
+#[test]
+fn a_negative_timeout_does_not_wait() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a\nlock 20 a => locked: a PessimisticLock start=10 ...");
+    assert_eq!(cluster.service(1).metrics().lock_waits.get(), 0);
+}
+
+#[test]
+fn a_waiter_holds_none_of_its_keys_until_it_gets_all() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 b");
+    let waiter = cluster.start("lock 20 a b c --wait=0");
+    cluster.script("lock 30 c\nunlock 10 b\nscan_lock max => c PessimisticLock start=30 primary=c ttl=100 for_update=30");
+    assert!(waiter.is_pending());
+    cluster.script("unlock 30 c");
+    waiter.expect("ok");
+    cluster.script("scan_lock max => a ...start=20..., b ...start=20..., c ...start=20...");
+}
+
+#[test]
+fn a_waiter_that_is_dropped_passes_its_turn_on() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a");
+    let [in_queue, in_turn, last] =
+        [20, 30, 40].map(|ts| cluster.start(&format!("lock {ts} a --wait=0")));
+    cluster.cancel(in_queue);
+    assert_eq!(cluster.service(1).lock_waiter_count(), 2);
+    cluster.hold(Gate::Apply);
+    let _release = cluster.start("unlock 10 a");
+    cluster.hold(Gate::Snapshot);
+    cluster.release(Gate::Apply);
+    cluster.open(Gate::Snapshot);
+    assert!(last.is_pending());
+    cluster.cancel(in_turn);
+    last.expect("ok");
+}
+
+#[test]
+fn a_deadlock_of_two_across_stores_fails_the_request_that_closes_it() {
+    let cluster = Cluster::new();
+    cluster.script("split m\nelect m 2\nlock 10 a\nlock 20 m");
+    let first = cluster.start("lock 10 m --primary=a --wait=0");
+    cluster.advance(ms(1));
+    let second = cluster.start("lock 20 a --primary=m --wait=0");
+    cluster.advance(ms(DETECTION_MS));
+    second.expect("deadlock: a held by 10, blocking m: 10-m->20 20-a->10");
+    assert!(first.is_pending());
+    cluster.script("unlock 20 m");
+    first.expect("ok");
+    assert_eq!(cluster.service(1).metrics().deadlocks.get(), 1);
+}
+
+#[test]
+fn a_deadlock_of_three_lists_the_whole_cycle() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a\nlock 20 b\nlock 30 c");
+    let chain = ["lock 10 b --wait=0", "lock 20 c --wait=0"].map(|line| cluster.start(line));
+    cluster.advance(ms(DETECTION_MS));
+    let closing = cluster.start("lock 30 a --wait=0");
+    cluster.advance(ms(DETECTION_MS));
+    closing.expect("deadlock: a held by 10, blocking c: 10-b->20 20-c->30 30-a->10");
+    assert!(chain.iter().all(|call| call.is_pending()));
+}
+
+#[test]
+fn a_deadlock_is_found_after_the_lock_has_changed_hands() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a\nlock 30 b");
+    let [winner, loser] = [20, 30].map(|ts| cluster.start(&format!("lock {ts} a --wait=0")));
+    cluster.advance(ms(DETECTION_MS));
+    cluster.script("unlock 10 a");
+    winner.expect("ok");
+    cluster.advance(ms(DETECTION_MS));
+    let closing = cluster.start("lock 20 b --wait=0");
+    cluster.advance(ms(DETECTION_MS));
+    closing.expect("deadlock: b held by 30, blocking a: 30-a->20 20-b->30");
+    assert!(loser.is_pending());
+}
+
+#[test]
+fn a_wait_that_has_ended_is_no_part_of_a_cycle() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a\nlock 20 b");
+    let ended = cluster.start("lock 10 b --wait=100");
+    cluster.advance(ms(100));
+    ended.expect("locked: b ...");
+    let waiter = cluster.start("lock 20 a --wait=100");
+    cluster.advance(ms(100));
+    waiter.expect("locked: a ...");
+    assert_eq!(cluster.state().waits, (2, 2));
+}
+
+#[test]
+fn short_waits_and_first_locks_are_not_reported() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a b");
+    let [short, first] =
+        ["lock 20 a --wait=0", "lock 30 b --wait=0 --first"].map(|line| cluster.start(line));
+    cluster.advance(ms(5));
+    cluster.script("unlock 10 a");
+    short.expect("ok");
+    cluster.advance(ms(995));
+    first.expect("locked: b ...");
+    assert_eq!(cluster.state().waits, (0, 0));
+}
+
+#[test]
+fn without_region_1_a_deadlock_times_out() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a\nlock 20 b");
+    cluster.state().region_1_is_down = true;
+    let calls = ["lock 10 b --wait=0", "lock 20 a --wait=0"].map(|line| cluster.start(line));
+    cluster.advance(ms(1000));
+    calls.iter().for_each(|call| call.expect("locked: ..."));
+}
+
+#[test]
+fn a_slow_region_1_does_not_delay_a_woken_waiter() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a");
+    cluster.hold(Gate::Detection);
+    let waiter = cluster.start("lock 20 a --wait=0");
+    cluster.advance(ms(DETECTION_MS));
+    assert_eq!(cluster.held(Gate::Detection), 1);
+    cluster.script("unlock 10 a");
+    waiter.expect("ok");
+}

@@ -1,0 +1,10 @@
+//! What the service adds to the commands: their order, waiting, admission and garbage collection.
+
+mod admission;
+mod collection;
+mod lock_waits;
+mod ordering;
+mod ranges;
+mod rounds;
+mod timestamps;
+mod work;

@@ -1,0 +1,308 @@
+//! How the safe points move, and how a round resolves the locks below them.
+
+use std::time::Duration;
+
+use strata_proto::stratapb::ServiceSafePoint;
+use strata_storage::{Cf, memcomparable};
+use strata_txn::{SafePoints, Timestamp};
+
+use crate::harness::{Cluster, Gate, HOUR, ms, script, timestamp};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn safe_points(cluster: &Cluster) -> (u64, u64) {
+    let gc = &cluster.state().gc;
+    (gc.txn_safe_point, gc.gc_safe_point)
+}
+
+fn age_of_safe_point(cluster: &Cluster) -> Duration {
+    cluster.now() - ms(Timestamp(safe_points(cluster).1).physical_ms())
+}
+
+/// Keeps transaction 10 with the primary key `a` alive.
+fn send_heartbeats(cluster: &Cluster, time: Duration) {
+    let until = cluster.now() + time;
+    while cluster.now() < until {
+        let ttl = (cluster.now() + MINUTE).as_millis();
+        cluster.script(&format!("heartbeat 10 a --ttl={ttl} => ttl={ttl}"));
+        cluster.advance(MINUTE / 3);
+    }
+}
+
+#[test]
+fn the_safe_points_follow_the_clock_by_the_life_time() {
+    for (life_time, lag) in [(3 * HOUR, 12 * MINUTE), (ms(10_000), ms(1500))] {
+        let cluster = Cluster::with_life_time(life_time);
+        cluster.script("split m\nelect m 2");
+        cluster.start_gc();
+        cluster.advance(life_time);
+        assert_eq!(safe_points(&cluster), (0, 0));
+        for _ in 0..5 {
+            cluster.advance(lag);
+            let age = age_of_safe_point(&cluster);
+            assert!(life_time <= age && age <= life_time + lag, "{age:?}");
+        }
+    }
+}
+
+#[test]
+fn a_requested_point_reaches_both_stores() {
+    let cluster = Cluster::new();
+    cluster.start_gc();
+    for point in [20, 30] {
+        cluster.collect(point);
+        let expected = SafePoints {
+            txn: Timestamp(point),
+            gc: Timestamp(point),
+        };
+        assert_eq!(
+            [
+                cluster.service(1).safe_points(),
+                cluster.service(2).safe_points(),
+                cluster.gc_progress().safe_points
+            ],
+            [expected; 3]
+        );
+    }
+}
+
+#[test]
+fn a_service_holds_the_safe_point_until_it_expires() {
+    let cluster = Cluster::new();
+    cluster.state().gc.services.push(ServiceSafePoint {
+        id: "backup".into(),
+        safe_point: 15,
+        expires_ms: 3_600_000,
+    });
+    cluster.state().gc.requested = 40;
+    cluster.start_gc();
+    cluster.advance(HOUR - MINUTE);
+    assert_eq!(safe_points(&cluster), (15, 15));
+    assert_eq!(
+        cluster.gc_progress().held_by,
+        "the safe point of service \"backup\""
+    );
+    cluster.advance_round();
+    assert_eq!(safe_points(&cluster), (40, 40));
+    assert_eq!(cluster.gc_progress().held_by, "");
+}
+
+#[test]
+fn heartbeats_hold_even_a_requested_point_until_they_stop() {
+    let cluster = Cluster::new();
+    cluster.script("elect a 2\nprewrite 10 a=1");
+    cluster.state().gc.requested = 40;
+    cluster.start_gc();
+    send_heartbeats(&cluster, HOUR);
+    assert_eq!(safe_points(&cluster), (9, 9));
+    assert_eq!(
+        cluster.gc_progress().held_by,
+        "transaction 10, which still sends heartbeats"
+    );
+    cluster.script("prewrite 10 b=1 --primary=a\nheartbeat 10 a --ttl=max => ttl=...");
+    cluster.advance_round();
+    assert_eq!(safe_points(&cluster), (40, 40));
+    cluster.script("dump => empty");
+}
+
+#[test]
+fn heartbeats_hold_the_safe_point_for_24_hours_at_most() {
+    let cluster = Cluster::new();
+    cluster.script("prewrite 10 a=1");
+    cluster.start_gc();
+    send_heartbeats(&cluster, 24 * HOUR - MINUTE);
+    assert_eq!(safe_points(&cluster), (9, 9));
+    for _ in 0..60 {
+        cluster.run("heartbeat 10 a --ttl=max");
+        cluster.advance(MINUTE / 3);
+    }
+    cluster.script(
+        "commit 10 20 a => abort: the outcome of transaction 10 is unknown...\ndump => empty",
+    );
+}
+
+#[test]
+fn a_round_stays_open_and_deletes_nothing_until_reports_cover_all_keys() {
+    let cluster = Cluster::new();
+    cluster.script("write 10 11 a=1\nwrite 12 13 a=2\nsplit m\nsplit t\nelect m 0");
+    cluster.state().gc.requested = 20;
+    cluster.start_gc();
+    cluster.advance(HOUR);
+    cluster.state().gc.requested = 30;
+    cluster.advance(HOUR);
+    assert_eq!(safe_points(&cluster), (20, 0));
+    let (waited, key) = cluster.gc_progress().open_round.unwrap();
+    assert!(
+        waited > 2 * HOUR - 5 * MINUTE && key == memcomparable::encode(b"m"),
+        "{waited:?} {key:?}"
+    );
+    cluster.script("get 11 a => 1\nelect m 2");
+    cluster.collect(30);
+    assert_eq!(cluster.gc_progress().open_round, None);
+    cluster.script("dump => write a@13 Put start=12 value=2");
+}
+
+#[test]
+fn a_lock_that_cannot_be_resolved_is_named_and_keeps_the_round_open() {
+    let cluster = Cluster::new();
+    cluster.plant(Cf::Lock, [("b".to_owned(), None, b"\xff".to_vec())]);
+    cluster.state().gc.requested = 20;
+    cluster.start_gc();
+    cluster.advance_round();
+    assert_eq!(safe_points(&cluster), (20, 0));
+    assert_eq!(
+        cluster.gc_progress().failure,
+        "store 1, region 2: the lock of key \"b\" is corrupt"
+    );
+    cluster.script("delete_range --start=b --end=c");
+    cluster.collect(20);
+    assert_eq!(cluster.gc_progress().failure, "");
+}
+
+#[test]
+fn a_round_resolves_older_locks_as_their_primary_keys_decide() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "split m
+         elect m 2
+         prewrite 10 a=committed --ttl=max
+         prewrite 10 n=committed --primary=a --ttl=max
+         commit 10 20 a
+         prewrite 11 b=v*300 --ttl=max
+         prewrite 11 o=abandoned --primary=b --ttl=max
+         prewrite 12 p=orphan --primary=c
+         lock 13 q --primary=d --ttl=max
+         prewrite 41 r=young",
+    );
+    cluster.start_gc();
+    cluster.collect(40);
+    cluster.script(
+        "dump => lock r Put start=41 primary=r ttl=100 value=young
+              => write a@20 Put start=10 value=committed
+              => write n@20 Put start=10 value=committed",
+    );
+}
+
+#[test]
+fn a_round_commits_an_async_commit_exactly_if_all_keys_are_prewritten() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "split m
+         elect m 2
+         prewrite 10 a=whole --async --secondaries=n,o => ok min_commit=11
+         prewrite 11 b=missing --async --secondaries=p,q => ok min_commit=12
+         prewrite 12 c=fallen --async --secondaries=r => ok min_commit=13
+         get 24 z => none
+         prewrite 10 n=whole o=whole --async --primary=a => ok min_commit=25
+         prewrite 11 p=missing --async --primary=b => ok min_commit=25
+         prewrite 12 r=fallen --async --primary=c --max-commit=20",
+    );
+    cluster.start_gc();
+    cluster.collect(40);
+    cluster.script(
+        "dump => write a@25 Put start=10 value=whole
+              => write n@25 Put start=10 value=whole
+              => write o@25 Put start=10 value=whole",
+    );
+}
+
+#[test]
+fn a_round_checks_more_secondaries_than_one_request_takes() {
+    let cluster = Cluster::new();
+    let keys: Vec<String> = (0..600).map(|n| format!("k{n:03}")).collect();
+    cluster.script(&format!(
+        "prewrite 10 z=1 --async --secondaries={} => ok min_commit=11
+         prewrite 10 {}=1 --primary=z --async => ok min_commit=11
+         prewrite 10 k599=1 --primary=z --async --min-commit=17 => ok min_commit=17
+         split k300",
+        keys.join(","),
+        keys[..599].join("=1 ")
+    ));
+    cluster.start_gc();
+    cluster.collect(40);
+    let records = cluster.run("dump");
+    assert!(
+        records.len() == 601
+            && records
+                .iter()
+                .all(|record| record.ends_with("@17 Put start=10 value=1")),
+        "{records:?}"
+    );
+}
+
+#[test]
+fn a_round_waits_for_a_prewrite_that_passed_the_earlier_safe_point() {
+    let cluster = Cluster::new();
+    cluster.hold(Gate::Apply);
+    let _write = cluster.start("prewrite 10 a=1");
+    cluster.open(Gate::Apply);
+    cluster.state().gc.requested = 20;
+    cluster.start_gc();
+    cluster.advance_round();
+    assert_eq!(safe_points(&cluster), (20, 0));
+    cluster.release(Gate::Apply);
+    cluster.collect(20);
+    cluster.script("dump => empty");
+}
+
+#[test]
+fn at_the_transaction_safe_point_no_lock_is_created_and_no_rollback_recorded() {
+    script(
+        "prewrite 18 a=1 --async => ok min_commit=19
+         prewrite 19 b=1
+         lock 20 c
+         safe_points 20 0
+         prewrite 20 d=1 => abort: timestamp 20 is too old for the GC safe point 20...
+         prewrite 20 d=1 --1pc => abort: ... too old ...
+         prewrite 20 c=1 --for-update=30 => abort: ... too old ...
+         lock 20 d --for-update=30 => abort: ... too old ...
+         prewrite 18 a=1 --async => ok min_commit=19
+         commit 18 19 a
+         prewrite 18 a=1 --async => ok min_commit=19
+         rollback 19 b d
+         rollback 20 c
+         status 20 e => rolled back (LockNotExistRollback)
+         secondaries 20 f => none
+         rollback 21 g
+         get 5 a => none
+         dump => write a@19 Put start=18 value=1
+              => write g@21 Rollback start=21",
+    );
+}
+
+#[test]
+fn a_store_does_not_report_below_the_level() {
+    let cluster = Cluster::new();
+    cluster.state().level = 3;
+    cluster.state().gc.requested = timestamp("5ms");
+    cluster.start_gc();
+    cluster.advance(HOUR);
+    assert_eq!(safe_points(&cluster), (0, 0));
+}
+
+#[test]
+fn a_requested_point_waits_for_the_reports_of_live_transactions() {
+    let cluster = Cluster::new();
+    cluster.start_gc();
+    cluster.advance(HOUR);
+    // Store 1 reports first, and knows nothing of this transaction.
+    cluster.script("elect a 2\nprewrite 10 a=1");
+    cluster.state().gc.requested = 40;
+    send_heartbeats(&cluster, 5 * MINUTE);
+    assert_eq!(safe_points(&cluster), (9, 9));
+}
+
+#[test]
+fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
+    let cluster = Cluster::new();
+    cluster.script("prewrite 10 a=1");
+    cluster.state().gc.requested = 40;
+    cluster.start_gc();
+    for _ in 0..30 {
+        let ttl = cluster.now().as_millis() + 1;
+        // A new leader has a recent timestamp, so it knows how little of the TTL is left.
+        cluster.script(&format!("elect a 1\nheartbeat 10 a --ttl={ttl} => ttl=..."));
+        cluster.advance(ms(41_000));
+    }
+    assert_eq!(safe_points(&cluster), (9, 9));
+}

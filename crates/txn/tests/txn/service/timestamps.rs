@@ -1,0 +1,124 @@
+//! `max_ts`, what a new leader learns from region 1, and timestamps that are ahead of it.
+
+use crate::harness::{CALL_TIME, Cluster, Gate, ms, script};
+
+#[test]
+fn whatever_observes_a_timestamp_raises_max_ts() {
+    for observer in [
+        "get 50 z",
+        "batch_get 50 z",
+        "scan 50 --start=z",
+        "scan_lock 50",
+        "status 5 z --caller=50",
+        "status 5 z --current=50",
+        "status 50 z --current=max --caller=max",
+        "cleanup 5 z --current=50",
+        "secondaries 50 z",
+        "prewrite 50 absent:z",
+        "prewrite 5 insert:z=1 --for-update=50",
+        "lock 5 z --for-update=50 --values",
+    ] {
+        let cluster = Cluster::new();
+        cluster.run(observer);
+        assert_eq!(
+            cluster.run("prewrite 10 a=1 --async"),
+            ["ok min_commit=51"],
+            "after {observer}"
+        );
+    }
+}
+
+#[test]
+fn the_maximum_does_not_raise_max_ts() {
+    script(
+        "get max z => none
+         scan_lock max => none
+         status 5 z --current=max --caller=max --rollback-missing => rolled back ...
+         cleanup 5 z --current=max
+         prewrite 10 a=1 --async => ok min_commit=11",
+    );
+}
+
+#[test]
+fn a_new_leader_commits_after_the_reads_of_its_predecessor() {
+    for change in ["elect m 2", "split m\nelect m 2"] {
+        let cluster = Cluster::new();
+        cluster.state().last_ts = 50;
+        cluster.script(&format!(
+            "get 50 m => none\n{change}\nprewrite 10 m=1 --1pc => ok one_pc_commit=53"
+        ));
+    }
+}
+
+#[test]
+fn a_leader_synchronizes_once_for_each_term_and_region() {
+    let cluster = Cluster::new();
+    for (event, syncs) in [("", 1), ("", 1), ("elect m 1", 2), ("split m", 3), ("", 3)] {
+        cluster.script(&format!("{event}\nget 10 m => none\nget 10 a => none"));
+        assert_eq!(cluster.state().syncs, syncs, "after {event:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_waits_for_a_timestamp_that_was_requested_after_it_won() {
+    let cluster = Cluster::new();
+    cluster.script("split m\nelect m 2");
+    cluster.hold(Gate::Sync);
+    let earlier = cluster.start("get 10 a");
+    cluster.open(Gate::Sync);
+    cluster.state().last_ts = 50;
+    cluster.script("get 50 m => none\nelect m 1");
+    cluster.hold(Gate::Sync);
+    let calls = ["prewrite 10 m=1 --1pc", "lock 11 n"].map(|line| cluster.start(line));
+    cluster.release_one(Gate::Sync);
+    earlier.expect("none");
+    assert!(calls.iter().all(|call| call.is_pending()));
+    cluster.release(Gate::Sync);
+    calls[0].expect("ok one_pc_commit=53");
+    calls[1].expect("ok");
+    assert_eq!(cluster.state().syncs, 3, "the two calls share a request");
+}
+
+#[test]
+fn a_new_leader_serves_nothing_without_region_1() {
+    let cluster = Cluster::new();
+    cluster.state().region_1_is_down = true;
+    cluster.script(
+        "prewrite 10 a=1 => unavailable: ... it has no leader\nget 10 a => unavailable: ...",
+    );
+    cluster.state().region_1_is_down = false;
+    cluster.hold(Gate::Sync);
+    let calls = ["prewrite 10 a=1", "get 10 b"].map(|line| cluster.start(line));
+    cluster.advance(CALL_TIME);
+    calls
+        .iter()
+        .for_each(|call| call.expect("unavailable: ... timed out"));
+    cluster.release(Gate::Sync);
+    cluster.script("get 10 a => none");
+    cluster.state().region_1_is_down = true;
+    cluster.script("write 10 20 a=1\nget 20 a => 1");
+}
+
+#[test]
+fn region_1_is_asked_only_about_timestamps_more_than_a_second_ahead() {
+    let cluster = Cluster::new();
+    cluster.script("get 1000ms+7 a => none");
+    assert_eq!(cluster.state().syncs, 1);
+    cluster.advance(ms(5000));
+    cluster.script("get 5000ms a => none\nget 6000ms a => none");
+    assert_eq!(cluster.state().syncs, 2);
+    cluster.script("get 6001ms a => abort: timestamp ... is in the future...");
+    assert_eq!(cluster.state().syncs, 3);
+}
+
+#[test]
+fn a_timestamp_touches_max_ts_only_after_its_check() {
+    let cluster = Cluster::new();
+    cluster.script("get 5 a => none");
+    cluster.hold(Gate::Sync);
+    let read = cluster.start("get 9000ms a");
+    cluster.script("prewrite 10 a=1 --1pc => ok one_pc_commit=11");
+    cluster.release(Gate::Sync);
+    read.expect("abort: ... is in the future...");
+    cluster.script("prewrite 20 a=1 --1pc => ok one_pc_commit=21");
+}

@@ -1,0 +1,94 @@
+//! The cost of reads, counted in seeks and records: it must not grow with a key's history.
+
+use crate::harness::{Cluster, Work};
+
+fn work_of(cluster: &Cluster, line: &str) -> Work {
+    cluster.take_work();
+    cluster.script(line);
+    cluster.take_work()
+}
+
+#[test]
+fn a_get_visits_one_of_100_000_versions() {
+    let cluster = Cluster::new();
+    cluster.plant_versions("a", 100_000);
+    for line in [
+        "get max a => 100000",
+        "get 100001 a => 50000",
+        "get 2 a => 1",
+        "prewrite 200001 a=1",
+    ] {
+        let work = work_of(&cluster, line);
+        assert_eq!((work.seeks, work.records), (2, 1), "{line}");
+    }
+}
+
+#[test]
+fn a_scan_steps_over_few_versions_and_seeks_past_many() {
+    for (versions, seeks_max, records_max) in
+        [(1, 2, 20), (10, 2, 200), (1000, 2 + 2 * 20, 18 * 20)]
+    {
+        let cluster = Cluster::new();
+        (0..20).for_each(|n| cluster.plant_versions(&format!("k{n:02}"), versions));
+        for (ts, value) in [(2 * versions, versions), (2, 1)] {
+            for (direction, first) in [("", "k00"), ("--reverse", "k19")] {
+                let work = work_of(
+                    &cluster,
+                    &format!("scan {ts} {direction} => {first}={value}, ...={value}"),
+                );
+                assert!(
+                    work.seeks <= seeks_max && work.records <= records_max,
+                    "{versions} versions at {ts} {direction}: {work:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_scan_reads_neither_versions_nor_locks_beyond_its_limit() {
+    let cluster = Cluster::new();
+    (0..500).for_each(|n| cluster.plant_versions(&format!("k{n:03}"), 1));
+    cluster.script(&format!(
+        "lock 10 {}",
+        (10..490).map(|n| format!("k{n:03} ")).collect::<String>()
+    ));
+    for line in [
+        "scan 20 --limit=2 => k000=1, k001=1",
+        "scan 20 --limit=2 --reverse => k499=1, k498=1",
+    ] {
+        assert_eq!(work_of(&cluster, line).records, 3, "{line}");
+    }
+}
+
+#[test]
+fn reads_and_writes_jump_over_a_long_run_of_lock_records() {
+    let cluster = Cluster::new();
+    cluster.script("write 1 2 a=1");
+    for start_ts in (10..2010).step_by(2) {
+        cluster.script(&format!("write {start_ts} {} lock:a lock:b", start_ts + 1));
+    }
+    for line in [
+        "get max a => 1",
+        "get 1000 a => 1",
+        "get max b => none",
+        "scan max => a=1",
+        "scan max --reverse => a=1",
+        "lock 3000 a --values => ok values=1 not_founds=[false]",
+        "prewrite 3000 insert:a=2 => already_exist: a",
+    ] {
+        let work = work_of(&cluster, line);
+        assert!(work.records <= 60 && work.seeks <= 8, "{line}: {work:?}");
+    }
+}
+
+#[test]
+fn a_long_run_of_rollbacks_is_not_read_on_the_calling_thread() {
+    let cluster = Cluster::new();
+    cluster.script("write 1 2 a=1");
+    (10..1000).for_each(|start_ts| cluster.script(&format!("rollback {start_ts} a")));
+    cluster.script("get 100 a => 1");
+    assert_eq!(cluster.state().jobs, 0);
+    cluster.script("get 1000 a => 1");
+    assert_eq!(cluster.state().jobs, 1);
+}
