@@ -105,7 +105,8 @@ pub(crate) fn resolve(
         let sole_commit_ts =
             (lock.use_async_commit && lock.primary == key && lock.secondaries.is_empty())
                 .then_some(lock.min_commit_ts);
-        if lock.use_async_commit {
+        // Nor can a secondary lock overrule its primary key: GC would never complete another round.
+        if lock.use_async_commit || lock.primary != key {
             lock.min_commit_ts = Timestamp::ZERO;
         }
         match resolutions.get(&lock.start_ts) {

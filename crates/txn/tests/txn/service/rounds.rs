@@ -306,3 +306,18 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
     }
     assert_eq!(safe_points(&cluster), (9, 9));
 }
+
+/// After a read slightly ahead of region 1, an async commit that falls back gives its later locks a minimum that the
+/// commit timestamp need not reach.
+#[test]
+fn a_round_commits_a_secondary_lock_below_its_minimum() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "prewrite 10 a=1 --min-commit=11
+         prewrite 10 b=1 --primary=a --min-commit=500ms
+         commit 10 20 a",
+    );
+    cluster.start_gc();
+    cluster.collect(40);
+    cluster.script("batch_get 40 a b --commit-ts => a=1 commit=20, b=1 commit=20");
+}
