@@ -2,6 +2,10 @@
 //! many applications use, and go-ycsb itself. The programs beside this file make the calls; here
 //! the cluster goes through what it has to meanwhile.
 
+mod transactions;
+#[path = "../txn_program.rs"]
+mod txn_program;
+
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,7 +1,10 @@
-//! The official Java client against a real cluster: every raw call, and load
+//! The official Java client against a real cluster: every raw call, transactions, and load
 //! while nodes are restarted and killed, of which its user must see no error.
 //!
 //! The programs are in `src/`; `Example.java` is the one in the README.
+
+#[path = "../txn_program.rs"]
+mod txn_program;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -81,7 +84,8 @@ fn start(name: &str, folder: &std::path::Path, cluster: &Cluster, words: &[&str]
         .arg(name)
         .arg(cluster.endpoints_flag())
         .args(words);
-    ClientProgram::start(&format!("java-{}", name.to_lowercase()), java)
+    let name = [&["java", name], words].concat().join("-");
+    ClientProgram::start(&name.to_lowercase(), java)
 }
 
 /// A cluster of which a region is split every second.
@@ -251,4 +255,28 @@ async fn regions_are_split_and_scattered() {
     let cluster = Cluster::start_stable().await;
     let split = async { start("Split", &folder, &cluster, &[]).succeeded().await };
     cluster.assert_adds_regions(40, split).await;
+}
+
+#[tokio::test]
+async fn java_transactions_are_correct() {
+    let _lock = ClientProgram::lock("java");
+    let Some(folder) = build().await else {
+        return;
+    };
+    for api in ["v1", "v2"] {
+        let calls = |cluster: &Cluster| start("Transactions", &folder, cluster, &["calls", api]);
+        txn_program::check_calls(calls).await;
+    }
+}
+
+#[tokio::test]
+async fn java_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
+    let _lock = ClientProgram::lock("java");
+    let Some(folder) = build().await else {
+        return;
+    };
+    txn_program::check_banks(|cluster| {
+        ["v1", "v2"].map(|api| start("Transactions", &folder, cluster, &["bank", api]))
+    })
+    .await;
 }

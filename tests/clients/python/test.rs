@@ -1,6 +1,9 @@
 //! Two published Python clients against real nodes: `tikv-python`, which speaks the protocol itself,
 //! and `tikv-client`, which is the Rust client below. `example.py` is the one in the README.
 
+#[path = "../txn_program.rs"]
+mod txn_program;
+
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -75,4 +78,23 @@ async fn python_every_raw_call_and_the_example() {
     calls.write_line("read");
     calls.wait_for_line("all calls are right").await;
     calls.succeeded().await;
+}
+
+/// Only `tikv-client` has transactions.
+#[tokio::test]
+async fn python_transactions_and_a_bank_while_regions_split_and_a_node_restarts() {
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let start = |what: &str, cluster: &Cluster| {
+        let mut command = Command::new(&python);
+        command
+            .arg(source("transactions.py"))
+            .arg(what)
+            .args(cluster.endpoints());
+        ClientProgram::start(&format!("python-transactions-{what}"), command)
+    };
+    txn_program::check_calls(|cluster| start("calls", cluster)).await;
+    txn_program::check_banks(|cluster| [start("bank", cluster)]).await;
 }

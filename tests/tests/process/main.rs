@@ -33,6 +33,7 @@ mod snapshot_rejoin;
 mod split;
 mod syncs;
 mod tikv_client_raw;
+mod tikv_client_txn;
 mod tls;
 mod txn_cli;
 mod wall_clock;

@@ -250,25 +250,3 @@ async fn scans_find_each_key_once_where_boundaries_are_plain_keys() {
         );
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn transaction_is_refused_in_one_line() {
-    let cluster = Cluster::start_stable().await;
-    let config = tikv_client::Config::default().with_timeout(DEADLINE);
-    let transactions = tikv_client::TransactionClient::new_with_config(cluster.endpoints(), config)
-        .await
-        .unwrap();
-    let mut transaction = transactions.begin_optimistic().await.unwrap();
-    let refused = transaction.get("k".to_owned()).await.unwrap_err();
-    // Of the key: the client tries others again.
-    assert!(
-        matches!(refused, tikv_client::Error::MultipleKeyErrors(_)),
-        "{refused:?}"
-    );
-    let refused = refused.to_string();
-    assert!(
-        refused.contains("neither with API v1 nor with API v2"),
-        "{refused}"
-    );
-    transaction.rollback().await.unwrap();
-}

@@ -1,0 +1,55 @@
+//! Transactions of the newest client and of v2.0.7, which JuiceFS and SeaweedFS use. The program is in `txn/`.
+
+use super::{build, txn_program};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use strata_tests::{ClientProgram, Cluster, has_tools};
+
+const VERSIONS: [&str; 2] = ["new", "v207"];
+const API_VERSIONS: [&str; 2] = ["v1", "v2"];
+
+async fn program(version: &str) -> PathBuf {
+    let flags: &[&str] = match version {
+        "v207" => &["-modfile=../seaweedfs/go.mod", "-tags=v207"],
+        _ => &[],
+    };
+    build("go", &format!("txn-{version}"), flags, "./txn").await
+}
+
+fn start(program: &Path, what: &str, api: &str, cluster: &Cluster) -> ClientProgram {
+    let mut command = Command::new(program);
+    command.args([what, api]).args(cluster.endpoints());
+    let name = program.file_name().unwrap().display();
+    ClientProgram::start(&format!("go-{name}-{what}-{api}"), command)
+}
+
+#[tokio::test]
+async fn go_transactions_in_every_mode() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    for version in VERSIONS {
+        let program = program(version).await;
+        // Each run needs its own cluster, because it moves the safe point.
+        let program = &program;
+        let run =
+            |api| txn_program::check_calls(move |cluster| start(program, "calls", api, cluster));
+        let [first, second] = API_VERSIONS.map(run);
+        tokio::join!(first, second);
+    }
+}
+
+#[tokio::test]
+async fn go_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    for version in VERSIONS {
+        let program = program(version).await;
+        let banks =
+            |cluster: &Cluster| API_VERSIONS.map(|api| start(&program, "bank", api, cluster));
+        txn_program::check_banks(banks).await;
+    }
+}

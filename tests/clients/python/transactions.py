@@ -1,0 +1,231 @@
+"""Runs optimistic and pessimistic transactions with the Python package tikv-client:
+
+    transactions.py calls|bank PD...
+
+The bank prints "progress" after some transfers, and again for each such line of its input.
+"""
+
+import asyncio
+import contextlib
+import os
+import random
+import re
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, TypeVar
+
+from tikv_client.asynchronous import TransactionClient  # type: ignore[import-not-found]
+
+T = TypeVar("T")
+
+# The test splits regions at every thousandth key, and between the accounts.
+KEYS_PER_REGION = 1000
+REGIONS = 4
+ACCOUNTS = [b"account-%02d" % number for number in range(40)]
+OPENING_BALANCE = 100
+STEPS_PER_REPORT = 5  # Successes of each worker between two lines "progress".
+HANG_SECONDS = 120
+PAUSE_SECONDS = 0.02
+# The client's timeout and its retries cannot be configured.
+SLOW = re.compile(
+    r"Timeout expired|DeadlineExceeded|ServerIsBusy|Leader of region|resolve lock|ResolveLock"
+)
+
+
+def expect(holds: bool, what: str) -> None:
+    """An assert that python -O keeps."""
+    if not holds:
+        raise AssertionError(what)
+
+
+async def expect_error(pattern: str, call: Awaitable[object]) -> None:
+    try:
+        await call
+    except Exception as error:  # noqa: BLE001 - the client has no exception classes
+        expect(bool(re.search(pattern, str(error))), f"not {pattern}: {error}")
+    else:
+        expect(False, f"no error with {pattern}")
+
+
+async def patiently(call: Callable[[], Awaitable[T]]) -> T:
+    """Repeats an idempotent call while the cluster is slow or a lock has not expired."""
+    until = time.monotonic() + HANG_SECONDS
+    while True:
+        try:
+            return await call()
+        except Exception as error:
+            if not SLOW.search(str(error)) or time.monotonic() >= until:
+                raise
+            await asyncio.sleep(PAUSE_SECONDS)
+
+
+def key(number: int) -> bytes:
+    return b"key-%04d" % number
+
+
+def spread(offset: int) -> list[bytes]:
+    """One key in each region."""
+    return [key(region * KEYS_PER_REGION + offset) for region in range(REGIONS)]
+
+
+@contextlib.asynccontextmanager
+async def transaction(client: Any, pessimistic: bool) -> AsyncIterator[Any]:
+    """Commits at the end of the block, or rolls back after an error."""
+    txn = await client.begin(pessimistic)
+    try:
+        yield txn
+        await txn.commit()
+    except Exception:
+        with contextlib.suppress(Exception):
+            await txn.rollback()
+        raise
+
+
+async def write(client: Any, pessimistic: bool, keys: list[bytes], value: bytes | None) -> None:
+    """Commits one value under all keys. None deletes them."""
+
+    async def attempt() -> None:
+        async with transaction(client, pessimistic) as txn:
+            for name in keys:
+                await (txn.delete(name) if value is None else txn.put(name, value))
+
+    await patiently(attempt)
+
+
+async def expect_value(
+    client: Any, keys: list[bytes], value: bytes | None, timestamp: int | None = None
+) -> None:
+    at = timestamp or await client.current_timestamp()
+    found = await patiently(lambda: client.snapshot(at, False).batch_get(keys))
+    expected = {} if value is None else dict.fromkeys(keys, value)
+    expect(dict(found) == expected, f"batch get of {keys[:REGIONS]}: {found!r:.200}")
+    single = await patiently(lambda: client.snapshot(at, False).get(keys[0]))
+    expect(single == value, f"get of {keys[0]!r}: {single!r:.200}")
+
+
+async def reads_and_writes(client: Any, pessimistic: bool) -> None:
+    keys = spread(1)
+    # Values of up to 255 bytes are stored in the lock and in the commit record.
+    for size in (0, 255, 256, 100_000):
+        await write(client, pessimistic, keys, b"v" * size)
+        written = await client.current_timestamp()
+        await write(client, pessimistic, keys, None)
+        await expect_value(client, keys, b"v" * size, written)
+        await expect_value(client, keys, None)
+
+
+async def inserts(client: Any, pessimistic: bool) -> None:
+    async def insert(value: bytes) -> None:
+        async with transaction(client, pessimistic) as txn:
+            await txn.insert(key(2), value)
+
+    await insert(b"first")
+    await expect_error("AlreadyExist", insert(b"second"))
+    await expect_value(client, [key(2)], b"first")
+    await write(client, pessimistic, [key(2)], None)
+
+
+async def conflicts(client: Any) -> None:
+    keys = spread(3)
+    loser = await client.begin(False)
+    await write(client, False, keys[-1:], b"winner")
+    for name in keys:
+        await loser.put(name, b"loser")
+    await expect_error("WriteConflict", loser.commit())
+    # Nothing rolls the loser back: the next writer has to resolve its locks.
+    await write(client, False, keys, b"next")
+    await expect_value(client, keys, b"next")
+
+
+async def deadlock(client: Any) -> None:
+    keys = spread(4)[:2]
+    txns = [await client.begin(True) for _ in keys]
+    for txn, name in zip(txns, keys):
+        await txn.put(name, b"v")
+
+    async def cross(txn: Any, name: bytes) -> None:
+        try:
+            await txn.get_for_update(name)
+        finally:
+            await txn.rollback()
+
+    results = await asyncio.gather(*map(cross, txns, reversed(keys)), return_exceptions=True)
+    errors = [str(result) for result in results if result]
+    expect(bool(errors) and all("Deadlock {" in error for error in errors), f"deadlock: {errors}")
+
+
+async def large_transaction(client: Any) -> None:
+    keys = [key(number) for number in range(REGIONS * KEYS_PER_REGION)]
+    await write(client, False, keys, b"v")
+    await expect_value(client, keys, b"v")
+    snapshot = client.snapshot(await client.current_timestamp(), False)
+    found = await patiently(lambda: snapshot.scan(keys[500], keys[3500], len(keys)))
+    expect(found == [(name, b"v") for name in keys[500:3500]], "the pairs of a scan")
+    found = await patiently(lambda: snapshot.scan_keys(keys[995], keys[3500], 10))
+    expect(found == keys[995:1005], f"a scan with a limit: {found}")
+
+
+async def calls(endpoints: list[str]) -> None:
+    client = await TransactionClient.connect(endpoints)
+    for pessimistic in (False, True):
+        await reads_and_writes(client, pessimistic)
+        await inserts(client, pessimistic)
+    await conflicts(client)
+    await deadlock(client)
+    await large_transaction(client)
+    print("all transactions are correct", flush=True)
+
+
+async def transfer(client: Any, pessimistic: bool) -> None:
+    amount = random.randrange(OPENING_BALANCE)
+    async with transaction(client, pessimistic) as txn:
+        for name, change in zip(random.sample(ACCOUNTS, 2), (-amount, amount)):
+            balance = await (txn.get_for_update(name) if pessimistic else txn.get(name))
+            expect(balance is not None, f"{name!r} is missing")
+            await txn.put(name, b"%d" % (int(balance) + change))
+
+
+async def audit(client: Any) -> None:
+    snapshot = client.snapshot(await client.current_timestamp(), False)
+    found = dict(await snapshot.batch_get(ACCOUNTS))
+    total = sum(map(int, found.values()))
+    expect(len(found) == len(ACCOUNTS) and total == len(found) * OPENING_BALANCE, f"{found}")
+
+
+async def bank(endpoints: list[str]) -> None:
+    client = await TransactionClient.connect(endpoints)
+    await write(client, False, ACCOUNTS, b"%d" % OPENING_BALANCE)
+    steps = [lambda: transfer(client, False), lambda: transfer(client, True), lambda: audit(client)]
+    successes = [0] * len(steps)
+    stop = asyncio.Event()
+
+    async def work(worker: int) -> None:
+        while not stop.is_set():
+            try:
+                await steps[worker]()
+                successes[worker] += 1
+            except AssertionError:
+                raise
+            except Exception as error:  # noqa: BLE001 - conflicts and lost nodes look alike
+                print(f"worker {worker}: {error!s:.200}", flush=True)
+                await asyncio.sleep(PAUSE_SECONDS)
+
+    async with asyncio.TaskGroup() as workers:
+        for worker in range(len(steps)):
+            workers.create_task(work(worker))
+        while not stop.is_set():
+            goals = [count + STEPS_PER_REPORT for count in successes]
+            async with asyncio.timeout(HANG_SECONDS):
+                while any(count < goal for count, goal in zip(successes, goals)):
+                    await asyncio.sleep(PAUSE_SECONDS)
+            print("progress", flush=True)
+            if await asyncio.to_thread(sys.stdin.readline) != "progress\n":
+                stop.set()
+    await patiently(lambda: audit(client))
+    print("the total is unchanged", flush=True)
+
+
+asyncio.run({"calls": calls, "bank": bank}[sys.argv[1]](sys.argv[2:]))
+# The client's threads sometimes crash during interpreter shutdown.
+os._exit(0)

@@ -1,0 +1,37 @@
+//! Drives the transaction test programs of the Go, Java and Python clients, which print the same lines.
+
+use strata_tests::{ClientProgram, Cluster};
+
+#[path = "txn_cluster.rs"]
+mod txn_cluster;
+
+/// Runs the command `calls` of a program on a new cluster.
+pub async fn check_calls(start: impl FnOnce(&Cluster) -> ClientProgram) {
+    let cluster = txn_cluster::for_calls().await;
+    let mut calls = start(&cluster);
+    calls.wait_for_line("all transactions are correct").await;
+    calls.succeeded().await;
+}
+
+/// Runs the command `bank` of some programs on a new cluster, while regions split and a node restarts.
+pub async fn check_banks<const N: usize>(start: impl FnOnce(&Cluster) -> [ClientProgram; N]) {
+    let mut cluster = txn_cluster::for_bank().await;
+    let mut banks = start(&cluster);
+    for bank in &mut banks {
+        bank.wait_for_line("progress").await;
+    }
+    let progress = async || {
+        for bank in &mut banks {
+            bank.write_line("progress");
+        }
+        for bank in &mut banks {
+            bank.wait_for_line("progress").await;
+        }
+    };
+    txn_cluster::disturb(&mut cluster, progress).await;
+    for mut bank in banks {
+        bank.write_line("stop");
+        bank.wait_for_line("the total is unchanged").await;
+        bank.succeeded().await;
+    }
+}
