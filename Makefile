@@ -85,16 +85,16 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
 	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
 		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
-	$(SOAK) $(CLIENTS) --test browser --test latency
+	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs
 
 list-tests: setup ## list every test
-	@cargo test $(WORKSPACE) --tests $(EXTERNAL) --test latency -q -- --list
+	@cargo test $(WORKSPACE) --tests $(EXTERNAL) --test latency --test seaweedfs -q -- --list
 	@cargo test $(WORKSPACE) $(PLANTED) -q -- --list
 
 lint: setup ## formatting, clippy, docs and scripts, warnings denied
 	cargo fmt --all -- --check
 	scripts/lint-scripts.sh
-	cargo clippy $(WORKSPACE) --all-targets $(EXTERNAL) --test latency -- -D warnings
+	cargo clippy $(WORKSPACE) --all-targets $(EXTERNAL) --test latency --test seaweedfs -- -D warnings
 	cargo clippy $(WORKSPACE) $(PLANTED) --example planted_table -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(WORKSPACE) --no-deps -q
 

@@ -1,0 +1,177 @@
+//! An unmodified SeaweedFS filer keeps its metadata in StrataKV while nodes are killed.
+//!
+//! Only `make soak` runs this test, because the first build of SeaweedFS takes minutes. Small files are stored
+//! in their metadata entries, so a second filer with an empty directory can only find them in StrataKV.
+
+use anyhow::{Context, ensure};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use strata_tests::{
+    ClientProgram, Cluster, DEADLINE, ReservedPort, client_folder, eventually_sync, has_tools,
+    reserve_consecutive,
+};
+
+const FILES_PER_STEP: usize = 200;
+/// The flags of all ports that `weed server` listens on. The first one serves files.
+const PORT_FLAGS: [&str; 6] = [
+    "filer.port",
+    "filer.port.grpc",
+    "master.port",
+    "master.port.grpc",
+    "volume.port",
+    "volume.port.grpc",
+];
+
+/// Builds `weed` with the TiKV store, which prebuilt packages lack.
+async fn build() -> PathBuf {
+    // Read at run time: one target directory may serve several checkouts.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
+    let program = client_folder("go").join("weed");
+    let mut command = Command::new("go");
+    command
+        .current_dir(Path::new(&package).join("clients/seaweedfs"))
+        .env("GOCACHE", client_folder("go").join("cache"))
+        .args(["build", "-buildvcs=false", "-tags=tikv", "-o"])
+        .arg(&program)
+        .arg("github.com/seaweedfs/seaweedfs/weed");
+    ClientProgram::run("seaweedfs-build", command).await;
+    program
+}
+
+/// A master, a volume server and a filer in one process.
+struct Filer {
+    _process: ClientProgram,
+    ports: Vec<ReservedPort>,
+    _directory: tempfile::TempDir,
+}
+
+impl Filer {
+    async fn start(program: &Path, cluster: &Cluster, one_pc: bool) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let endpoints = cluster.endpoints_flag();
+        let settings =
+            format!("[tikv]\nenabled = true\npdaddrs = \"{endpoints}\"\nenable_1pc = {one_pc}\n");
+        std::fs::write(directory.path().join("filer.toml"), settings).unwrap();
+        let ports = reserve_consecutive(PORT_FLAGS.len() as u16).expect("free ports");
+        let mut command = Command::new(program);
+        command
+            .current_dir(&directory)
+            .env("TMPDIR", directory.path())
+            // By default it listens on a public address and reports its usage.
+            .args(["server", "-ip=127.0.0.1", "-master.telemetry=false"])
+            .args(["-dir=.", "-filer", "-filer.saveToFilerLimit=65536"]);
+        for (flag, port) in PORT_FLAGS.iter().zip(&ports) {
+            command.arg(format!("-{flag}={}", port.number()));
+        }
+        let filer = Self {
+            _process: ClientProgram::start(&format!("seaweedfs-1pc-{one_pc}"), command),
+            ports,
+            _directory: directory,
+        };
+        eventually_sync("the filer", || filer.call("GET", "/", "")).await;
+        filer
+    }
+
+    /// Returns the body of a successful response.
+    fn call(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.ports[0].number()))?;
+        stream.set_read_timeout(Some(DEADLINE))?;
+        let length = body.len();
+        let headers = format!("Accept: application/json\r\nContent-Length: {length}\r\n");
+        stream.write_all(format!("{method} {path} HTTP/1.0\r\n{headers}\r\n{body}").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        ensure!(
+            response.starts_with("HTTP/1.0 2"),
+            "{method} {path}: {response}"
+        );
+        let (_, body) = response.split_once("\r\n\r\n").context("no body")?;
+        Ok(body.to_owned())
+    }
+
+    /// Writes files and reads each one back. Only a write whose outcome is unknown may fail.
+    fn write(&self, directory: &str, numbers: std::ops::Range<usize>) {
+        for number in numbers {
+            let (path, content) = (path(directory, number), content(number));
+            if let Err(error) = self.call("PUT", &path, &content) {
+                assert!(error.to_string().contains("undetermined"), "{error}");
+                self.call("PUT", &path, &content).unwrap();
+            }
+            assert_eq!(self.call("GET", &path, "").unwrap(), content);
+        }
+    }
+
+    fn list(&self, directory: &str) -> Vec<String> {
+        let listing = self.call("GET", &format!("{directory}/?limit=100000"), "");
+        let listing: serde_json::Value = serde_json::from_str(&listing.unwrap()).unwrap();
+        let entries = listing["Entries"].as_array().into_iter().flatten();
+        let paths = entries.map(|entry| entry["FullPath"].as_str().unwrap().to_owned());
+        paths.collect()
+    }
+}
+
+impl Drop for Filer {
+    fn drop(&mut self) {
+        // SeaweedFS puts a socket for most of its ports at a fixed path, and is killed before it removes them.
+        for (flag, port) in PORT_FLAGS.iter().zip(&self.ports) {
+            let name = flag.replace(".port", "").replace('.', "-");
+            let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{name}-{}.sock", port.number()));
+        }
+    }
+}
+
+fn path(directory: &str, number: usize) -> String {
+    format!("{directory}/{number:05}")
+}
+
+fn content(number: usize) -> String {
+    format!("file {number}\n").repeat(1 + number % 100)
+}
+
+#[tokio::test]
+async fn seaweedfs_keeps_its_metadata_while_each_node_is_killed() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = build().await;
+    for one_pc in [false, true] {
+        let mut cluster = Cluster::start().await;
+        let filer = Filer::start(&program, &cluster, one_pc).await;
+        // SeaweedFS does not retry the write conflict of two uploads that create the same directory.
+        filer.write("/data/incoming", 0..1);
+        let mut files = 1;
+        for id in cluster.ids() {
+            let (middle, end) = (files + FILES_PER_STEP / 2, files + FILES_PER_STEP);
+            std::thread::scope(|threads| {
+                threads.spawn(|| filer.write("/data/incoming", middle..end));
+                filer.write("/data/incoming", files..files + 10);
+                cluster.kill(id);
+                filer.write("/data/incoming", files + 10..middle);
+            });
+            files = end;
+            cluster.start_node(id);
+            cluster.wait_ready().await;
+        }
+        filer
+            .call("POST", "/data/kept?mv.from=/data/incoming", "")
+            .unwrap();
+        filer.write("/data/deleted", 0..FILES_PER_STEP);
+        filer
+            .call("DELETE", "/data/deleted?recursive=true", "")
+            .unwrap();
+        drop(filer);
+
+        let filer = Filer::start(&program, &cluster, one_pc).await;
+        assert_eq!(filer.list("/data"), ["/data/kept"]);
+        let paths: Vec<_> = (0..files)
+            .map(|number| path("/data/kept", number))
+            .collect();
+        assert_eq!(filer.list("/data/kept"), paths);
+        for (number, path) in paths.iter().enumerate() {
+            assert_eq!(filer.call("GET", path, "").unwrap(), content(number));
+        }
+    }
+}
