@@ -2,6 +2,8 @@
 //!
 //! Request   Users and clients request splits directly. The store's own proposals, by size or by load (`load`),
 //!           wait in [`AutoSplits`], and the driver runs them one at a time.
+//! Filter    If API v1 is transactional, a proposal keeps only its encoded keys. A region that is left without any is
+//!           reported as oversized.
 //! Split     A [`Split`] tells the driver each step (`procedure`).
 
 mod load;
@@ -10,9 +12,11 @@ mod procedure;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{KeySample, MAX_SPLIT_KEYS, RequestHeader, SplitCause, SplitProposal};
+use strata_storage::memcomparable::is_encoding;
 
 pub use load::BusyRegion;
 use load::BusyRegions;
@@ -23,6 +27,8 @@ const SPLIT_TIME: Duration = Duration::from_secs(8);
 /// Seconds for which a busy region that no split helps is still reported. After a quiet second it takes ten to
 /// find it again.
 const HOT_RANGE_SECONDS: u64 = 20;
+/// For how long a region that cannot be split is reported. Its leader proposes the split again every ten seconds.
+const OVERSIZED_TIME: Duration = Duration::from_secs(30);
 
 /// The splits that a store proposes by itself.
 #[derive(Debug, Default)]
@@ -32,6 +38,8 @@ pub struct AutoSplits {
     busy: BusyRegions,
     /// With the seconds for which it is still reported.
     hot_range: Option<(BusyRegion, u64)>,
+    /// By region: until when it is reported, and one of its plain split keys.
+    oversized: BTreeMap<u64, (Duration, Bytes)>,
 }
 
 impl AutoSplits {
@@ -73,10 +81,25 @@ impl AutoSplits {
     }
 
     /// The next split to run. If it succeeds, the driver calls [`AutoSplits::on_split`].
-    pub fn next_split(&mut self, now: Duration) -> Option<(Split, SplitCause)> {
-        let (region_id, proposal) = self.waiting.pop_first()?;
+    pub fn next_split(&mut self, now: Duration, v1: Version1Use) -> Option<(Split, SplitCause)> {
+        self.oversized.retain(|_, (until, _)| now < *until);
+        let proposal = loop {
+            let (region_id, mut proposal) = self.waiting.pop_first()?;
+            let first = proposal.keys.first().cloned();
+            if v1 == Version1Use::Transactional {
+                proposal.keys.retain(|key| is_encoding(key));
+            }
+            if !proposal.keys.is_empty() {
+                self.oversized.remove(&region_id);
+                break proposal;
+            }
+            if let (SplitCause::Size, Some(key)) = (proposal.cause, first) {
+                self.oversized
+                    .insert(region_id, (now + OVERSIZED_TIME, key));
+            }
+        };
         let header = RequestHeader {
-            region_id,
+            region_id: proposal.region_id,
             epoch: proposal.epoch,
             deadline: now + SPLIT_TIME,
             ..RequestHeader::default()
@@ -96,5 +119,80 @@ impl AutoSplits {
     #[must_use]
     pub fn hot_range(&self) -> Option<&BusyRegion> {
         self.hot_range.as_ref().map(|(region, _)| region)
+    }
+
+    /// The regions that are too large and have only plain split keys, each with one of those.
+    pub fn oversized(&self, now: Duration) -> impl Iterator<Item = (u64, &Bytes)> {
+        let current = self
+            .oversized
+            .iter()
+            .filter(move |(_, (until, _))| now < *until);
+        current.map(|(region_id, (_, key))| (*region_id, key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_raftstore::RequestBody;
+    use strata_storage::memcomparable::encode;
+
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(1);
+    const PLAIN: Bytes = Bytes::from_static(b"customer/7");
+
+    fn propose(splits: &mut AutoSplits, region_id: u64, keys: &[Bytes]) {
+        splits.propose(SplitProposal {
+            region_id,
+            epoch: None,
+            keys: keys.to_vec(),
+            cause: SplitCause::Size,
+        });
+    }
+
+    /// The region and the keys of the next split.
+    fn next(splits: &mut AutoSplits, v1: Version1Use) -> Option<(u64, Vec<Bytes>)> {
+        let (mut split, _) = splits.next_split(NOW, v1)?;
+        let step = split.step(NOW, &Region::default(), v1, &mut IdBlock::default());
+        let SplitStep::Request(request) = step else {
+            panic!("{step:?}")
+        };
+        let RequestBody::Split { keys, .. } = request.body else {
+            panic!("{request:?}")
+        };
+        Some((request.header.region_id, keys))
+    }
+
+    #[test]
+    fn size_split_drops_plain_keys_only_if_v1_is_transactional() {
+        let keys = [encode(b"a").into(), PLAIN, encode(b"z").into()];
+        for (v1, expected) in [
+            (Version1Use::Undecided, keys.to_vec()),
+            (Version1Use::Raw, keys.to_vec()),
+            (
+                Version1Use::Transactional,
+                vec![keys[0].clone(), keys[2].clone()],
+            ),
+        ] {
+            let mut splits = AutoSplits::default();
+            propose(&mut splits, 2, &keys);
+            assert_eq!(next(&mut splits, v1), Some((2, expected)));
+            assert_eq!(splits.oversized(NOW).count(), 0);
+        }
+    }
+
+    #[test]
+    fn region_with_only_plain_keys_is_reported_until_it_is_split_or_no_longer_proposed() {
+        let (mut splits, v1) = (AutoSplits::default(), Version1Use::Transactional);
+        let encoded = vec![Bytes::from(encode(b"z"))];
+        propose(&mut splits, 2, &[PLAIN]);
+        propose(&mut splits, 3, &encoded);
+        assert_eq!(next(&mut splits, v1), Some((3, encoded.clone())));
+        assert_eq!(next(&mut splits, v1), None);
+        assert_eq!(Vec::from_iter(splits.oversized(NOW)), [(2, &PLAIN)]);
+        assert_eq!(splits.oversized(NOW + OVERSIZED_TIME).count(), 0);
+        propose(&mut splits, 2, &encoded);
+        assert_eq!(next(&mut splits, v1), Some((2, encoded)));
+        assert_eq!(splits.oversized(NOW).count(), 0);
     }
 }

@@ -80,7 +80,8 @@ impl Splitter {
         mut stopping: watch::Receiver<bool>,
     ) {
         while !*stopping.borrow() {
-            let next = queue.splits.lock().next_split(self.locator.store.now());
+            let v1 = self.locator.cluster.decisions().known().v1();
+            let next = queue.splits.lock().next_split(self.locator.store.now(), v1);
             let Some((split, cause)) = next else {
                 tokio::select! {
                     () = queue.split_proposed.notified() => continue,

@@ -142,13 +142,19 @@ impl Cluster {
         let now = self.local_time(id);
         let mut running = std::mem::take(&mut self.splits_of(id).running);
         running.retain_mut(|one| self.continue_split(id, one));
+        let v1 = self.version1_use(id);
         let splits = self.splits_of(id);
         if running.iter().all(|one| one.cause.is_none()) {
-            running.extend(splits.auto.next_split(now).map(|(split, cause)| Running {
-                split,
-                cause: Some(cause),
-                wait: Wait::Until(now),
-            }));
+            running.extend(
+                splits
+                    .auto
+                    .next_split(now, v1)
+                    .map(|(split, cause)| Running {
+                        split,
+                        cause: Some(cause),
+                        wait: Wait::Until(now),
+                    }),
+            );
         }
         let is_idle = running.is_empty();
         (splits.running, splits.is_polling) = (running, false);
