@@ -147,6 +147,24 @@ groups:
         annotations:
           summary: "a region has one fewer up-to-date replica"
           description: "check its progress with `strata region show ID`; if it is stuck, check the node's disk and network"
+      - alert: StrataGcHeldUp
+        expr: max by (job, kind) (strata_finding{kind="gc-held-up"}) > 0
+        for: 30m
+        labels:
+          kind: gc-held-up
+          severity: warning
+        annotations:
+          summary: "old versions are not deleted, so disk usage grows and scans get slower"
+          description: "end the transaction, release the service safe point or restore the region that `strata why` names"
+      - alert: StrataRegionOversized
+        expr: max by (job, kind) (strata_finding{kind="region-oversized"}) > 0
+        for: 10m
+        labels:
+          kind: region-oversized
+          severity: warning
+        annotations:
+          summary: "a region keeps growing, so its snapshots and moves take longer"
+          description: "store these raw keys with API v2 or in another cluster, or make their first eight bytes vary"
       - alert: StrataHotRange
         expr: max by (job, kind) (strata_finding{kind="hot-range"}) > 0
         for: 10m

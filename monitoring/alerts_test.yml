@@ -109,3 +109,25 @@ tests:
               description: "renew the certificate; the node reloads the files without a restart"
       - eval_time: 20m
         alertname: StrataCertificateExpiring
+  - name: garbage collection is held up briefly, then for an hour
+    interval: 1m
+    input_series:
+      - series: strata_finding{job="strata", instance="a:2379", kind="gc-held-up"}
+        values: 1x19 0x9 1x59 0x10
+    alert_rule_test:
+      - eval_time: 19m
+        alertname: StrataGcHeldUp
+      - eval_time: 55m
+        alertname: StrataGcHeldUp
+      - eval_time: 65m
+        alertname: StrataGcHeldUp
+        exp_alerts:
+          - exp_labels:
+              job: strata
+              kind: gc-held-up
+              severity: warning
+            exp_annotations:
+              summary: "old versions are not deleted, so disk usage grows and scans get slower"
+              description: "end the transaction, release the service safe point or restore the region that `strata why` names"
+      - eval_time: 95m
+        alertname: StrataGcHeldUp

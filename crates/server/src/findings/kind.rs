@@ -36,6 +36,10 @@ pub enum Kind {
     ClockOff,
     /// A replica is behind.
     ReplicaLags,
+    /// Garbage collection of transactions does not advance.
+    GcHeldUp,
+    /// A region is too large, and its raw keys cannot be separated.
+    RegionOversized,
     /// One region takes most of all calls, and no split helps.
     HotRange,
     /// Nodes run different programs.
@@ -44,7 +48,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them, the worst first.
-    pub const ALL: [Kind; 17] = [
+    pub const ALL: [Kind; 19] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
@@ -60,6 +64,8 @@ impl Kind {
         Kind::CertificateExpiring,
         Kind::ClockOff,
         Kind::ReplicaLags,
+        Kind::GcHeldUp,
+        Kind::RegionOversized,
         Kind::HotRange,
         Kind::BuildsDiffer,
     ];
@@ -83,6 +89,8 @@ impl Kind {
             Kind::CertificateExpiring => "certificate-expiring",
             Kind::ClockOff => "clock-off",
             Kind::ReplicaLags => "replica-lags",
+            Kind::GcHeldUp => "gc-held-up",
+            Kind::RegionOversized => "region-oversized",
             Kind::HotRange => "hot-range",
             Kind::BuildsDiffer => "builds-differ",
         }
@@ -153,6 +161,14 @@ impl Kind {
                 "a region has one fewer up-to-date replica",
                 "check its progress with `strata region show ID`; if it is stuck, check the \
                  node's disk and network",
+            ),
+            Kind::GcHeldUp => (
+                "old versions are not deleted, so disk usage grows and scans get slower",
+                "end the transaction, release the service safe point or restore the region that `strata why` names",
+            ),
+            Kind::RegionOversized => (
+                "a region keeps growing, so its snapshots and moves take longer",
+                "store these raw keys with API v2 or in another cluster, or make their first eight bytes vary",
             ),
             Kind::HotRange => (
                 "requests may be slower because one node handles most of the load",

@@ -7,14 +7,18 @@ mod certificates;
 mod kind;
 #[cfg(test)]
 mod tests;
+mod transactions;
+mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary, ReplicaGroup};
+use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary, ReplicaGroup, Version1Use};
 
 pub use kind::Kind;
+pub(crate) use transactions::{newest_gc, uses_transactions};
+pub use units::{lasting, size};
 
 use crate::overview::key_text::shown;
 
@@ -362,11 +366,12 @@ fn of_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
 fn hot_range<'a>(told: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone) -> Option<Finding> {
     let calls = |told: &NodeSummary| told.figures.map_or(0.0, |figures| figures.calls_per_second);
     let all: f64 = told.clone().map(|(_, told)| calls(told)).sum();
-    let mut busy =
-        told.filter_map(|(id, told)| Some((id, told.busy_region.as_ref()?, calls(told))));
-    let (id, busy, _) = busy.find(|(_, busy, calls)| busy.share * calls * 2.0 > all)?;
+    let mut busy = told.filter_map(|(id, told)| Some((id, told.busy_region.as_ref()?, told)));
+    let (id, busy, summary) = busy.find(|(_, busy, told)| busy.share * calls(told) * 2.0 > all)?;
     let percent = |share: f64| format!("{:.0} %", share * 100.0);
-    let why = if busy.needs_plain_keys {
+    let why = if busy.needs_plain_keys && summary.api_v1() == Version1Use::Transactional {
+        "it cannot be split: its raw keys share their first eight bytes, and API v1 is transactional".to_owned()
+    } else if busy.needs_plain_keys {
         "its keys share a long prefix, so it is split only on request: `strata region split`, which \
          permanently reserves API v1 for raw keys"
             .to_owned()
@@ -462,6 +467,10 @@ fn of_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         found.push(finding(Kind::LeadersChange, None, cause));
     }
     found.extend(hot_range(told.clone()));
+    let summaries = told.clone().map(|(_, summary)| summary);
+    found.extend(newest_gc(summaries.clone()).and_then(transactions::gc_held_up));
+    found.extend(transactions::oversized(summaries.clone()));
+    transactions::amend_disk_advice(summaries, found);
     let mut builds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for (store_id, summary) in told {
         let build = match summary.build.as_str() {
@@ -478,22 +487,5 @@ fn of_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         let each = each.collect::<Vec<_>>().join("; ");
         let cause = format!("the nodes run different builds ({each})");
         found.push(finding(Kind::BuildsDiffer, None, cause));
-    }
-}
-
-/// Bytes for people.
-#[must_use]
-pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{bytes} B"),
-        _ if value < 10.0 => format!("{value:.1} {}", UNITS[unit]),
-        _ => format!("{value:.0} {}", UNITS[unit]),
     }
 }

@@ -324,6 +324,26 @@ fn busy_range_that_no_split_helps_is_named_with_the_cause() {
 }
 
 #[test]
+fn advice_is_possible_if_v1_is_transactional() {
+    let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
+    let summary = nodes[1].summary.as_mut().unwrap();
+    summary.figures.as_mut().unwrap().calls_per_second = 900.0;
+    summary.figures.as_mut().unwrap().disk_is_short = true;
+    summary.set_api_v1(Version1Use::Transactional);
+    summary.busy_region = Some(BusyRegion {
+        share: 0.9,
+        needs_plain_keys: true,
+        ..BusyRegion::default()
+    });
+    let said = said(&nodes).concat();
+    assert!(said.contains("transactions cannot delete keys"), "{said}");
+    assert!(
+        said.contains("it cannot be split") && !said.contains("strata region split"),
+        "{said}"
+    );
+}
+
+#[test]
 fn only_a_defective_certificate_in_use_changes_the_advice_for_silent_nodes() {
     for (defect, advice) in [
         ("", "start the node"),

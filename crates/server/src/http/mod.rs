@@ -17,9 +17,10 @@ use axum::routing::get;
 use serde_json::{Value, json};
 use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{GetMembersRequest, ScanRegionsRequest};
-use strata_raftstore::StoreHandle;
+use strata_raftstore::{KNOWN_LEVEL, StoreHandle};
 use strata_scheduler::SYSTEM_REGION_ID;
 use strata_storage::RaftEngineKind;
+use strata_txn::TxnService;
 use tonic::Request;
 
 use crate::cluster::Cluster;
@@ -28,7 +29,7 @@ use crate::cluster::wall_clocks::WallClocks;
 use crate::config::Config;
 use crate::disk::DiskSpace;
 use crate::findings::ReplicaReport;
-use crate::metrics::ServerMetrics;
+use crate::metrics::{ServerMetrics, render_txn};
 use crate::overview::{Overview, report};
 use crate::pd::PdService;
 use crate::services::strata::ToolService;
@@ -45,6 +46,7 @@ pub(crate) struct HttpState {
     pub(crate) admission: Arc<Admission>,
     pub(crate) health: Arc<Health>,
     pub(crate) metrics: Arc<ServerMetrics>,
+    pub(crate) txn: Arc<TxnService>,
     pub(crate) disk: DiskSpace,
     pub(crate) wall_clocks: Arc<WallClocks>,
     pub(crate) overview: Arc<Overview>,
@@ -196,6 +198,8 @@ async fn status(State(state): Shared) -> Response {
         "members": state.cluster.addresses(),
         "removed": state.cluster.decisions().known().left_out,
         "version": env!("CARGO_PKG_VERSION"),
+        "level": state.cluster.decisions().in_use().get(),
+        "supported_level": KNOWN_LEVEL,
         "admitted": state.admission.is_admitted(),
         "regions": users.len(),
         "leaders": led,
@@ -215,7 +219,7 @@ async fn status(State(state): Shared) -> Response {
 }
 
 async fn metrics(State(state): Shared) -> Response {
-    let text = state.metrics.render(&state.store.metrics());
+    let text = state.metrics.render(&state.store.metrics()) + &render_txn(&state.txn);
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], text).into_response()
 }

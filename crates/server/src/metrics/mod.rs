@@ -1,11 +1,12 @@
 //! What a node counts and measures, and the text that `GET /metrics` answers.
 //!
 //! Calls of clients are in [`calls`], what the store counts is put into Prometheus' form by [`store`],
-//! and the figures of the whole node come from its [`overview`](crate::overview). Names of released
-//! versions stay.
+//! transactions are in [`txn`], and the figures of the whole node come from its
+//! [`overview`](crate::overview). Names of released versions stay.
 
 mod calls;
 mod store;
+mod txn;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use strata_raftstore::{Counter, Samples, StoreMetrics};
 
 use calls::CallMetrics;
 pub(crate) use calls::{CallTotals, Outcome};
+pub(crate) use txn::render_txn;
 
 /// Gauges of the whole node, each with its meaning.
 const NODE_GAUGES: [(&str, &str); 11] = [
@@ -351,11 +353,15 @@ impl ServerMetrics {
         ));
         let aliases: Vec<_> = families.iter().filter_map(total_alias).collect();
         families.extend(aliases);
-        let mut bytes = Vec::new();
-        // Writing to memory fails only if a metric has no name, which `new` excludes.
-        let _ = TextEncoder::new().encode(&families, &mut bytes);
-        String::from_utf8(bytes).unwrap_or_default()
+        encode(&families)
     }
+}
+
+fn encode(families: &[MetricFamily]) -> String {
+    let mut bytes = Vec::new();
+    // Writing to memory fails only if a family has no name or no metric.
+    let _ = TextEncoder::new().encode(families, &mut bytes);
+    String::from_utf8(bytes).unwrap_or_default()
 }
 
 /// A copy, under the conventional name, of a counter that was released without the `_total` suffix.

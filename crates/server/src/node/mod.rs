@@ -29,7 +29,7 @@ use strata_scheduler::SchedulerMachine;
 use strata_socket::Security;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
 use strata_storage::{Engines, RaftEngineKind};
-use strata_txn::TxnService;
+use strata_txn::{GcOptions, TxnService};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -306,6 +306,11 @@ impl Node {
             wall_clocks: node.wall_clocks.clone(),
             reserve_bytes: node.config.store.reserve_space.0,
             program: options.program.clone(),
+            txn: node.txn.clone(),
+            gc: GcOptions {
+                life_time: node.config.gc.life_time,
+            },
+            reports: node.reports.clone(),
         };
         let overview = node
             .overview

@@ -109,6 +109,7 @@ impl Node {
             admission: self.admission.clone(),
             health: self.health.clone(),
             metrics: self.metrics.clone(),
+            txn: self.txn.clone(),
             disk: self.disk.clone(),
             wall_clocks: self.wall_clocks.clone(),
             raft_engine: self.raft_engine,

@@ -20,6 +20,14 @@ pub(crate) fn shown(key: &[u8]) -> String {
     }
 }
 
+/// A region boundary for people: the key that it encodes, if it does.
+pub(crate) fn boundary_shown(boundary: &[u8]) -> String {
+    match strata_storage::memcomparable::decode(boundary) {
+        Ok((key, length)) if length == boundary.len() => shown(&key),
+        _ => shown(boundary),
+    }
+}
+
 fn visible(character: char) -> impl Iterator<Item = char> {
     let is_plain = matches!(character, '"' | '\'' | '\\');
     let (plain, escaped) = match is_plain {

@@ -14,6 +14,7 @@ mod measure;
 mod share;
 mod state;
 mod summary;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::NodeSummary;
 use strata_raftstore::StoreHandle;
+use strata_txn::{GcOptions, TxnService};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -34,7 +36,7 @@ use crate::disk::DiskSpace;
 use crate::findings::{Kind, ReplicaReport, groups};
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
-use crate::pd::Locator;
+use crate::pd::{Locator, ReportQueue};
 use crate::security::CertificateMonitor;
 use crate::transport::SnapshotStreams;
 
@@ -85,6 +87,9 @@ pub(crate) struct Sources {
     pub(crate) certificates: Option<Arc<CertificateMonitor>>,
     pub(crate) load: Load,
     pub(crate) locator: Arc<Locator>,
+    pub(crate) reports: Arc<ReportQueue>,
+    pub(crate) txn: Arc<TxnService>,
+    pub(crate) gc: GcOptions,
     pub(crate) wall_clocks: Arc<WallClocks>,
     pub(crate) reserve_bytes: u64,
     /// What the running program calls itself.

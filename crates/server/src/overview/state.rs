@@ -245,6 +245,8 @@ impl State {
 fn patience(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
+        // Neither passes by itself within seconds.
+        Kind::GcHeldUp | Kind::RegionOversized => 0,
         // Certificate and key briefly do not match while they are being replaced.
         Kind::CertificateUnusable => 3,
         // A machine that was paused hears the others only with their next summaries.

@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use strata_proto::metapb::PeerRole;
-use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary, SchedulingSummary};
+use strata_proto::stratapb::{
+    LaggingReplica, NodeFigures, NodeSummary, SchedulingSummary, TxnFigures,
+};
 use strata_raftstore::RegionSummary;
 
 use super::Sources;
 use super::measure::Measured;
+use super::transactions::{self, TxnTotals};
 use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{ReplicaReport, groups, is_behind};
 use crate::metrics::CallTotals;
@@ -30,6 +33,7 @@ const OPERATORS_MAX: usize = 16;
 struct Counted {
     at: Instant,
     calls: CallTotals,
+    txn: TxnTotals,
     cpu_seconds: f64,
     stalled_seconds: f64,
 }
@@ -96,7 +100,18 @@ impl SummaryMaker {
             key_load: Some(key_load),
             certificate: certificates.map(|monitor| monitor.report()),
             scheduling: self.scheduling(),
+            transactions: self.transactions(),
+            gc: transactions::gc(&self.sources),
+            oversized: transactions::oversized(&self.sources),
+            api_v1: self.sources.cluster.decisions().known().v1,
         }
+    }
+
+    /// Over the same time as the latest [`Self::figures`].
+    fn transactions(&self) -> Option<TxnFigures> {
+        let (first, last) = (self.counted.front()?, self.counted.back()?);
+        let seconds = last.at.duration_since(first.at).as_secs_f64().max(0.001);
+        transactions::figures(&self.sources.txn, first.txn, last.txn, seconds)
     }
 
     fn scheduling(&self) -> Option<SchedulingSummary> {
@@ -146,6 +161,7 @@ impl SummaryMaker {
         let now = Counted {
             at: Instant::now(),
             calls: metrics.call_totals(),
+            txn: TxnTotals::of(self.sources.txn.metrics()),
             cpu_seconds: measured.cpu_seconds,
             stalled_seconds: measured.stalled_seconds,
         };

@@ -1,4 +1,5 @@
-//! StrataKV's own gRPC services. TiKV's are in `raw` and `pd`.
+//! StrataKV's own gRPC services. TiKV's are in `tikv` and `pd`.
 
+mod api_v1;
 pub(crate) mod clerk;
 pub(crate) mod strata;

@@ -155,10 +155,12 @@ impl ToolService {
                 deadline,
                 forwarded,
                 |leadership| async move {
+                    let decisions = leadership.decisions();
                     Ok(StatusResponse {
                         cluster_id,
                         stores: leadership.store_statuses(),
-                        level: leadership.decisions().in_use,
+                        level: decisions.in_use,
+                        api_v1: Some(decisions.v1),
                         scheduler_store_id: own_id,
                     })
                 },
@@ -447,6 +449,20 @@ impl Strata for ToolService {
             |mut client, request| async move { client.move_peer(request).await },
         )
         .await
+    }
+
+    async fn set_api_v1(
+        &self,
+        request: Request<SetApiV1Request>,
+    ) -> Result<Response<SetApiV1Response>, Status> {
+        let deadline = Instant::now() + request_time(request.metadata(), &self.config);
+        super::api_v1::set(
+            self.locator.cluster.decisions(),
+            request.get_ref().api_v1(),
+            deadline,
+        )
+        .await?;
+        Ok(Response::new(SetApiV1Response {}))
     }
 
     async fn status(

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use strata_proto::stratapb::NodeFigures;
 
 use super::keys::busy_keys;
-use super::{answer, frame, lasting, note, scheduling, when};
+use super::{answer, frame, lasting, note, scheduling, transactions, when};
 use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{Finding, size};
 use crate::http::Shared;
@@ -70,6 +70,7 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
             (nodes(state, now))
         }
         @if let Some(moves) = moves { (scheduling::section(moves)) }
+        (transactions::section(state, now))
         section aria-labelledby="past" {
             h2 #past { "The last hour" }
             (plots(&together(&hour), HOUR_STEP))
@@ -357,6 +358,34 @@ mod tests {
             "running: 20. Regions left to change: 31.",
             "/regions/77",
             "9 &lt;needs&gt; a",
+        ] {
+            assert!(page.contains(text), "{text}: {page}");
+        }
+    }
+
+    #[test]
+    fn page_shows_transactions_only_when_they_are_in_use() {
+        use strata_proto::stratapb::{GcSummary, TxnFigures};
+        let page = |transactions| {
+            drawn(&state(3, "host", |id, summary| {
+                summary.transactions = Option::filter(transactions, |_| id == 2);
+                summary.gc = Some(GcSummary {
+                    held_by: "service <b>".into(),
+                    overdue_ms: Some(0),
+                    ..GcSummary::default()
+                });
+            }))
+        };
+        assert!(!page(None).contains("Transactions"));
+        let page = page(Some(TxnFigures {
+            conflicts_per_second: 12.0,
+            lock_waiters: 5,
+            ..TxnFigures::default()
+        }));
+        for text in [
+            "\"Conflicts/s\">12<",
+            "\"Waiting\">5<",
+            "held back by service &lt;b&gt;",
         ] {
             assert!(page.contains(text), "{text}: {page}");
         }

@@ -8,6 +8,7 @@ mod cluster;
 mod keys;
 mod region;
 mod scheduling;
+mod transactions;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,6 +17,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
 use super::plot::short;
+use crate::findings::lasting;
 
 pub(crate) use cluster::draw;
 pub(super) use cluster::{cluster, node};
@@ -101,14 +103,4 @@ fn when(at_ms: u64) -> Markup {
     let whole = httpdate::fmt_http_date(at);
     let short = [whole.get(5..11), whole.get(17..25), Some("UTC")].map(Option::unwrap_or_default);
     html! { time title=(whole) { (short.join(" ")) } }
-}
-
-/// A length of time for people.
-fn lasting(millis: u64) -> String {
-    match millis / 1000 {
-        seconds if seconds < 120 => format!("{seconds} s"),
-        seconds if seconds <= 3600 => format!("{} min", seconds / 60),
-        seconds if seconds < 172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
 }

@@ -136,8 +136,8 @@ async fn batch_answers_each_command_in_its_own_type() {
         (4, Asked::RawPut(foreign_family)),
         // Nothing to write: no region has to be asked.
         (5, Asked::RawBatchPut(RawBatchPutRequest::default())),
-        (6, Asked::Get(GetRequest::default())),
-        (8, Asked::Prewrite(PrewriteRequest::default())),
+        (6, Asked::Gc(Default::default())),
+        (8, Asked::Flush(Default::default())),
         (9, Asked::Empty(BatchCommandsEmptyRequest { test_id: 5 })),
         (10, Asked::GetHealthFeedback(Default::default())),
     ];
@@ -154,9 +154,9 @@ async fn batch_answers_each_command_in_its_own_type() {
     assert_eq!(answers[&5], nothing);
     // What is not served says so where the type has its errors.
     let unserved = answers.remove(&6).unwrap();
-    assert!(matches!(unserved, Some(Told::Get(answer)) if answer.error.is_some()));
+    assert!(matches!(unserved, Some(Told::Gc(answer)) if answer.error.is_some()));
     let unserved = answers.remove(&8).unwrap();
-    assert!(matches!(unserved, Some(Told::Prewrite(answer)) if answer.errors.len() == 1));
+    assert!(matches!(unserved, Some(Told::Flush(answer)) if answer.errors.len() == 1));
     let empty = BatchCommandsEmptyResponse { test_id: 5 };
     assert_eq!(answers[&9], Some(Told::Empty(empty)));
     assert!(matches!(answers[&10], Some(Told::GetHealthFeedback(_))));
@@ -168,6 +168,82 @@ async fn batch_answers_each_command_in_its_own_type() {
     assert_eq!(last.unwrap().unwrap().request_ids, [1]);
     let end = timeout(PATIENCE, batch.answers.message()).await.unwrap();
     assert_eq!(end.unwrap(), None);
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batch_runs_a_transaction_and_metrics_count_it() {
+    let served = Served::start().await;
+    let channel = served.channel().await;
+    let context = context(&mut PdClient::new(channel.clone()), b"k").await;
+    let mut batch = Batch::open(channel).await;
+    let mut ask = async |command: Asked| {
+        batch.send([(1, command)]).await;
+        batch.answers(1).await.remove(&1).flatten().unwrap()
+    };
+    let (loser, start) = (timestamp(&served).await, timestamp(&served).await);
+    // The first write waits for the decision about API v1, and is retried if that is slow.
+    let prewritten =
+        until(
+            async || match ask(Asked::Prewrite(transactions::prewrite(&context, start))).await {
+                Told::Prewrite(response) if response.region_error.is_none() => Ok(response),
+                other => Err(other),
+            },
+        );
+    assert_eq!(prewritten.await.errors, []);
+    let read = ask(Asked::Get(transactions::get(
+        &context,
+        timestamp(&served).await,
+    )))
+    .await;
+    let Told::Get(GetResponse {
+        error: Some(error), ..
+    }) = read
+    else {
+        panic!("{read:?}")
+    };
+    assert_eq!(error.locked.unwrap().lock_version, start);
+    let commit_version = timestamp(&served).await;
+    let commit = CommitRequest {
+        context: Some(context.clone()),
+        start_version: start,
+        keys: vec!["k".into()],
+        commit_version,
+    };
+    let committed = ask(Asked::Commit(commit)).await;
+    assert!(
+        matches!(
+            &committed,
+            Told::Commit(CommitResponse {
+                region_error: None,
+                error: None,
+                ..
+            })
+        ),
+        "{committed:?}"
+    );
+    let read = ask(Asked::Get(transactions::get(&context, commit_version))).await;
+    assert!(
+        matches!(&read, Told::Get(response) if response.value == "v"),
+        "{read:?}"
+    );
+    let late = ask(Asked::Prewrite(transactions::prewrite(&context, loser))).await;
+    assert!(
+        matches!(&late, Told::Prewrite(response) if response.errors[0].conflict.is_some()),
+        "{late:?}"
+    );
+    let metrics = served.get_page("/metrics").await;
+    for line in [
+        "strata_txn_prewrites_total{mode=\"two_phase\"} 1",
+        "strata_txn_write_conflicts_total 1",
+        "strata_txn_locked_total 1",
+    ] {
+        assert!(
+            metrics.lines().any(|found| found == line),
+            "{line}: {metrics}"
+        );
+    }
+    page_holds(&served, "/", "Conflicts/s").await;
     served.stop().await;
 }
 

@@ -11,7 +11,7 @@ use prost::Message;
 use strata_fuzz::Mutator;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{
-    RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, TransferLeaderRequest,
+    RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, TransferLeaderRequest, Version1Use,
     snapshot_frame::Frame,
 };
 use strata_proto::tikvpb::BatchCommandsRequest;
@@ -25,7 +25,7 @@ use super::*;
 use crate::transport::PREFACE;
 
 /// Calls of a run; `FUZZ_CASES` gives another number.
-const CALLS: u64 = 800;
+const CALLS: u64 = 1600;
 /// Time that each call gives itself.
 const CALL_TIME: Duration = Duration::from_millis(100);
 /// Time after which an answer is missing.
@@ -70,11 +70,11 @@ impl Decoder for Raw {
 }
 
 /// The calls of one service with real messages; calls that stream come first.
-struct Service {
-    name: &'static str,
-    streams: &'static [&'static str],
-    calls: &'static [&'static str],
-    corpus: Vec<Vec<u8>>,
+pub(super) struct Service {
+    pub(super) name: &'static str,
+    pub(super) streams: &'static [&'static str],
+    pub(super) calls: &'static [&'static str],
+    pub(super) corpus: Vec<Vec<u8>>,
 }
 
 fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
@@ -133,7 +133,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         Cmd::RawGet(get.clone()),
         Cmd::RawPut(put.clone()),
         Cmd::RawScan(scan.clone()),
-        Cmd::Get(GetRequest::default()),
+        Cmd::Gc(GcRequest::default()),
     ];
     let batch = BatchCommandsRequest {
         request_ids: (1..=commands.len() as u64).collect(),
@@ -182,7 +182,6 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
                 "RawBatchScan",
                 "RawCompareAndSwap",
                 "RawChecksum",
-                "KvGet",
             ],
             corpus: vec![
                 get.encode_to_vec(),
@@ -293,9 +292,18 @@ async fn fuzz_every_call_and_page_of_a_node() {
     let channel = served.channel().await;
     let context = context(&mut PdClient::new(channel.clone()), b"k").await;
     let services = services(&context, served.cluster_id);
+    // Otherwise a damaged request could make API v1 raw, and transactions would be refused unread.
+    let refusal = transactions::set_api_v1(&served, Version1Use::Transactional).await;
+    assert_eq!(refusal, None);
+    let of_transactions = fuzz_txn::services(&context, served.cluster_id, timestamp(&served).await);
     for seed in strata_fuzz::seeds("calls of a node", CALLS) {
         let mutator = &mut Mutator::new(seed);
-        let service = mutator.pick(&services);
+        let group = if mutator.one_in(2) {
+            &services
+        } else {
+            &of_transactions
+        };
+        let service = mutator.pick(group);
         let streams = !service.streams.is_empty() && mutator.one_in(3);
         let names = if streams {
             service.streams

@@ -32,13 +32,16 @@ use super::*;
 mod batch;
 mod forward;
 mod fuzz;
+mod fuzz_txn;
 mod health;
 mod lookup;
 mod metrics;
 mod published_clients;
 mod reset;
+mod safe_points;
 mod snapshot_fuzz;
 mod stream;
+mod transactions;
 
 /// Panics of all threads since this was first called: one within a connection's task ends nothing
 /// but the connection.
@@ -249,6 +252,33 @@ async fn context(pd: &mut PdClient<Channel>, key: &'static [u8]) -> Context {
         assert!(Instant::now() < deadline, "no leader within 60 s");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// Repeats an attempt until it succeeds. The limit only detects a hang.
+async fn until<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match attempt().await {
+            Ok(result) => return result,
+            Err(last) => assert!(Instant::now() < deadline, "{last:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// A new timestamp, once the node serves transactions.
+async fn timestamp(served: &Served) -> u64 {
+    page_holds(served, "/status", &format!("\"level\":{KNOWN_LEVEL}")).await;
+    let mut pd = PdClient::new(served.channel().await);
+    let granted = until(async || {
+        let request = tokio_stream::iter([TsoRequest {
+            count: 1,
+            ..Default::default()
+        }]);
+        pd.tso(request).await?.into_inner().message().await
+    });
+    let granted = granted.await.unwrap().timestamp.unwrap();
+    strata_txn::Timestamp::compose(granted.physical as u64, granted.logical as u64).0
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,181 @@
+//! Findings that come with transactions: garbage collection that is held up, and raw regions that cannot be split.
+
+use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
+
+use super::{Finding, Kind, finding, lasting, named, size};
+use crate::overview::key_text::{boundary_shown, shown};
+
+/// Round intervals by which garbage collection may be late.
+const LATE_ROUNDS: u64 = 3;
+/// It may always be this late: with a short life time, an election takes several round intervals.
+const LATE_MS_MIN: u64 = 10_000;
+
+/// The report of the latest leader of region 1. That of a former leader may still be around.
+pub(crate) fn newest_gc<'a>(
+    summaries: impl Iterator<Item = &'a NodeSummary>,
+) -> Option<&'a GcSummary> {
+    summaries
+        .filter_map(|summary| summary.gc.as_ref())
+        .max_by_key(|gc| gc.term)
+}
+
+pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
+    let limit_ms = gc
+        .round_interval_ms
+        .saturating_mul(LATE_ROUNDS)
+        .max(LATE_MS_MIN);
+    if let Some(round) = gc
+        .open_round
+        .as_ref()
+        .filter(|round| round.age_ms > limit_ms)
+    {
+        let keys = match round.key.is_empty() {
+            true => "the first key".to_owned(),
+            false => format!("the key {}", boundary_shown(&round.key)),
+        };
+        let failure = match round.failure.as_str() {
+            "" => "its leader has not reported".to_owned(),
+            failure => format!("the last failure is on {failure}"),
+        };
+        let cause = format!(
+            "garbage collection has waited {} for the old locks of region {} to be resolved, starting at {keys}; {failure}",
+            lasting(round.age_ms),
+            round.region_id
+        );
+        return Some(Finding {
+            regions: vec![round.region_id],
+            ..finding(Kind::GcHeldUp, None, cause)
+        });
+    }
+    let behind = match gc.overdue_ms {
+        _ if gc.held_by.is_empty() => return None,
+        Some(overdue_ms) if overdue_ms <= limit_ms => return None,
+        Some(overdue_ms) => format!("is {} behind", lasting(overdue_ms)),
+        None => "has not started".to_owned(),
+    };
+    let cause = format!("garbage collection {behind} because of {}", gc.held_by);
+    Some(finding(Kind::GcHeldUp, None, cause))
+}
+
+pub(super) fn oversized<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<Finding> {
+    let regions: Vec<_> = summaries.flat_map(|summary| &summary.oversized).collect();
+    let largest = regions.iter().max_by_key(|region| region.bytes)?;
+    let cause = format!(
+        "region {} holds {} and cannot be split: its raw keys share their first eight bytes ({}), and API v1 is transactional",
+        largest.region_id,
+        size(largest.bytes),
+        shown(&largest.prefix)
+    );
+    Some(Finding {
+        regions: named(regions.iter().map(|region| region.region_id).collect()),
+        ..finding(Kind::RegionOversized, None, cause)
+    })
+}
+
+/// Transactions delete a key by writing a version, which a full disk refuses.
+pub(super) fn amend_disk_advice<'a>(
+    mut summaries: impl Iterator<Item = &'a NodeSummary>,
+    found: &mut [Finding],
+) {
+    if !summaries.any(uses_transactions) {
+        return;
+    }
+    for finding in found
+        .iter_mut()
+        .filter(|finding| finding.kind == Kind::DiskFull)
+    {
+        finding.help += "; transactions cannot delete keys meanwhile, but a shorter gc.life-time frees old versions";
+    }
+}
+
+/// Whether the node knows of any use of transactions.
+pub(crate) fn uses_transactions(summary: &NodeSummary) -> bool {
+    summary.transactions.is_some() || summary.api_v1() == Version1Use::Transactional
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_proto::stratapb::{OpenGcRound, OversizedRegion};
+    use strata_storage::memcomparable::encode;
+
+    use super::*;
+
+    const MINUTE_MS: u64 = 60_000;
+
+    fn cause(change: impl FnOnce(&mut GcSummary)) -> Option<String> {
+        let mut gc = GcSummary {
+            round_interval_ms: 10 * MINUTE_MS,
+            overdue_ms: Some(0),
+            ..GcSummary::default()
+        };
+        change(&mut gc);
+        gc_held_up(&gc).map(|finding| finding.cause)
+    }
+
+    #[test]
+    fn round_that_stays_open_names_its_region_key_and_failure() {
+        let open = |minutes, failure: &str| {
+            cause(|gc| {
+                gc.open_round = Some(OpenGcRound {
+                    age_ms: minutes * MINUTE_MS,
+                    key: encode(b"order/7").into(),
+                    region_id: 12,
+                    failure: failure.to_owned(),
+                });
+            })
+        };
+        assert_eq!(open(30, "store 2, region 12: corrupt lock"), None);
+        assert_eq!(
+            open(31, "store 2, region 12: corrupt lock").unwrap(),
+            "garbage collection has waited 31 min for the old locks of region 12 to be resolved, starting at \
+             the key order/7; the last failure is on store 2, region 12: corrupt lock"
+        );
+        assert!(
+            open(31, "")
+                .unwrap()
+                .ends_with("its leader has not reported")
+        );
+    }
+
+    #[test]
+    fn holder_is_named_only_when_the_safe_point_is_overdue() {
+        let held = |overdue_ms, by: &str| {
+            cause(|gc| (gc.overdue_ms, gc.held_by) = (overdue_ms, by.to_owned()))
+        };
+        assert_eq!(held(Some(30 * MINUTE_MS), "transaction 7"), None);
+        assert_eq!(
+            held(Some(45 * MINUTE_MS), ""),
+            None,
+            "a cluster that was stopped catches up by itself"
+        );
+        assert_eq!(
+            held(Some(45 * MINUTE_MS), "transaction 7").unwrap(),
+            "garbage collection is 45 min behind because of transaction 7"
+        );
+        assert!(held(None, "a service").unwrap().contains("has not started"));
+    }
+
+    #[test]
+    fn former_leader_and_smaller_regions_do_not_set_the_cause() {
+        let summaries =
+            [(9, 5, 300), (8, 6, 700)].map(|(term, region_id, mib): (u64, u64, u64)| NodeSummary {
+                gc: Some(GcSummary {
+                    term,
+                    ..GcSummary::default()
+                }),
+                oversized: vec![OversizedRegion {
+                    region_id,
+                    bytes: mib << 20,
+                    prefix: "customer".into(),
+                }],
+                ..NodeSummary::default()
+            });
+        assert_eq!(newest_gc(summaries.iter()).unwrap().term, 9);
+        let found = oversized(summaries.iter()).unwrap();
+        assert_eq!(found.regions, [5, 6]);
+        assert!(
+            found.cause.starts_with("region 6 holds 700 MiB") && found.cause.contains("(customer)"),
+            "{found}"
+        );
+    }
+}

@@ -1,0 +1,92 @@
+//! Conflicts, lock waits and garbage collection, for the page of the cluster.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use strata_proto::stratapb::{GcSummary, TxnFigures};
+use strata_txn::Timestamp;
+
+use super::{lasting, when};
+use crate::findings::{newest_gc, uses_transactions};
+use crate::http::plot::short;
+use crate::overview::State;
+
+/// Nodes that the table shows: those with the most prewrites.
+const NODES_SHOWN: usize = 100;
+
+/// The name of a figure, and how it is shown.
+type Column = (&'static str, fn(&TxnFigures) -> String);
+
+const COLUMNS: [Column; 8] = [
+    ("Prewrites/s", |f| short(f.prewrites_per_second as f32)),
+    ("Conflicts/s", |f| short(f.conflicts_per_second as f32)),
+    ("Lock waits/s", |f| short(f.lock_waits_per_second as f32)),
+    ("Mean wait", |f| {
+        format!("{} ms", short(f.lock_wait_seconds as f32 * 1000.0))
+    }),
+    ("Waiting", |f| f.lock_waiters.to_string()),
+    ("Deadlocks", |f| f.deadlocks.to_string()),
+    ("GC versions", |f| f.gc_deleted_versions.to_string()),
+    ("GC locks", |f| f.gc_resolved_locks.to_string()),
+];
+
+/// Empty unless transactions are in use.
+pub(super) fn section(state: &State, now: Duration) -> Markup {
+    let summaries = || state.nodes.values().filter_map(|known| known.summary(now));
+    if !summaries().any(uses_transactions) {
+        return html! {};
+    }
+    let mut nodes: Vec<_> = summaries()
+        .filter_map(|summary| Some((summary.store_id, summary.transactions?)))
+        .collect();
+    nodes.sort_by(|(_, a), (_, b)| b.prewrites_per_second.total_cmp(&a.prewrites_per_second));
+    nodes.truncate(NODES_SHOWN);
+    nodes.sort_by_key(|(id, _)| *id);
+    html! {
+        section aria-labelledby="transactions" {
+            h2 #transactions { "Transactions" }
+            @if nodes.is_empty() {
+                p.quiet { "No transaction has written since the nodes started." }
+            } @else {
+                table {
+                    thead {
+                        tr {
+                            th scope="col" { "Node" }
+                            @for (name, _) in COLUMNS { th scope="col" { (name) } }
+                        }
+                    }
+                    tbody {
+                        @for (id, figures) in &nodes {
+                            tr {
+                                td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) } }
+                                @for (name, show) in COLUMNS { td data-name=(name) { (show(figures)) } }
+                            }
+                        }
+                    }
+                }
+                p.quiet {
+                    "Deadlocks, and the versions and locks that garbage collection (GC) has removed, "
+                    "are totals since the node started."
+                }
+            }
+            @if let Some(gc) = newest_gc(summaries()) { (garbage_collection(gc)) }
+        }
+    }
+}
+
+fn garbage_collection(gc: &GcSummary) -> Markup {
+    html! {
+        p {
+            @if gc.gc_safe_point == 0 {
+                "The safe point of garbage collection is not known yet."
+            } @else {
+                "Garbage collection has reached " (when(Timestamp(gc.gc_safe_point).physical_ms())) "."
+            }
+            @if let Some(round) = &gc.open_round {
+                " A round has been running for " (lasting(round.age_ms)) " and is at "
+                a href=(format!("/regions/{}", round.region_id)) { "region " (round.region_id) } "."
+            }
+            @if !gc.held_by.is_empty() { " It is held back by " (gc.held_by) "." }
+        }
+    }
+}
