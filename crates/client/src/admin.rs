@@ -1,13 +1,15 @@
-//! Calls of tools: status, leader transfer, splits, draining stores, watching regions.
+//! Calls of tools: status, leader transfer, splits, draining stores, watching regions, inspecting locks.
 
 use crate::channels;
 use crate::scheduler::{first_line, is_final, timed};
 use crate::timestamps::leader_address;
-use crate::{Connection, Error, Result, Scheduler};
+use crate::{Connection, Error, RegionInfo, Result, Scheduler};
 use bytes::Bytes;
 use std::time::Duration;
+use strata_proto::deadlock::WaitForEntry;
 use strata_proto::stratapb::strata_client::StrataClient;
-use strata_proto::{metapb, stratapb};
+use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_proto::{kvrpcpb, metapb, stratapb};
 
 type Client = StrataClient<Connection>;
 
@@ -229,6 +231,97 @@ impl Admin {
         self.ask_any(call).await.map(drop)
     }
 
+    /// Decides permanently whether API v1 keys are raw or transactional. Returns when every node that responds
+    /// knows the decision.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if it is already decided otherwise, or by an older version; [`Error::Exhausted`] when no
+    /// decision is made in time. It may still be made afterwards.
+    pub async fn set_api_v1(&self, api_v1: stratapb::Version1Use) -> Result<()> {
+        let request = stratapb::SetApiV1Request {
+            api_v1: api_v1.into(),
+        };
+        let call =
+            |mut client: Client, time| async move { client.set_api_v1(timed(request, time)).await };
+        self.ask_any(call).await?;
+        // Otherwise a node learns of it only with its next report, which may take seconds.
+        let time = self.scheduler.options().attempt_timeout;
+        let nodes = self.nodes().await;
+        let clients = nodes.iter().filter_map(|address| self.client(address).ok());
+        futures::future::join_all(
+            clients.map(|client| tokio::time::timeout(time, call(client, time))),
+        )
+        .await;
+        Ok(())
+    }
+
+    /// The lock and the newest versions of a transactional key, and the requests that wait for its lock, from the
+    /// leader of its region. In API v2, `key` includes its mode and keyspace. Nothing is retried.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the cluster has no transactions in this API version; [`Error::Exhausted`] when the
+    /// leader does not respond within `time`, or no longer leads the region.
+    pub async fn inspect_key(
+        &self,
+        region: &RegionInfo,
+        api: kvrpcpb::ApiVersion,
+        key: &[u8],
+        time: Duration,
+    ) -> Result<(kvrpcpb::MvccInfo, Vec<WaitForEntry>)> {
+        let began = std::time::Instant::now();
+        let failed = |last: String| Error::Exhausted {
+            attempts: 1,
+            waited: began.elapsed(),
+            last,
+        };
+        let leader = region
+            .leader
+            .ok_or_else(|| failed(format!("region {} has no leader", region.region.id)))?;
+        let address = channels::normalize(&self.scheduler.store(leader.store_id).await?.address)?;
+        let mut store = TikvClient::new(self.scheduler.channels().to(&address)?)
+            .max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
+        let request = kvrpcpb::MvccGetByKeyRequest {
+            context: Some(kvrpcpb::Context {
+                region_id: region.region.id,
+                region_epoch: region.region.region_epoch,
+                peer: Some(leader),
+                api_version: api.into(),
+                ..Default::default()
+            }),
+            key: Bytes::copy_from_slice(key),
+        };
+        let calls = async {
+            let records = store.mvcc_get_by_key(timed(request, time)).await?;
+            let waits = store
+                .get_lock_wait_info(timed(kvrpcpb::GetLockWaitInfoRequest::default(), time))
+                .await?;
+            Ok::<_, tonic::Status>((records.into_inner(), waits.into_inner().entries))
+        };
+        let (records, mut waiters) = match tokio::time::timeout(time, calls).await {
+            Ok(Ok(responses)) => responses,
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                return Err(older_version(&address));
+            }
+            Ok(Err(status)) => {
+                return Err(failed(format!(
+                    "{address}: {}",
+                    channels::describe(&status)
+                )));
+            }
+            Err(_) => return Err(failed(format!("{address}: no response within {time:?}"))),
+        };
+        if let Some(error) = records.region_error {
+            return Err(failed(format!("{address}: {}", first_line(&error.message))));
+        }
+        if !records.error.is_empty() {
+            return Err(Error::Refused {
+                message: first_line(&records.error),
+            });
+        }
+        waiters.retain(|waiter| waiter.key == key);
+        Ok((records.info.unwrap_or_default(), waiters))
+    }
+
     /// The store list, the running operators, and what is left to move.
     ///
     /// # Errors
@@ -275,9 +368,7 @@ impl Admin {
                 match tokio::time::timeout(time, call(self.client(&address)?, time)).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                        let message =
-                            format!("the node at {address} runs an older version: upgrade it");
-                        return Err(Error::Refused { message });
+                        return Err(older_version(&address));
                     }
                     Ok(Err(status)) if status.code() == tonic::Code::NotFound => {
                         return Err(Error::NotFound(first_line(status.message())));
@@ -319,6 +410,12 @@ impl Admin {
             }
             budget.pause(Duration::ZERO).await;
         }
+    }
+}
+
+fn older_version(address: &str) -> Error {
+    Error::Refused {
+        message: format!("the node at {address} runs an older version: upgrade it"),
     }
 }
 

@@ -6,10 +6,31 @@ use crate::exit::Outcome;
 use crate::output;
 use serde_json::{Value, json};
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_proto::stratapb::{OperatorStatus, SchedulingResponse};
+use strata_proto::stratapb::{OperatorStatus, SchedulingResponse, Version1Use};
 
 pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
-    let ClusterCommand::Set(Setting::Replicas { count }) = command;
+    match command {
+        ClusterCommand::Set(Setting::Replicas { count }) => set_replicas(global, count).await,
+        ClusterCommand::Set(Setting::ApiV1 { mode }) => {
+            connect(global).await?.admin().set_api_v1(mode).await?;
+            let name = api_v1_name(mode);
+            output::print(global.format, &json!({ "api_v1": name }), || {
+                format!("API v1 is {name}")
+            })
+        }
+    }
+}
+
+/// The use of API v1 in a word.
+pub fn api_v1_name(api_v1: Version1Use) -> &'static str {
+    match api_v1 {
+        Version1Use::Undecided => "undecided",
+        Version1Use::Raw => "raw",
+        Version1Use::Transactional => "transactional",
+    }
+}
+
+async fn set_replicas(global: &Global, count: u64) -> Outcome {
     connect(global)
         .await?
         .admin()

@@ -14,7 +14,9 @@ use std::pin::pin;
 use std::time::Duration;
 use strata_client::RegionInfo;
 use strata_proto::metapb::StoreState;
-use strata_proto::stratapb::{NodeSummary, SchedulingResponse, StatusResponse, StoreStatus};
+use strata_proto::stratapb::{
+    NodeSummary, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
+};
 use strata_server::findings::{Finding, Freshness, NodeView, findings};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
@@ -117,9 +119,14 @@ pub async fn run(global: &Global) -> Outcome {
     let worst = nodes.worst();
     let is_stopped = worst.is_some_and(|worst| worst.kind.stops_clients());
     let is_sound = found.is_empty() && !is_stopped;
+    // An earlier version does not tell.
+    let api_v1 = status
+        .api_v1
+        .and_then(|number| Version1Use::try_from(number).ok());
     let json = json!({
         "cluster_id": status.cluster_id,
         "level": status.level,
+        "api_v1": api_v1.map(scheduling::api_v1_name),
         "scheduler_store_id": status.scheduler_store_id,
         "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && is_sound,
         "stores": status.stores.iter().map(store_json).collect::<Vec<_>>(),
@@ -149,15 +156,32 @@ pub async fn run(global: &Global) -> Outcome {
             (leaderless, _) => format!("{leaderless} regions have no leader"),
         };
         format!(
-            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{moving}{}{}{worst}",
+            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{}{moving}{}{}{worst}",
             status.cluster_id,
             regions.len(),
             status.scheduler_store_id,
             store_table(&status.stores),
+            api_v1.map_or("", api_v1_text),
             findings_text(&found),
             held_up(&status)
         )
     })
+}
+
+/// A paragraph below the table.
+fn api_v1_text(api_v1: Version1Use) -> &'static str {
+    match api_v1 {
+        Version1Use::Undecided => {
+            "\n\nAPI v1 is undecided: it serves raw keys, and its first transactional write makes it transactional"
+        }
+        Version1Use::Transactional => {
+            "\n\nAPI v1 is transactional: it serves transactions and raw keys"
+        }
+        Version1Use::Raw => {
+            "\n\nAPI v1 is raw: its transactions fail, because their clients cannot decode region boundaries \
+             between raw keys; use API v2 or another cluster for transactions"
+        }
+    }
 }
 
 /// For removed stores whose replicas are not rebuilt yet.

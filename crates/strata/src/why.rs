@@ -1,5 +1,7 @@
 //! `strata why`: the findings of the first node that answers; for a key, the stages in which the writes of
-//! its region spent their time.
+//! its region spent their time, and its lock.
+
+mod locks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +23,12 @@ const ANSWER_TIME: Duration = Duration::from_secs(1);
 const SCHEDULER_TIME: Duration = Duration::from_secs(1);
 /// The list of checks that is printed when nothing is wrong.
 const LOOKED_AT: &str = "quorum and leader of every region, replica lag, disks, clocks, memory, open files, certificates, \
-                         write stalls, elections and hot ranges";
+                         write stalls, elections, garbage collection, region sizes and hot ranges";
 
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     match &args.key {
         None => cluster(global).await,
-        Some(key) => of_key(global, &text::parse(key, args.hex)?).await,
+        Some(key) => of_key(global, &text::parse(key, args.hex)?, args.hex).await,
     }
 }
 
@@ -129,10 +131,15 @@ fn ago(since_ms: u64) -> String {
     }
 }
 
-/// Prints the sampled calls and writes of a key's region, from its leader.
-async fn of_key(global: &Global, key: &[u8]) -> Outcome {
+/// Prints the sampled calls and writes of a key's region, from its leader, and the key's lock.
+async fn of_key(global: &Global, key: &[u8], hex: bool) -> Outcome {
     let client = connect(global).await?;
-    let region = client.scheduler().region(key).await?;
+    let transactional = locks::inspect(&client, key).await;
+    // A transactional key is placed by its encoding, so its region may differ from that of the raw key.
+    let region = match transactional.region() {
+        Some(region) => region.clone(),
+        None => client.scheduler().region(key).await?,
+    };
     let Some(leader) = region.leader else {
         return Err(Failure::error(format!(
             "region {} has no leader: run `strata why` for the cause",
@@ -158,20 +165,22 @@ async fn of_key(global: &Global, key: &[u8]) -> Outcome {
         "region_id": region.region.id,
         "leader_store_id": leader.store_id,
         "stores": stores(&region),
+        "transactional": transactional.json(hex),
         "calls": calls,
         "writes_sampled": samples.len(),
         "median_ms": stages.iter().cloned().collect::<serde_json::Map<_, _>>(),
     });
     output::print(global.format, &json, || {
         let head = format!(
-            "region {}, led by node {}, with replicas on nodes {}",
+            "region {}, led by node {}, with replicas on nodes {}{}",
             region.region.id,
             leader.store_id,
             stores(&region)
                 .iter()
                 .map(u64::to_string)
                 .collect::<Vec<_>>()
-                .join(", ")
+                .join(", "),
+            transactional.text(hex)
         );
         let rows = calls.iter().map(|call| {
             let text = |name: &str| call[name].to_string();

@@ -1,7 +1,9 @@
 //! Arguments of `strata store`, `strata cluster` and `strata operator`.
 
 use super::replicas;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use strata_proto::stratapb::Version1Use;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -56,7 +58,8 @@ pub enum StoreCommand {
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
-  strata cluster set replicas 3")]
+  strata cluster set replicas 3
+  strata cluster set api-v1 transactional")]
 pub enum ClusterCommand {
     /// Change a setting of the whole cluster.
     #[command(subcommand)]
@@ -65,7 +68,8 @@ pub enum ClusterCommand {
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
-  strata cluster set replicas 3")]
+  strata cluster set replicas 3
+  strata cluster set api-v1 transactional")]
 pub enum Setting {
     /// Set the number of replicas per region. Replicas are added or removed in the background.
     #[command(after_help = "Examples:
@@ -75,6 +79,25 @@ pub enum Setting {
         #[arg(value_parser = replicas)]
         count: u64,
     },
+    /// Decide permanently whether API v1 serves transactions.
+    ///
+    /// With `transactional`, raw API v1 keys remain available, but regions cannot be split between those that
+    /// share their first eight bytes. With `raw`, API v1 transactions are refused. API v2 is not affected.
+    /// Without this command, the first transactional write or the first such split decides.
+    #[command(after_help = "Examples:
+  strata cluster set api-v1 transactional")]
+    ApiV1 {
+        /// What API v1 keys are.
+        #[arg(value_parser = api_v1())]
+        mode: Version1Use,
+    },
+}
+
+fn api_v1() -> impl TypedValueParser<Value = Version1Use> {
+    PossibleValuesParser::new(["raw", "transactional"]).map(|word| match word.as_str() {
+        "raw" => Version1Use::Raw,
+        _ => Version1Use::Transactional,
+    })
 }
 
 #[derive(Debug, Subcommand)]

@@ -98,11 +98,13 @@ If the output is truncated, the last line on stderr shows how to continue.")]
     #[command(after_help = "Examples:
   strata debug keys --data-dir /data/1
   strata debug keys --region 2 --limit 10 --data-dir /data/1
+  strata debug keys --cf write --start user/7 --data-dir /data/1
   strata debug keys --cf raft --hex --data-dir /data/1
   strata debug keys --start user/ --end user0 --values --data-dir /data/1
 
-Keys in the raw and raw2 column families are shown as clients wrote them. Keys in default, lock
-and write keep their encoding, API byte and timestamp. Keys in raft are full engine keys.
+Keys are shown as clients sent them, in API v2 with their mode and keyspace. Transactional keys
+have a timestamp: of the commit in write, and of the start in default and lock. Keys in raft are
+full engine keys.
 If the output is truncated, the last line on stderr shows how to continue.")]
     Keys(KeysArgs),
     /// Print `region ID keys N crc64 X`, which is identical on replicas with the same applied index.
@@ -126,6 +128,9 @@ pub struct KeysArgs {
     /// Start key (inclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub start: Option<String>,
+    /// In default and write: skip the start key's versions that are newer than this.
+    #[arg(long, value_name = "TIMESTAMP", requires = "start")]
+    pub start_version: Option<u64>,
     /// End key (exclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub end: Option<String>,
@@ -154,12 +159,18 @@ pub enum Family {
     Raw,
     /// API v2 raw keys.
     Raw2,
-    /// Transaction values.
+    /// API v1 transaction values.
     Default,
-    /// Transaction locks.
+    /// API v1 transaction locks.
     Lock,
-    /// Transaction commit records.
+    /// API v1 transaction commit records.
     Write,
+    /// API v2 transaction values.
+    Default2,
+    /// API v2 transaction locks.
+    Lock2,
+    /// API v2 transaction commit records.
+    Write2,
     /// State records, sessions and the scheduler's records.
     Raft,
 }

@@ -173,7 +173,7 @@ impl<E: Engine> WriteOne for E {
     }
 }
 
-const LOOKS: [&str; 13] = [
+const LOOKS: [&str; 15] = [
     "raft-log --region 7",
     "raft-log --region 18446744073709551615 --hex --format json",
     "raft-log --region 1 --from 7 --limit 1",
@@ -185,6 +185,8 @@ const LOOKS: [&str; 13] = [
     "keys --values",
     "keys --region 7 --start d --end a",
     "keys --cf raft --hex --values --format json",
+    "keys --cf write --start d --start-version 7",
+    "keys --cf lock2 --values",
     "checksum",
     "checksum --region 7",
 ];

@@ -4,11 +4,24 @@ use super::{checked_region, damaged, no_region, print_pairs};
 use crate::args::{Family, Global, KeysArgs};
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
+use prost::Message;
 use serde_json::json;
 use std::borrow::Cow;
-use strata_proto::stratapb::RawSpace;
+use strata_proto::stratapb::{LockRecord, RawSpace};
 use strata_storage::snapshot::Content;
-use strata_storage::{Cf, ReadView, keys, raw_value, read_region_state};
+use strata_storage::{Cf, ReadView, keys, memcomparable, raw_value, read_region_state};
+
+/// How the engine keys of a family are formed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Raw(RawSpace),
+    /// An encoded key.
+    Lock,
+    /// An encoded key and a timestamp.
+    Version,
+    /// Not derived from a user's key.
+    Record,
+}
 
 impl KeysArgs {
     /// Prints the keys in order.
@@ -20,10 +33,10 @@ impl KeysArgs {
             end = end.min(to);
         }
         if let Some(word) = &self.start {
-            start = start.max(self.engine_key(&text::parse(word, self.hex)?));
+            start = start.max(self.engine_key(&text::parse(word, self.hex)?, self.start_version));
         }
         if let Some(word) = &self.end {
-            end = end.min(self.engine_key(&text::parse(word, self.hex)?));
+            end = end.min(self.engine_key(&text::parse(word, self.hex)?, None));
         }
         let print = |key: &[u8], value: &[u8]| self.print(global, key, value);
         let (_, next) = print_pairs(kv, self.cf(), (&start, &end), self.limit, print)?;
@@ -33,8 +46,10 @@ impl KeysArgs {
             } else {
                 " (use --hex if it is escaped)"
             };
-            let key = text::show(&self.shown(&key), self.hex);
-            output::note(&format!("more: continue with --start {key}{hint}"));
+            let (key, version) = self.parse(&key).unwrap_or((key[..].into(), None));
+            let key = text::show(&key, self.hex);
+            let version = version.map_or(String::new(), |ts| format!(" --start-version {ts}"));
+            output::note(&format!("more: continue with --start {key}{version}{hint}"));
         }
         Ok(())
     }
@@ -46,15 +61,20 @@ impl KeysArgs {
             Family::Default => Cf::Default,
             Family::Lock => Cf::Lock,
             Family::Write => Cf::Write,
+            Family::Default2 => Cf::Default2,
+            Family::Lock2 => Cf::Lock2,
+            Family::Write2 => Cf::Write2,
             Family::Raft => Cf::Raft,
         }
     }
 
-    fn space(&self) -> Option<RawSpace> {
+    fn form(&self) -> Form {
         match self.cf {
-            Family::Raw => Some(RawSpace::RawV1),
-            Family::Raw2 => Some(RawSpace::RawV2),
-            Family::Default | Family::Lock | Family::Write | Family::Raft => None,
+            Family::Raw => Form::Raw(RawSpace::RawV1),
+            Family::Raw2 => Form::Raw(RawSpace::RawV2),
+            Family::Lock | Family::Lock2 => Form::Lock,
+            Family::Default | Family::Write | Family::Default2 | Family::Write2 => Form::Version,
+            Family::Raft => Form::Record,
         }
     }
 
@@ -83,40 +103,58 @@ impl KeysArgs {
         ranges.next().ok_or_else(nothing)
     }
 
-    /// The engine's form of a key that a user wrote.
-    fn engine_key(&self, key: &[u8]) -> Vec<u8> {
-        match (self.cf, self.space()) {
-            (_, Some(space)) => keys::raw_key(space, key),
-            (Family::Raft, None) => key.to_vec(),
-            (_, None) => keys::data_key(key),
+    /// The engine's form of a key that a user wrote. Without a version it precedes all versions.
+    fn engine_key(&self, key: &[u8], version: Option<u64>) -> Vec<u8> {
+        match self.form() {
+            Form::Raw(space) => keys::raw_key(space, key),
+            Form::Lock => keys::mvcc_key(key, None),
+            Form::Version => keys::mvcc_key(key, version),
+            Form::Record => key.to_vec(),
         }
     }
 
-    /// The form in which a key is printed, and read again.
-    fn shown<'a>(&self, key: &'a [u8]) -> Cow<'a, [u8]> {
-        let raw = self
-            .space()
-            .and_then(|space| keys::parse_raw_key(space, key));
-        match (self.cf, raw) {
-            (_, Some(raw)) => raw,
-            (Family::Raft, None) => key.into(),
-            (_, None) => keys::parse_data_key(key).unwrap_or(key).into(),
-        }
+    /// The inverse of [`Self::engine_key`]; `None` if the key is malformed.
+    fn parse<'a>(&self, key: &'a [u8]) -> Option<(Cow<'a, [u8]>, Option<u64>)> {
+        let form = match self.form() {
+            Form::Raw(space) => return Some((keys::parse_raw_key(space, key)?, None)),
+            Form::Record => return Some((key.into(), None)),
+            form => form,
+        };
+        let encoded = keys::parse_data_key(key)?;
+        let (plain, length) = memcomparable::decode(encoded).ok()?;
+        let version = match (form, &encoded[length..]) {
+            (Form::Lock, []) => None,
+            (Form::Version, suffix) => Some(!u64::from_be_bytes(suffix.try_into().ok()?)),
+            _ => return None,
+        };
+        Some((plain.into(), version))
     }
 
     fn print(&self, global: &Global, key: &[u8], stored: &[u8]) -> Outcome {
-        let decoded = self.space().map(|_| raw_value::decode(stored));
-        let (value, expires_at_ms, damage) = match decoded {
-            None => (stored, None, None),
-            Some(Ok(value)) => (value.value, value.expires_at_ms, None),
-            Some(Err(fault)) => (stored, None, Some(fault.to_string())),
-        };
-        let key = self.shown(key);
+        let (mut value, mut expires_at_ms, mut damage) = (stored, None, None);
+        let (key, mut timestamp) = self.parse(key).unwrap_or_else(|| {
+            damage = Some("the key is malformed".to_owned());
+            (keys::parse_data_key(key).unwrap_or(key).into(), None)
+        });
+        match self.form() {
+            Form::Raw(_) => match raw_value::decode(stored) {
+                Ok(raw) => (value, expires_at_ms) = (raw.value, raw.expires_at_ms),
+                Err(fault) => damage = Some(fault.to_string()),
+            },
+            Form::Lock => match LockRecord::decode(stored) {
+                Ok(lock) => timestamp = Some(lock.start_ts),
+                Err(fault) => damage = Some(fault.to_string()),
+            },
+            Form::Version | Form::Record => {}
+        }
         let mut line = json!({
             "key": text::to_json(&key, self.hex),
             "value_bytes": value.len(),
             "expires_at_ms": expires_at_ms,
         });
+        if let Some(timestamp) = timestamp {
+            line["timestamp"] = json!(timestamp);
+        }
         if self.values {
             line["value"] = text::to_json(value, self.hex);
         }
@@ -124,7 +162,8 @@ impl KeysArgs {
             line["damage"] = json!(damage);
         }
         output::print(global.format, &line, || {
-            let mut text = format!("{}\t{} bytes", text::show(&key, self.hex), value.len());
+            let at = timestamp.map_or(String::new(), |timestamp| format!("\t@{timestamp}"));
+            let mut text = format!("{}{at}\t{} bytes", text::show(&key, self.hex), value.len());
             if let Some(expiry) = expires_at_ms {
                 text.push_str(&format!("\texpires at {expiry} ms"));
             }

@@ -1,16 +1,20 @@
-//! Waits until a local cluster is ready: every node answers, every region has a leader, and a
-//! put and a get through the scheduler's look-ups have succeeded in the first and the last region.
+//! Waits until a local cluster is ready: every node answers, every region has a leader, a put and a get
+//! through the scheduler's look-ups have succeeded in the first and the last region, and every node uses the
+//! highest cluster level, which splits and transactions need. The probes are raw, so they do not decide API v1.
 
-use crate::http_get::http_get;
+use crate::http_get::{http_get, json_page};
 use crate::spread;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_client::{Options, RawClient, RegionInfo, Security};
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Longest wait for a node's `/healthz`.
+/// Longest wait for a node's `/healthz` or `/status`.
 const HEALTH_TIME: Duration = Duration::from_millis(500);
+/// Longest wait for the cluster level, before all checks are repeated.
+const LEVEL_TIME: Duration = Duration::from_secs(2);
 /// How often the missing condition is printed on stderr.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
@@ -61,7 +65,39 @@ async fn check(
         return Err("the scheduler has no regions".into());
     };
     probe(&client, first).await?;
-    probe(&client, last).await
+    probe(&client, last).await?;
+    await_level(addresses, security.as_deref()).await
+}
+
+/// Waits until no node's level is about to rise.
+async fn await_level(addresses: &[String], security: Option<&Security>) -> Result<(), String> {
+    let until = tokio::time::Instant::now() + LEVEL_TIME;
+    for (id, address) in (1u64..).zip(addresses) {
+        loop {
+            let status = json_page(address, "/status", HEALTH_TIME, security).await;
+            if !is_level_rising(
+                &status.map_err(|fault| format!("node {id}: {fault}"))?,
+                addresses,
+            ) {
+                break;
+            }
+            if tokio::time::Instant::now() >= until {
+                return Err(format!("node {id} does not use the highest cluster level"));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+/// By a node's `/status`. The level may never rise on a removed node, or with members that run another binary.
+fn is_level_rising(status: &Value, addresses: &[String]) -> bool {
+    let is_removed = status["removed"]
+        .as_array()
+        .is_some_and(|ids| ids.contains(&status["store_id"]));
+    let mut members = status["members"].as_object().into_iter().flatten();
+    let is_all_local = members.all(|(_, address)| addresses.iter().any(|own| address == own));
+    status["level"] != status["supported_level"] && is_all_local && !is_removed
 }
 
 /// Puts, gets and removes a key in a region.
@@ -78,4 +114,23 @@ async fn probe(client: &RawClient, info: &RegionInfo) -> Result<(), String> {
         return Err(format!("{place} does not return what was written"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn level_is_awaited_only_where_it_will_rise() {
+        let rising = |level: u64, other: &str, removed: u64| {
+            let status = json!({
+                "store_id": 1, "level": level, "supported_level": 4,
+                "members": { "1": "a:1", "2": other }, "removed": [removed],
+            });
+            is_level_rising(&status, &["a:1".to_owned(), "a:2".to_owned()])
+        };
+        assert!(rising(3, "a:2", 9));
+        assert!(!rising(4, "a:2", 9) && !rising(3, "elsewhere:1", 9) && !rising(3, "a:2", 1));
+    }
 }

@@ -1,0 +1,187 @@
+//! The lock of a key and its waiters, for `strata why KEY`.
+//!
+//! The key is looked up in API v1 and in the keyspace DEFAULT of API v2. A cluster that has no transactions in one of
+//! them, or runs an earlier version, has nothing to show for it.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use strata_client::{Error, RawClient, RegionInfo, Timestamp, Timestamps};
+use strata_proto::deadlock::WaitForEntry;
+use strata_proto::kvrpcpb::{ApiVersion, MvccLock, Op};
+use strata_storage::memcomparable;
+
+use crate::text;
+
+/// Longest time for one API version.
+const INSPECT_TIME: Duration = Duration::from_secs(2);
+/// Waiters that the text lists.
+const WAITERS_SHOWN: usize = 10;
+/// Each API version with its name and the prefix of its transactional keys.
+const APIS: [(ApiVersion, &str, &[u8]); 2] = [
+    (ApiVersion::V1, "v1", b""),
+    (ApiVersion::V2, "v2", b"x\0\0\0"),
+];
+
+/// The key in each API version in which it has records, or why that is not known.
+pub struct Inspected(Vec<(&'static str, Result<Records, String>)>);
+
+struct Records {
+    region: RegionInfo,
+    /// With the primary key as the user knows it.
+    lock: Option<MvccLock>,
+    /// By the cluster's clock, which the TTL refers to.
+    lock_age_ms: u64,
+    /// The longest-waiting first.
+    waiters: Vec<WaitForEntry>,
+}
+
+/// Never fails: the rest of the diagnosis does not depend on it.
+pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
+    let one = async |(api, name, prefix): (ApiVersion, &'static str, &[u8])| {
+        let found =
+            match tokio::time::timeout(INSPECT_TIME, records(client, api, prefix, key)).await {
+                Ok(Ok(records)) => Ok(records?),
+                Ok(Err(Error::Refused { .. })) => return None,
+                Ok(Err(error)) => Err(error.to_string()),
+                Err(_) => Err(format!("no response within {INSPECT_TIME:?}")),
+            };
+        Some((name, found))
+    };
+    let (v1, v2) = tokio::join!(one(APIS[0]), one(APIS[1]));
+    Inspected(v1.into_iter().chain(v2).collect())
+}
+
+async fn records(
+    client: &RawClient,
+    api: ApiVersion,
+    prefix: &[u8],
+    key: &[u8],
+) -> Result<Option<Records>, Error> {
+    let key = [prefix, key].concat();
+    let region = client
+        .scheduler()
+        .region(&memcomparable::encode(&key))
+        .await?;
+    let (mut info, mut waiters) = client
+        .admin()
+        .inspect_key(&region, api, &key, INSPECT_TIME)
+        .await?;
+    if info.lock.is_none() && info.writes.is_empty() {
+        return Ok(None);
+    }
+    let mut lock_age_ms = 0;
+    if let Some(lock) = &mut info.lock {
+        let now = Timestamps::new(client.scheduler()).take(1).await?;
+        let age = now
+            .physical
+            .saturating_sub(Timestamp::from_version(lock.start_ts).physical);
+        lock_age_ms = u64::try_from(age).unwrap_or(0);
+        if lock.primary.starts_with(prefix) {
+            lock.primary = lock.primary.slice(prefix.len()..);
+        }
+    }
+    waiters.sort_by_key(|waiter| std::cmp::Reverse(waiter.wait_time));
+    Ok(Some(Records {
+        region,
+        lock: info.lock,
+        lock_age_ms,
+        waiters,
+    }))
+}
+
+fn kind(lock: &MvccLock) -> &'static str {
+    match lock.r#type() {
+        Op::PessimisticLock => "pessimistic",
+        Op::Del => "delete",
+        Op::Lock => "lock",
+        _ => "put",
+    }
+}
+
+impl Inspected {
+    /// The region of the transactional key, if there is one.
+    pub fn region(&self) -> Option<&RegionInfo> {
+        self.0
+            .iter()
+            .find_map(|(_, found)| Some(&found.as_ref().ok()?.region))
+    }
+
+    /// One object for each API version.
+    pub fn json(&self, hex: bool) -> Value {
+        let entry = |(api, found): &(&str, Result<Records, String>)| match found {
+            Err(error) => json!({ "api": api, "error": error }),
+            Ok(records) => {
+                let lock = records.lock.as_ref().map(|lock| {
+                    json!({
+                        "start_ts": lock.start_ts,
+                        "age_ms": records.lock_age_ms,
+                        "ttl_ms": lock.ttl,
+                        "kind": kind(lock),
+                        "async_commit": lock.use_async_commit,
+                        "primary": text::to_json(&lock.primary, hex),
+                    })
+                });
+                let waiter = |waiter: &WaitForEntry| json!({ "start_ts": waiter.txn, "waited_ms": waiter.wait_time });
+                let waiters: Value = records.waiters.iter().map(waiter).collect();
+                json!({ "api": api, "region_id": records.region.region.id, "lock": lock, "waiters": waiters })
+            }
+        };
+        self.0.iter().map(entry).collect()
+    }
+
+    /// Lines that each start with a line break.
+    pub fn text(&self, hex: bool) -> String {
+        let mut lines = vec![String::new()];
+        for (api, found) in &self.0 {
+            match found {
+                Err(error) => {
+                    lines.push(format!("API {api}: the key's lock is not known ({error})"))
+                }
+                Ok(records) => lines.extend(records.lines(api, hex)),
+            }
+        }
+        lines.join("\n")
+    }
+}
+
+impl Records {
+    fn lines(&self, api: &str, hex: bool) -> Vec<String> {
+        let Some(lock) = &self.lock else {
+            return vec![format!("API {api}: the key is not locked")];
+        };
+        let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
+        let protocol = if lock.use_async_commit {
+            ", async commit"
+        } else {
+            ""
+        };
+        let mut lines = vec![
+            format!(
+                "API {api}: the key is locked by transaction {}, which started {} ago",
+                lock.start_ts,
+                seconds(self.lock_age_ms)
+            ),
+            format!("  kind: {}{protocol}", kind(lock)),
+            format!("  primary key: {}", text::show(&lock.primary, hex)),
+            format!(
+                "  TTL: {} from the start; heartbeats extend that of the primary key",
+                seconds(lock.ttl)
+            ),
+        ];
+        let waiters = self.waiters.iter().take(WAITERS_SHOWN);
+        lines.extend(waiters.map(|waiter| {
+            format!(
+                "  waiting: transaction {}, for {} ms",
+                waiter.txn, waiter.wait_time
+            )
+        }));
+        if self.waiters.len() > WAITERS_SHOWN {
+            lines.push(format!(
+                "  waiting: {} more",
+                self.waiters.len() - WAITERS_SHOWN
+            ));
+        }
+        lines
+    }
+}
