@@ -1,7 +1,10 @@
 //! From the latest release to this version and back, node by node, while clients write.
 
 use nix::sys::signal::Signal;
-use strata_client::RawClient;
+use strata_client::txn::ApiVersion;
+use strata_client::{RawClient, TxnClient};
+use strata_proto::kvrpcpb::{Mutation, PrewriteRequest};
+use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_tests::{
     Cluster, ClusterOptions, Finished, Load, LoadOptions, eventually, eventually_sync, strata,
 };
@@ -39,8 +42,48 @@ async fn wait_for_lowered_record(client: &RawClient, id: u64) {
         let is_new = store
             .labels
             .iter()
-            .any(|label| label.key == "strata-level" && label.value == "3");
+            .any(|label| label.key == "strata-level" && label.value == "4");
         if is_new { Err(store.labels) } else { Ok(()) }
+    })
+    .await;
+}
+
+/// While a node runs the release, upgraded nodes refuse transactions and name it, and `strata why KEY` works.
+async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
+    let (old, new): (Vec<u64>, Vec<u64>) = cluster
+        .running()
+        .into_iter()
+        .partition(|id| cluster.spec(*id).program.is_some());
+    if old.is_empty() {
+        return;
+    }
+    let request = PrewriteRequest {
+        mutations: vec![Mutation {
+            key: "txn".into(),
+            ..Default::default()
+        }],
+        primary_lock: "txn".into(),
+        start_version: 1,
+        ..Default::default()
+    };
+    for id in new {
+        // The scheduler's record of a restarted store may lag.
+        eventually("an outdated store to be named", async || {
+            let mut store = TikvClient::connect(format!("http://{}", cluster.address(id))).await?;
+            let response = store.kv_prewrite(request.clone()).await?.into_inner();
+            let abort = response.errors.first().map_or("", |error| &error.abort);
+            let is_named = |id| abort.contains(&format!("store {id} runs an earlier version"));
+            anyhow::ensure!(old.iter().any(is_named), "{response:?}");
+            Ok(())
+        })
+        .await;
+    }
+    let endpoints = cluster.endpoints_flag();
+    eventually_sync("a key's diagnosis without locks", || {
+        let why = strata(&["--endpoints", &endpoints, "why", "txn"], b"");
+        (why.code == 0 && !why.stdout.contains("lock"))
+            .then_some(())
+            .ok_or(why)
     })
     .await;
 }
@@ -81,6 +124,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         if is_rollback {
             wait_for_lowered_record(&client, id).await;
         }
+        assert_transactions_wait_for_the_upgrade(&cluster).await;
         for head in (1..20).chain([2000, 2001]).map(|job| key(first + job)) {
             eventually("a trim", || client.delete_range(b"job/", &head)).await;
         }
@@ -88,8 +132,19 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         assert_eq!(left.pairs, 999);
         load.wait_for(200).await;
     }
-    // With the last node the level rises: stores can be replaced, and none can be rolled back.
+    // With the last node the level rises: transactions work, stores can be replaced, and none can be rolled back.
     cluster.wait_caught_up(1).await;
+    for api in [ApiVersion::V1, ApiVersion::V2] {
+        let transactions = TxnClient::new(client.scheduler().clone()).with_api_version(api);
+        eventually("a commit", || {
+            transactions.run(async |txn| txn.put(b"txn", "1").await)
+        })
+        .await;
+        let read = eventually("a read", || {
+            transactions.run(async |txn| txn.get(b"txn").await)
+        });
+        assert_eq!(read.await, Some("1".into()));
+    }
     cluster.start_node(early);
     cluster.wait_caught_up(early).await;
     drain(&cluster, "1").await.expect(0);
@@ -97,7 +152,12 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     cluster.spec_mut(1).program = Some(released());
     cluster.start_node(1);
     assert_eq!(cluster.ended(1).await.code(), Some(3));
-    assert!(cluster.output(1).contains("the cluster is at level 3"));
+    let output = cluster.output(1);
+    let reasons = ["the cluster is at level 4", "is newer than"];
+    assert!(
+        reasons.iter().any(|reason| output.contains(reason)),
+        "{output}"
+    );
     load.wait_for(200).await;
     load.stop().await.assert_all(&cluster).await;
 }

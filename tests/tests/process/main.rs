@@ -36,5 +36,6 @@ mod tikv_client_raw;
 mod tikv_client_txn;
 mod tls;
 mod txn_cli;
+mod txn_operator;
 mod wall_clock;
 mod why;
