@@ -10,6 +10,8 @@
 //!            the replicas have converged, and checks the final state; [`linearizability`]
 //!            judges the history.
 //! Runs       [`Scenario`] describes a run in a few lines; [`swarm`] draws one from a seed.
+//! Txn        A transactional plan runs the production client and `strata-txn` on the stores;
+//!            [`txn_history`] judges its history.
 //!
 //! [`history`] and [`linearizability`] do not depend on stores: tests with real processes use
 //! them, too.
@@ -26,6 +28,8 @@ pub mod linearizability;
 mod planted;
 mod scenario;
 pub mod swarm;
+mod txn;
+pub mod txn_history;
 mod world;
 
 pub use checks::RunReport;
@@ -46,6 +50,7 @@ pub use faults::Faults;
 pub use faults::kind::{FaultKind, Strike};
 pub use planted::Planted;
 pub use scenario::Scenario;
+pub use txn::{TxnCounters, TxnSettings, TxnWorkload};
 pub use world::clock::{RATE_ONE, StoreClock};
 pub use world::disk::{Crash, Disk};
 pub use world::network::{Deliveries, Envelope, FilterId, Network, Verdict, Weather};

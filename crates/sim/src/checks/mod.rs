@@ -8,6 +8,7 @@
 //!               have replaced it.
 //! Linearizable  The history including these reads is linearizable, also for operations on several keys:
 //!               scans, batches and removals of ranges.
+//! Transactions  See `txn::finish`.
 //! Directory     The scheduler knows each region as its leader has it.
 //! Placement     With scheduling, each region is fully replicated (`store_changes`).
 //! Replicas      Replicas with the same applied index hold the same data, byte for byte.
@@ -42,6 +43,7 @@ use crate::cluster::Cluster;
 use crate::cluster::counters::Counters;
 use crate::cluster::snapshots::LOG_GC_WAIT;
 use crate::linearizability;
+use crate::txn::TxnCounters;
 
 /// Ticks within which every region of a healed cluster has a leader: several election timeouts, since votes
 /// may be split, and no peer votes for one timeout after its start.
@@ -76,6 +78,8 @@ pub struct RunReport {
     pub compactions: u64,
     /// The rare situations that the run has reached.
     pub counters: Counters,
+    /// Those of transactions; `None` unless the run was transactional.
+    pub txn_counters: Option<TxnCounters>,
     /// Number of events in the trace.
     pub events: u64,
     /// Hash of the trace.
@@ -104,6 +108,7 @@ impl Cluster {
                 "a client waits for its last answer".to_owned(),
             ));
         }
+        found.extend(self.finish_transactions());
         if !self.run_until(CLIENTS_MAX, Cluster::splits_are_idle) {
             found.push(Violation::NoProgress("a split does not end".to_owned()));
         }
@@ -182,11 +187,13 @@ impl Cluster {
     }
 
     fn report(&self, acknowledged: u64) -> RunReport {
+        let txn_counters = self.txn_counters();
         RunReport {
+            txn_counters,
             length: self.now(),
             operations: self.history.len(),
             keys: self.history.keys().len(),
-            acknowledged,
+            acknowledged: acknowledged + txn_counters.map_or(0, |counters| counters.commits),
             messages: self.network.counts().0,
             terms_led: self.checker.terms_led(),
             snapshots: self.installed,

@@ -100,6 +100,7 @@ impl Cluster {
     /// applied indexes (rule `apply-after-sync`), as a crash may keep the batch.
     pub(crate) fn observe_apply(&mut self, id: u64, batch: &WriteBatch) {
         self.learn_regions(batch);
+        self.observe_commits(batch);
         let named = self.freshness.on_write(id, batch);
         let states = states_written(batch);
         // The first batch of an install is ahead of the raft engine (rule `install-repeated`).

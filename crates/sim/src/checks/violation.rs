@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::linearizability;
+use crate::txn_history::Anomaly;
 
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -10,6 +11,12 @@ pub enum Violation {
     /// The history is not linearizable, or the search was given up.
     #[error("{0}")]
     History(#[from] linearizability::Fault),
+    /// The history of transactions violates snapshot isolation.
+    #[error("{0}")]
+    Isolation(Anomaly),
+    /// A lock is older than the GC safe point, or garbage is not deleted.
+    #[error("garbage collection: {0}")]
+    GarbageCollection(String),
     /// An acknowledged write is missing in the final value.
     #[error("key \"{}\": acknowledged write is gone: {detail}", .key.escape_ascii())]
     AcknowledgedWriteLost {

@@ -9,14 +9,14 @@ use strata_raftstore::{Answer, CommandOutcome, Directory, Error};
 use strata_storage::{Engines, MemEngine, read_apply_state, read_raft_state};
 
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident $words:literal,)*) => {
+    ($type:ident: $($(#[$doc:meta])* $name:ident $words:literal,)*) => {
         /// How often a run has reached each of these rare situations.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub struct Counters {
+        pub struct $type {
             $($(#[$doc])* pub $name: u64,)*
         }
 
-        impl Counters {
+        impl $type {
             /// Words and value of every counter, in a fixed order.
             #[must_use]
             pub fn rows(&self) -> Vec<(&'static str, u64)> {
@@ -24,14 +24,17 @@ macro_rules! counters {
             }
 
             /// Adds another run's.
-            pub fn add(&mut self, other: &Counters) {
+            pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
             }
         }
     };
 }
 
+pub(crate) use counters;
+
 counters! {
+    Counters:
     /// Regions that were led by another peer than in the term before.
     leader_changes "leader changes",
     /// Reads served under a lease.

@@ -450,6 +450,7 @@ impl Cluster {
         self.trace
             .note(now, "crash", [id, store.life, crash as u64, 0]);
         self.stores.insert(id, store);
+        self.end_node(id);
         self.break_streams_of(id);
         self.fail_calls_of(id);
     }
@@ -505,6 +506,7 @@ impl Cluster {
             | Event::Strike { .. }
             | Event::FaultStep { .. }
             | Event::Scheduler
+            | Event::Job(_)
             | Event::Faults { .. } => None,
         }
     }

@@ -60,6 +60,7 @@ use crate::faults::kind::Strike;
 use crate::faults::{Armed, Repair};
 use crate::history::History;
 use crate::planted::Planted;
+use crate::txn::{Job, Transactions};
 use crate::world::clock::StoreClock;
 use crate::world::network::{Network, between};
 use crate::world::queue::EventQueue;
@@ -126,6 +127,8 @@ pub(crate) enum Event {
     Faults { round: u64 },
     /// All nodes do the scheduler's work.
     Scheduler,
+    /// A timer or a message of a transactional run.
+    Job(Job),
 }
 
 /// Work that a store's process has scheduled for itself. It is held back while the process is paused,
@@ -155,6 +158,8 @@ pub(crate) enum ProcessEvent {
     Splits,
     /// A leader learns that the stream for its snapshot could not be opened.
     SnapshotNotSent { region_id: u64, to_peer_id: u64 },
+    /// A task of a transactional run is polled, or its reader job runs.
+    Job(Job),
 }
 
 /// Results that stores have delivered and the cluster has not yet sent to clients, by call.
@@ -227,6 +232,8 @@ pub struct Cluster {
     /// The last id from [`Cluster::take_peer_id`]. It rises, since of two peers of a region on one store the later
     /// one must have the higher id.
     pub(crate) next_id: u64,
+    /// `None` unless this is a transactional run.
+    pub(crate) txn: Option<Transactions>,
     /// Planted faults.
     pub planted: Planted,
 }
@@ -285,6 +292,7 @@ impl Cluster {
             armed: Armed::default(),
             counters: Counters::default(),
             next_id: FIRST_NEW_ID,
+            txn: None,
             planted: Planted::default(),
             options,
         };
@@ -404,6 +412,7 @@ impl Cluster {
         let until = self.queue.now() + length;
         while let Some(event) = self.queue.pop_until(until) {
             self.on_event(event);
+            self.run_tasks();
         }
     }
 
@@ -476,6 +485,7 @@ impl Cluster {
             Event::Faults { round } => self.on_faults(round),
             Event::FaultStep { step } => self.on_fault_step(step),
             Event::Scheduler => self.on_scheduler(),
+            Event::Job(job) => job(self),
         }
     }
 
@@ -496,6 +506,7 @@ impl Cluster {
             }
             ProcessEvent::RegionWork { number } => self.on_region_work(store, number),
             ProcessEvent::LogGcWork { may_wait } => self.on_log_gc_work(store, may_wait),
+            ProcessEvent::Job(job) => job(self),
             ProcessEvent::Splits => self.on_splits(store),
             ProcessEvent::SnapshotNotSent {
                 region_id,

@@ -144,6 +144,7 @@ impl Cluster {
             }
         }
         self.serve_timestamps();
+        self.check_old_locks();
         self.queue.push(INTERVAL, Event::Scheduler);
     }
 

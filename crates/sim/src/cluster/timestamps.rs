@@ -62,10 +62,14 @@ struct Request {
 impl Cluster {
     /// A store has read the mark of region 1 in a new term.
     pub(crate) fn open_timestamps(&mut self, store: u64, term: u64, reserved_until_ms: u64) {
+        let oracle = TimestampOracle::new(term, WINDOW_MS, reserved_until_ms);
+        if self.txn.is_some() {
+            return self.open_system_term(store, oracle);
+        }
         self.timestamps.streams.push(Stream {
             store,
             life: self.store(store).life,
-            oracle: TimestampOracle::new(term, WINDOW_MS, reserved_until_ms),
+            oracle,
             request: None,
             next_at: Duration::ZERO,
         });

@@ -258,6 +258,7 @@ impl Cluster {
                 return rng.random_bool(0.5).then_some(Repair::Clock(one));
             }
             FaultKind::Drift => self.draw_drift(one, rng),
+            FaultKind::Transfer if self.txn.is_some() => self.draw_txn_transfers(rng),
             FaultKind::Transfer => self.draw_transfer(rng),
             FaultKind::SlowDisk => {
                 let slow = rng.random();
@@ -289,6 +290,7 @@ impl Cluster {
             FaultKind::Join => self.draw_join(),
             FaultKind::Drain => self.draw_drain(one, rng),
             FaultKind::MovePeers => self.draw_membership_change(rng),
+            FaultKind::Split if self.txn.is_some() => self.draw_txn_split(rng),
             FaultKind::Split => self.draw_split(rng),
             FaultKind::RegionTrouble => return self.begin_region_faults(rng),
             FaultKind::CrashLoop => self.begin_crash_loop(one, rng),

@@ -84,6 +84,7 @@ impl Cluster {
                 self.checker.on_start(id, &directory, engines);
                 self.trace.note(now, "start", [id, life, 0, 0]);
                 self.observe_start(id);
+                self.start_node(id);
                 self.schedule_tick(id);
                 self.schedule_region_work(id, Duration::ZERO);
                 // The first step sends what the start has left in the outboxes.

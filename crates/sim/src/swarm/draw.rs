@@ -67,6 +67,7 @@ impl Plan {
             clients,
             mix,
             strikes,
+            txn: None,
         }
     }
 
@@ -74,7 +75,10 @@ impl Plan {
     pub(super) fn store_options(&self) -> StoreOptions {
         let settings = &self.settings;
         let ms = Duration::from_millis;
+        let defaults = StoreOptions::default();
         let store = StoreOptions {
+            region_split_bytes: (self.txn)
+                .map_or(defaults.region_split_bytes, |txn| txn.region_split_bytes),
             raft_shards: settings.raft_shards,
             apply_shards: settings.apply_shards,
             max_clock_drift_percent: settings.max_clock_drift_percent,
@@ -89,7 +93,7 @@ impl Plan {
             max_sessions_per_region: settings.max_sessions_per_region,
             // A peer that was removed while its store was down asks whether it still belongs to the region.
             peer_stale_time: ms(2_000),
-            ..StoreOptions::default()
+            ..defaults
         };
         if settings.tight {
             tight(store, self.seed)

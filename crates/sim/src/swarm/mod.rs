@@ -2,7 +2,8 @@
 //!
 //! Draw    [`Plan::draw`] makes a plan from a seed: the size of the cluster, the settings of its stores,
 //!         the workload of its clients, and a list of faults, each with a time, a kind and a seed of its
-//!         own. A plan is data: it can be saved, shortened and repeated.
+//!         own. A plan is data: it can be saved, shortened and repeated. [`Plan::draw_txn`] draws a
+//!         plan whose clients run transactions.
 //! Play    [`Plan::run`] plays a plan, heals all faults, and runs all checks
 //!         ([`Cluster::finish`](crate::Cluster::finish)).
 //! Count   Each run counts the rare situations that it has reached ([`Counters`](crate::Counters)).
@@ -17,6 +18,7 @@
 use std::ops::RangeInclusive;
 
 mod draw;
+mod draw_txn;
 mod play;
 mod shrink;
 pub mod trace_file;
@@ -28,6 +30,7 @@ pub use shrink::{Shrunk, shrink};
 
 use crate::clients::workload::Mix;
 use crate::faults::kind::{FaultKind, Strike};
+use crate::txn::TxnSettings;
 
 /// Version of the plan format. Plans of other versions are refused.
 pub const PLAN_VERSION: u32 = 1;
@@ -66,6 +69,9 @@ pub struct Plan {
     pub mix: Mix,
     /// Faults in the order of their times.
     pub strikes: Vec<Strike>,
+    /// With these, the clients run transactions instead of the operations of `mix`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub txn: Option<TxnSettings>,
 }
 
 /// Settings of the stores that differ from the defaults.
@@ -207,6 +213,14 @@ impl Plan {
                 "the mix holds operations, each weight up to 1000",
             ),
             (
+                self.txn.is_none_or(|txn| txn.v1.or(txn.v2).is_some()),
+                "transactions need a workload for v1 or v2",
+            ),
+            (
+                self.txn.is_none() || self.clients.groups * self.clients.group_keys >= 2,
+                "transactions need at least two keys",
+            ),
+            (
                 ascending && last <= self.length_ms,
                 "strikes come in the order of their times, within the length",
             ),
@@ -223,7 +237,7 @@ impl Plan {
         let (settings, clients) = (&self.settings, &self.clients);
         let count = |number: usize| number as u64;
         let operations_max = clients.operations_max.unwrap_or(1);
-        vec![
+        let mut numbers = vec![
             ("stores", self.stores, 3..=7),
             ("regions", self.regions.into(), 6..=40),
             ("length_ms", self.length_ms, 1..=HOUR_MS),
@@ -271,7 +285,34 @@ impl Plan {
                 0..=100,
             ),
             ("operations_max", operations_max, 1..=1_000_000),
-        ]
+        ];
+        if let Some(txn) = &self.txn {
+            numbers.extend([
+                ("life_time_ms", txn.life_time_ms, 100..=10_000),
+                ("lock_ttl_ms", txn.lock_ttl_ms, 1..=10_000),
+                ("region_split_bytes", txn.region_split_bytes, 1_000..=LARGE),
+                (
+                    "pessimistic_percent",
+                    txn.pessimistic_percent.into(),
+                    0..=100,
+                ),
+                ("two_phase_percent", txn.two_phase_percent.into(), 0..=100),
+                ("stopped_percent", txn.stopped_percent.into(), 0..=100),
+                ("long_permille", txn.long_permille.into(), 0..=1000),
+                ("lost_permille", txn.lost_permille.into(), 0..=1000),
+                (
+                    "stragglers_permille",
+                    txn.stragglers_permille.into(),
+                    0..=1000,
+                ),
+                (
+                    "duplicated_permille",
+                    txn.duplicated_permille.into(),
+                    0..=1000,
+                ),
+            ]);
+        }
+        numbers
     }
 }
 
@@ -282,9 +323,10 @@ mod tests {
     #[test]
     fn a_plan_is_read_as_it_was_written() {
         for seed in 0..200 {
-            let plan = Plan::draw(seed);
-            assert_eq!(plan.check(), Ok(()), "seed {seed}");
-            assert_eq!(Plan::from_json(&plan.to_json()), Ok(plan));
+            for plan in [Plan::draw(seed), Plan::draw_txn(seed)] {
+                assert_eq!(plan.check(), Ok(()), "seed {seed}");
+                assert_eq!(Plan::from_json(&plan.to_json()), Ok(plan));
+            }
         }
     }
 

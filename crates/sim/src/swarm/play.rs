@@ -13,6 +13,7 @@ use crate::cluster::guard::guarded;
 use crate::cluster::options::ClusterOptions;
 use crate::faults::kind::FaultKind;
 use crate::scenario::{spread_keys, suffixed};
+use crate::txn::TxnCounters;
 use crate::world::disk::Disk;
 use crate::world::trace::Trace;
 
@@ -32,6 +33,8 @@ pub struct Failure {
     pub trace: Trace,
     /// The rare situations that the run had reached.
     pub counters: Counters,
+    /// Those of transactions; `None` unless the run was transactional.
+    pub txn_counters: Option<TxnCounters>,
     /// Simulated time of the run.
     pub length: Duration,
 }
@@ -83,6 +86,7 @@ impl Plan {
             plan: self.clone(),
             violations,
             counters: cluster.counters(),
+            txn_counters: cluster.txn_counters(),
             length: cluster.now(),
             trace: cluster.trace.clone(),
         };
@@ -117,6 +121,15 @@ impl Plan {
     }
 
     fn play(&self, cluster: &mut Cluster) {
+        match self.txn {
+            Some(settings) => cluster.start_transactions(settings, &self.clients),
+            None => self.add_raw_clients(cluster),
+        }
+        cluster.plan_strikes(&self.strikes);
+        cluster.run_for(Duration::from_millis(self.length_ms));
+    }
+
+    fn add_raw_clients(&self, cluster: &mut Cluster) {
         let clients = &self.clients;
         let groups: Vec<Vec<bytes::Bytes>> = spread_keys(cluster, clients.groups)
             .iter()
@@ -145,8 +158,6 @@ impl Plan {
                 cluster.add_client(workload);
             }
         }
-        cluster.plan_strikes(&self.strikes);
-        cluster.run_for(Duration::from_millis(self.length_ms));
     }
 }
 

@@ -134,6 +134,7 @@ mod tests {
             violations: vec![Violation::NoProgress("made up".to_owned())],
             trace: Trace::new(),
             counters: Counters::default(),
+            txn_counters: None,
             length: Duration::ZERO,
         })
     }

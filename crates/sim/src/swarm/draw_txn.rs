@@ -1,0 +1,89 @@
+//! Draws the plan of a transactional seed: the cluster and faults of a raw seed, for a shorter time, with more splits
+//! and leader transfers.
+//!
+//! Clients contend for a few keys, and locks and versions expire within about a second, so that a short run meets
+//! conflicts, abandoned locks and several rounds of garbage collection.
+
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::{Clients, LARGE, Plan};
+use crate::faults::kind::{FaultKind, Strike};
+use crate::txn::{TxnSettings, TxnWorkload};
+
+/// Time during which clients work.
+const LENGTH_MS: u64 = 8_000;
+/// Time in which a new cluster elects its leaders.
+const START_MS: u64 = 300;
+
+fn one_of<T: Copy>(rng: &mut ChaCha8Rng, choices: &[T]) -> T {
+    *choices.choose(rng).expect("at least one choice")
+}
+
+impl Plan {
+    /// The plan of a seed of the transactional family.
+    #[must_use]
+    pub fn draw_txn(seed: u64) -> Self {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x0054_584e);
+        let mut plan = Plan::draw(seed);
+        for strike in &mut plan.strikes {
+            if matches!(strike.kind, FaultKind::Join | FaultKind::Drain) {
+                strike.at_ms = strike.at_ms * LENGTH_MS / plan.length_ms;
+            }
+        }
+        plan.strikes.retain(|strike| strike.at_ms < LENGTH_MS);
+        let splits = rng.random_range(1..=6);
+        let transfers = one_of(&mut rng, &[0, 3, 10, 25]);
+        for (kind, count) in [(FaultKind::Split, splits), (FaultKind::Transfer, transfers)] {
+            plan.strikes.extend((0..count).map(|number| Strike {
+                // API v2 starts with one region, so the first split comes early.
+                at_ms: rng.random_range(START_MS..if number == 0 { 1_500 } else { LENGTH_MS }),
+                kind,
+                salt: rng.random(),
+            }));
+        }
+        plan.strikes.sort_by_key(|strike| strike.at_ms);
+        // Slow readers delay a quarter of all commands, so few transactions would commit.
+        plan.settings.slow_readers &= rng.random_ratio(1, 3);
+        let plain = rng.random_range(3..=8);
+        Plan {
+            stores: plan.stores.min(5),
+            regions: 6,
+            length_ms: LENGTH_MS,
+            clients: Clients {
+                plain,
+                clerks: 0,
+                pause_ms_max: plain * one_of(&mut rng, &[4, 12, 20]),
+                groups: rng.random_range(1..=3),
+                group_keys: rng.random_range(2..=4),
+                ..plan.clients
+            },
+            txn: Some(draw_settings(&mut rng)),
+            ..plan
+        }
+    }
+}
+
+fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
+    let workloads = [
+        TxnWorkload::Bank,
+        TxnWorkload::Append,
+        TxnWorkload::Register,
+    ];
+    let (has_v1, has_v2) = one_of(rng, &[(true, false), (false, true), (true, true)]);
+    TxnSettings {
+        v1: has_v1.then(|| one_of(rng, &workloads)),
+        v2: has_v2.then(|| one_of(rng, &workloads)),
+        life_time_ms: one_of(rng, &[100, 400, 1_000, 2_000]),
+        lock_ttl_ms: one_of(rng, &[30, 100, 300, 1_000]),
+        region_split_bytes: one_of(rng, &[2_000, LARGE, LARGE, LARGE]),
+        pessimistic_percent: one_of(rng, &[0, 30, 30, 100]),
+        two_phase_percent: one_of(rng, &[0, 30, 30, 100]),
+        stopped_percent: one_of(rng, &[0, 3, 10, 25]),
+        long_permille: one_of(rng, &[0, 5, 30]),
+        lost_permille: one_of(rng, &[0, 0, 5, 20]),
+        stragglers_permille: one_of(rng, &[0, 2, 10]),
+        duplicated_permille: one_of(rng, &[0, 20, 100]),
+    }
+}

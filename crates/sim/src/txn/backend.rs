@@ -1,0 +1,225 @@
+//! The [`Backend`] of the production client: a region cache, unreliable calls, and a fuse that stops a coordinator at
+//! a chosen step.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, join};
+use parking_lot::Mutex;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use strata_client::Route;
+use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
+use strata_raftstore::Error;
+use strata_txn::Refusal;
+
+use super::executor::Port;
+use super::host::serve;
+use super::rpc::{Callee, Lost, call};
+use super::system::{self, covers};
+use super::{Journal, TxnCounters};
+use crate::world::network::between;
+
+/// Timeout of one request.
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
+/// Timeout of a request with a short deadline.
+const SHORT_TIMEOUT: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(60));
+/// Time from the end of a call to the arrival of its duplicate.
+const DUPLICATE_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(1500));
+
+/// One client process.
+pub(super) struct SimBackend {
+    pub port: Port,
+    journal: Arc<Mutex<Journal>>,
+    rng: Mutex<ChaCha8Rng>,
+    routes: Mutex<Vec<Arc<Route>>>,
+    /// The calls that are left, and what is dropped with the last one.
+    fuse: Mutex<Option<(u32, oneshot::Sender<()>)>>,
+}
+
+/// The counter of coordinators that were stopped at a kind of call.
+type Stopped = fn(&mut TxnCounters) -> &mut u64;
+
+impl SimBackend {
+    pub(super) fn new(port: Port, journal: Arc<Mutex<Journal>>, seed: u64) -> Self {
+        SimBackend {
+            port,
+            journal,
+            rng: Mutex::new(ChaCha8Rng::seed_from_u64(seed)),
+            routes: Mutex::default(),
+            fuse: Mutex::default(),
+        }
+    }
+
+    /// The receiver completes during or after the last of so many further calls, before its caller continues.
+    pub(super) fn light_fuse(&self, calls: u32) -> oneshot::Receiver<()> {
+        let (fuse, blown) = oneshot::channel();
+        *self.fuse.lock() = Some((calls, fuse));
+        blown
+    }
+
+    async fn step<T>(&self, stopped: Stopped, call: impl Future<Output = T>) -> T {
+        let fuse = self.fuse.lock().take_if(|(calls, fuse)| {
+            *calls = calls.saturating_sub(1);
+            *calls == 0 && !fuse.is_canceled()
+        });
+        let Some(fuse) = fuse else {
+            return call.await;
+        };
+        let blow = async {
+            *stopped(&mut self.journal.lock().counters) += 1;
+            drop(fuse);
+            // Lets the holder of the receiver run first.
+            self.port.ask(|_| ()).await;
+        };
+        if self.rng.lock().random() {
+            return join(call, blow).await.0;
+        }
+        let result = call.await;
+        blow.await;
+        result
+    }
+
+    fn draw(&self, permille: impl Fn(&Journal) -> u32) -> bool {
+        let journal = self.journal.lock();
+        !journal.is_stopping && self.rng.lock().random_ratio(permille(&journal), 1000)
+    }
+
+    async fn attempt(
+        &self,
+        route: &Route,
+        request: Request,
+        mut timeout: Duration,
+    ) -> Result<Response, Failure> {
+        if self.draw(|journal| journal.short_deadlines_permille) {
+            timeout = timeout.min(between(&mut self.rng.lock(), SHORT_TIMEOUT));
+        }
+        let store = route.leader.store_id;
+        let duplicate = self.draw(|journal| journal.duplicated_permille);
+        let duplicate = duplicate.then(|| request.clone());
+        let result = match call(&self.port, Callee::Store(store), timeout, serve(request)).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(Refusal::Store(error))) => Err(self.on_region_error(route, *error)),
+            Ok(Err(refusal)) => Err(Failure::Retry(format!("{refusal:?}"))),
+            Err(lost) => {
+                self.forget(route);
+                Err(match lost {
+                    Lost::Unreachable => Failure::Retry(format!("store {store} is down")),
+                    Lost::Unknown => Failure::Unknown(format!("no response from store {store}")),
+                })
+            }
+        };
+        if let Some(request) = duplicate.filter(|_| may_be_repeated(&result)) {
+            self.send_duplicate(store, request);
+        }
+        result
+    }
+
+    fn send_duplicate(&self, store: u64, request: Request) {
+        self.journal.lock().counters.duplicated_requests += 1;
+        let delay = between(&mut self.rng.lock(), DUPLICATE_DELAY);
+        let port = self.port.clone();
+        self.port.spawn(Box::pin(async move {
+            port.sleep(delay).await;
+            let _ = call(&port, Callee::Store(store), ATTEMPT_TIMEOUT, serve(request)).await;
+        }));
+    }
+
+    fn forget(&self, route: &Route) {
+        let mut routes = self.routes.lock();
+        routes.retain(|cached| cached.region.id != route.region.id);
+    }
+
+    fn on_region_error(&self, route: &Route, error: Error) -> Failure {
+        self.forget(route);
+        if let Error::NotLeader {
+            leader: Some(leader),
+            ..
+        } = error
+        {
+            let region = route.region.clone();
+            self.routes.lock().push(Arc::new(Route { region, leader }));
+        }
+        match error {
+            Error::Undetermined { .. } => Failure::Unknown(error.to_string()),
+            Error::RaftEntryTooLarge { .. } | Error::AnswerTooLarge { .. } => Failure::TooLarge,
+            _ => Failure::Retry(error.to_string()),
+        }
+    }
+}
+
+/// A client may rely on a refusal: that request never takes effect. Any other request may arrive again at any time.
+fn may_be_repeated(result: &Result<Response, Failure>) -> bool {
+    match result {
+        Ok(Response::Prewrite(response)) => response.errors.is_empty(),
+        Ok(Response::Commit(response)) => response.error.is_none(),
+        Ok(_) | Err(Failure::Unknown(_)) => true,
+        Err(_) => false,
+    }
+}
+
+impl Backend for SimBackend {
+    fn timestamp(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, Failure>> {
+        let call = system::timestamp(&self.port, timeout.min(ATTEMPT_TIMEOUT));
+        Box::pin(async move {
+            let result = self.step(|counters| &mut counters.stopped_elsewhere, call);
+            result.await.map_err(Failure::Retry)
+        })
+    }
+
+    fn locate(
+        &self,
+        position: Position,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Route>, Failure>> {
+        Box::pin(async move {
+            let is_wanted = |route: &&Arc<Route>| covers(&route.region, &position);
+            let cached = self.routes.lock().iter().rfind(is_wanted).cloned();
+            if let Some(route) = cached {
+                return Ok(route);
+            }
+            let found = system::locate(&self.port, position, timeout.min(ATTEMPT_TIMEOUT)).await;
+            let (region, leader) = found.ok_or(Failure::Retry("no route".to_owned()))?;
+            let route = Arc::new(Route { region, leader });
+            self.forget(&route);
+            self.routes.lock().push(route.clone());
+            Ok(route)
+        })
+    }
+
+    fn send(
+        &self,
+        route: Arc<Route>,
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Response, Failure>> {
+        let stopped: Stopped = match request {
+            Request::PessimisticLock(_) => |counters| &mut counters.stopped_at_lock,
+            Request::Prewrite(_) => |counters| &mut counters.stopped_at_prewrite,
+            Request::Commit(_) => |counters| &mut counters.stopped_at_commit,
+            Request::CheckTxnStatus(_)
+            | Request::CheckSecondaryLocks(_)
+            | Request::ResolveLock(_) => |counters| &mut counters.stopped_while_resolving,
+            _ => |counters| &mut counters.stopped_elsewhere,
+        };
+        Box::pin(async move {
+            let attempt = self.attempt(&route, request, timeout.min(ATTEMPT_TIMEOUT));
+            let response = self.step(stopped, attempt).await?;
+            self.journal.lock().counters.add_response(&response);
+            Ok(response)
+        })
+    }
+
+    fn now(&self) -> Duration {
+        self.port.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.port.sleep(duration))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.port.spawn(task);
+    }
+}

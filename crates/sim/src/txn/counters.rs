@@ -1,0 +1,115 @@
+//! Counts the rare situations that a transactional run has reached.
+
+use strata_proto::kvrpcpb::Action;
+use strata_txn::{Response, TxnMetrics};
+
+use crate::cluster::counters::counters;
+
+counters! {
+    TxnCounters:
+    /// Commits of transactions with writes that their clients saw succeed.
+    commits "transactions committed",
+    /// Those of pessimistic transactions.
+    pessimistic_commits "pessimistic transactions committed",
+    /// Those that took longer than the GC life time, which only heartbeats allow.
+    long_commits "commits after more than the GC life time",
+    /// Commits that reported an unknown outcome, or whose coordinator was stopped.
+    unknown_outcomes "unknown outcomes",
+    /// Those of them that took effect.
+    unknown_committed "unknown outcomes that were committed",
+    /// Prewrites that committed their transaction.
+    one_pc_prewrites "1PC prewrites",
+    /// Prewrites of async commits.
+    async_prewrites "async commit prewrites",
+    /// Prewrites of two-phase commits.
+    two_phase_prewrites "two-phase prewrites",
+    /// Requests that failed with a write conflict.
+    write_conflicts "write conflicts",
+    /// Waits for a pessimistic lock.
+    lock_waits "lock waits",
+    /// Deadlocks that region 1 detected.
+    deadlocks "deadlocks",
+    /// Reads that waited for an in-flight lock.
+    in_flight_waits "reads that waited for an in-flight lock",
+    /// Status checks that let a reader pass a live lock.
+    pushed "min_commit_ts pushed",
+    /// Commits that were refused because a reader had pushed `min_commit_ts`.
+    commit_ts_expired "commit timestamps expired",
+    /// Primary locks that clients rolled back after their TTL.
+    expired_locks "expired locks rolled back",
+    /// Status checks that rolled back a primary key which was not locked.
+    missing_primaries "missing primaries rolled back",
+    /// Checks of an async commit's secondary keys that found all locks.
+    async_recovered "async commits found complete",
+    /// Those that found a key rolled back or missing.
+    async_rolled_back "async commits found incomplete",
+    /// Coordinators that were stopped at a pessimistic lock.
+    stopped_at_lock "coordinators stopped at a lock",
+    /// Coordinators that were stopped at a prewrite.
+    stopped_at_prewrite "coordinators stopped at a prewrite",
+    /// Coordinators that were stopped at a commit request.
+    stopped_at_commit "coordinators stopped at a commit",
+    /// Coordinators that were stopped while they resolved another transaction's locks.
+    stopped_while_resolving "coordinators stopped while resolving",
+    /// Coordinators that were stopped at any other call.
+    stopped_elsewhere "coordinators stopped elsewhere",
+    /// Handlers that a store dropped because their caller had gone.
+    cancelled_calls "calls cancelled on the store",
+    /// Requests that arrived a second time.
+    duplicated_requests "requests duplicated",
+    /// Values above 255 bytes that were read.
+    long_values "long values read",
+    /// Snapshots at past timestamps that were read.
+    past_reads "past snapshots read",
+    /// Calls that were refused because of a safe point.
+    too_old "calls refused as too old",
+    /// Reads at future timestamps that were refused.
+    future_reads "future reads refused",
+    /// Rounds of garbage collection that completed.
+    gc_rounds "GC rounds",
+    /// Locks that GC resolved.
+    gc_resolved_locks "locks resolved by GC",
+    /// Write records that GC deleted.
+    gc_deleted_versions "versions deleted by GC",
+}
+
+impl TxnCounters {
+    /// Adds the metrics of one life of a store.
+    pub(super) fn add_metrics(&mut self, metrics: &TxnMetrics) {
+        self.one_pc_prewrites += metrics.one_pc_prewrites.get();
+        self.async_prewrites += metrics.async_prewrites.get();
+        self.two_phase_prewrites += metrics.two_phase_prewrites.get();
+        self.write_conflicts += metrics.write_conflicts.get();
+        self.lock_waits += metrics.lock_waits.get();
+        self.deadlocks += metrics.deadlocks.get();
+        self.in_flight_waits += metrics.in_flight_waits.get();
+        self.gc_resolved_locks += metrics.gc_resolved_locks.get();
+        self.gc_deleted_versions += metrics.gc_deleted_versions.get();
+    }
+
+    /// Counts a response that a client has received.
+    pub(super) fn add_response(&mut self, response: &Response) {
+        match response {
+            Response::CheckTxnStatus(status) => match status.action() {
+                Action::MinCommitTsPushed => self.pushed += 1,
+                Action::TtlExpireRollback => self.expired_locks += 1,
+                Action::LockNotExistRollback => self.missing_primaries += 1,
+                _ => {}
+            },
+            Response::CheckSecondaryLocks(checked) if !checked.locks.is_empty() => {
+                self.async_recovered += 1;
+            }
+            Response::CheckSecondaryLocks(checked) => {
+                self.async_rolled_back += u64::from(checked.commit_ts == 0);
+            }
+            Response::Commit(commit) => {
+                let expired = commit
+                    .error
+                    .iter()
+                    .flat_map(|error| &error.commit_ts_expired);
+                self.commit_ts_expired += expired.count() as u64;
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! A deterministic executor for async production code, on the cluster's event queue.
+//!
+//! A future cannot borrow the cluster. It submits jobs through its process's [`Port`], and they run on the cluster as
+//! soon as the poll has returned. A store's task is polled a random time after it was woken, as on a thread pool, and
+//! not while its process is paused.
+//!
+//! Invariant: when a process ends, its tasks are dropped and none of its jobs runs any more.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rand::Rng;
+
+use crate::checks::violation::Violation;
+use crate::cluster::guard::guarded;
+use crate::cluster::{Cluster, Event, ProcessEvent};
+
+/// Time from the wake-up of a store's task to its poll.
+const POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_micros(100));
+/// Share of polls for which the thread is not scheduled in time, and how long they wait.
+const LATE_POLLS: f64 = 0.01;
+const LATE_POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(40));
+
+/// Work that needs the cluster.
+pub(crate) type Job = Box<dyn FnOnce(&mut Cluster) + Send>;
+
+/// The process that a task belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Process {
+    Store { id: u64, life: u64 },
+    Client(u64),
+}
+
+impl Process {
+    pub(super) fn store(self) -> Option<u64> {
+        match self {
+            Process::Store { id, .. } => Some(id),
+            Process::Client(_) => None,
+        }
+    }
+}
+
+enum Pending {
+    Job(Process, Job),
+    Woken(u64),
+}
+
+#[derive(Default)]
+struct Shared {
+    pending: VecDeque<Pending>,
+    /// The monotonic clock of the process that is being polled.
+    now: Duration,
+}
+
+/// A process's access to the cluster.
+#[derive(Clone)]
+pub(super) struct Port {
+    pub process: Process,
+    shared: Arc<Mutex<Shared>>,
+}
+
+impl Port {
+    /// A store's monotonic clock, or for a client the true time.
+    pub(super) fn now(&self) -> Duration {
+        self.shared.lock().now
+    }
+
+    pub(super) fn submit(&self, job: impl FnOnce(&mut Cluster) + Send + 'static) {
+        let job = Pending::Job(self.process, Box::new(job));
+        self.shared.lock().pending.push_back(job);
+    }
+
+    /// Runs a job, and returns its result.
+    pub(super) async fn ask<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Cluster) -> T + Send + 'static,
+    ) -> T {
+        let (reply, result) = oneshot::channel();
+        self.submit(move |cluster| drop(reply.send(job(cluster))));
+        match result.await {
+            Ok(value) => value,
+            // The process has ended, and the caller is about to be dropped.
+            Err(oneshot::Canceled) => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn spawn(&self, future: BoxFuture<'static, ()>) {
+        let process = self.process;
+        self.submit(move |cluster| cluster.spawn(process, future));
+    }
+
+    pub(super) async fn sleep(&self, length: Duration) {
+        self.sleep_until(self.now() + length).await;
+    }
+
+    pub(super) async fn sleep_until(&self, at: Duration) {
+        // A clock may slow down while its timer runs.
+        while self.now() < at {
+            let (timer, expired) = oneshot::channel::<()>();
+            let (left, store) = (at - self.now(), self.process.store());
+            self.submit(move |cluster| {
+                let left = store.map_or(left, |id| cluster.store(id).clock.true_length(left));
+                cluster.after(left + Duration::from_nanos(1), move |_| drop(timer));
+            });
+            let _ = expired.await;
+        }
+    }
+}
+
+struct TaskWaker {
+    id: u64,
+    shared: Arc<Mutex<Shared>>,
+}
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        let woken = Pending::Woken(self.id);
+        self.shared.lock().pending.push_back(woken);
+    }
+}
+
+struct Task {
+    process: Process,
+    future: BoxFuture<'static, ()>,
+    waker: Waker,
+    is_scheduled: bool,
+}
+
+/// The tasks of all processes.
+#[derive(Default)]
+pub(super) struct Executor {
+    shared: Arc<Mutex<Shared>>,
+    tasks: BTreeMap<u64, Task>,
+    last_id: u64,
+    ended: BTreeSet<Process>,
+}
+
+impl Executor {
+    pub(super) fn port(&self, process: Process) -> Port {
+        let shared = self.shared.clone();
+        Port { process, shared }
+    }
+
+    pub(super) fn end(&mut self, process: Process) {
+        self.ended.insert(process);
+        self.tasks.retain(|_, task| task.process != process);
+    }
+
+    /// The lock is released before the caller runs or drops the result, which may submit more.
+    fn next(&self) -> Option<Pending> {
+        self.shared.lock().pending.pop_front()
+    }
+}
+
+impl Drop for Executor {
+    /// A pending job may hold a port, and so keep the queue alive.
+    fn drop(&mut self) {
+        self.tasks.clear();
+        while self.next().is_some() {}
+    }
+}
+
+impl Cluster {
+    /// Runs a job after some true time, whatever happens to the process that asked for it.
+    pub(super) fn after(
+        &mut self,
+        delay: Duration,
+        job: impl FnOnce(&mut Cluster) + Send + 'static,
+    ) {
+        self.queue.push(delay, Event::Job(Box::new(job)));
+    }
+
+    pub(super) fn spawn(&mut self, process: Process, future: BoxFuture<'static, ()>) {
+        let executor = &mut self.txn_mut().executor;
+        executor.last_id += 1;
+        let (id, shared) = (executor.last_id, executor.shared.clone());
+        let waker = Waker::from(Arc::new(TaskWaker { id, shared }));
+        waker.wake_by_ref();
+        let task = Task {
+            process,
+            future,
+            waker,
+            is_scheduled: false,
+        };
+        executor.tasks.insert(id, task);
+    }
+
+    /// After every event: runs the submitted jobs, and polls or schedules the tasks that were woken.
+    pub(crate) fn run_tasks(&mut self) {
+        while let Some(pending) = self.txn.as_ref().and_then(|txn| txn.executor.next()) {
+            match pending {
+                Pending::Job(process, job) if !self.txn().executor.ended.contains(&process) => {
+                    job(self);
+                }
+                Pending::Job(..) => {}
+                Pending::Woken(id) => self.on_woken(id),
+            }
+        }
+    }
+
+    fn on_woken(&mut self, id: u64) {
+        let task = self.txn_mut().executor.tasks.get_mut(&id);
+        let Some(task) = task.filter(|task| !task.is_scheduled) else {
+            return;
+        };
+        task.is_scheduled = true;
+        let Some(store) = task.process.store() else {
+            return self.poll_task(id);
+        };
+        let is_late = self.rng.random_bool(LATE_POLLS);
+        let delay = self.draw_time(if is_late { LATE_POLL_DELAY } else { POLL_DELAY });
+        let poll = Box::new(move |cluster: &mut Cluster| cluster.poll_task(id));
+        self.schedule(store, delay, ProcessEvent::Job(poll));
+    }
+
+    fn poll_task(&mut self, id: u64) {
+        let Some(mut task) = self.txn_mut().executor.tasks.remove(&id) else {
+            return;
+        };
+        task.is_scheduled = false;
+        let now = match task.process.store() {
+            Some(store) => self.refresh_node(store),
+            None => self.now(),
+        };
+        self.txn().executor.shared.lock().now = now;
+        let mut context = Context::from_waker(&task.waker);
+        let polled = guarded(|| task.future.as_mut().poll(&mut context));
+        match (polled, task.process.store()) {
+            (Ok(poll), _) if poll.is_pending() => {
+                self.txn_mut().executor.tasks.insert(id, task);
+            }
+            (Ok(_), _) => {}
+            (Err(reason), Some(store)) => self.store_failed(store, reason),
+            (Err(reason), None) => self.checker.report(Violation::RunStopped(reason)),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The end of a transactional run, after the faults have been healed.
+//!
+//! Progress  The clients finish, and a transaction that reads and locks all keys commits.
+//! Garbage   The GC safe point passes that transaction. Then only the latest value of each key remains.
+//! History   All keys are read once more, and the histories are checked.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use strata_client::TxnOptions;
+use strata_client::txn::TxnResult;
+
+use super::session::Recorder;
+use super::{SUPERVISOR, TxnCounters, TxnWorkload};
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+use crate::txn_history::{Outcome, check_bank, check_cycles, check_timestamps};
+
+/// Time in which the clients must finish, and in which a last transaction must commit.
+const PROGRESS_MAX: Duration = Duration::from_secs(40);
+/// Time in which GC must catch up. One heartbeat holds it back for a minute at most.
+const COLLECTION_MAX: Duration = Duration::from_secs(80);
+/// Pause between two attempts, and between two searches for garbage.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Reads all keys, and optionally locks them. Returns a timestamp after the commit.
+async fn visit_all(recorder: &Recorder, locks: bool) -> TxnResult<u64> {
+    let mut session = recorder.begin(TxnOptions::default()).await?;
+    session.batch_get(&recorder.keys).await?;
+    if locks {
+        session.lock_keys(&recorder.keys).await?;
+    }
+    session.commit().await?;
+    Ok(recorder.client.timestamp().await?.version())
+}
+
+impl Cluster {
+    /// Does nothing unless this is a transactional run. Afterwards the stores serve no transactions.
+    pub(crate) fn finish_transactions(&mut self) -> Vec<Violation> {
+        if self.txn.is_none() {
+            return Vec::new();
+        }
+        self.journal().is_stopping = true;
+        let settled = self.settle();
+        for id in self.store_ids() {
+            self.end_node(id);
+        }
+        if let Err(violation) = settled {
+            // The history is incomplete.
+            return vec![violation];
+        }
+        let (journal, accounts) = (self.journal(), self.txn().keys.len());
+        let results = journal.spaces.iter().flat_map(|space| {
+            let by_values = match space.workload {
+                TxnWorkload::Bank => check_bank(&space.history, accounts),
+                TxnWorkload::Append => check_cycles(&space.history),
+                TxnWorkload::Register => Ok(()),
+            };
+            [check_timestamps(&space.history), by_values]
+        });
+        let anomalies = results.filter_map(Result::err);
+        anomalies.map(Violation::Isolation).collect()
+    }
+
+    fn settle(&mut self) -> Result<(), Violation> {
+        self.advance_wall_clocks();
+        if !self.run_until(PROGRESS_MAX, |cluster| {
+            cluster.journal().running_clients == 0
+        }) {
+            let detail = "a transaction does not end".to_owned();
+            return Err(Violation::NoProgress(detail));
+        }
+        let last_ts = self.visit_spaces(true)?;
+        let deadline = self.now() + COLLECTION_MAX;
+        loop {
+            let safe_point = self.journal().gc_safe_point;
+            let left = match safe_point < last_ts {
+                true => Some(format!(
+                    "the safe point stays at {safe_point}, before {last_ts}"
+                )),
+                false => self.garbage(),
+            };
+            match left {
+                None => return self.visit_spaces(false).map(drop),
+                Some(left) if self.now() >= deadline => {
+                    return Err(Violation::GarbageCollection(left));
+                }
+                Some(_) => self.run_for(PAUSE),
+            }
+        }
+    }
+
+    /// After a wall clock has been ahead, timestamps stand still until the others reach it: no lock expires, and no
+    /// safe point moves. So all clocks are set to the furthest that any has been.
+    fn advance_wall_clocks(&mut self) {
+        let (now, furthest) = (self.now(), self.txn().furthest_wall_ms);
+        for store in self.stores.values_mut() {
+            let behind = furthest.saturating_sub(store.clock.now(now).wall_ms);
+            store.clock.step_wall(behind as i64);
+        }
+    }
+
+    /// Retries [`visit_all`] in each key space until it succeeds, and returns its last timestamp.
+    fn visit_spaces(&mut self, locks: bool) -> Result<u64, Violation> {
+        let (spaces, mut last_ts) = (self.journal().spaces.len(), 0);
+        for space in 0..spaces {
+            let (recorder, _) = self.start_process(space);
+            let visited = Arc::new(AtomicU64::new(0));
+            let (result, deadline) = (visited.clone(), self.now() + PROGRESS_MAX);
+            let visit = async move {
+                loop {
+                    match visit_all(&recorder, locks).await {
+                        Ok(ts) => break result.store(ts, Ordering::Relaxed),
+                        Err(_) if recorder.port.now() < deadline => {
+                            recorder.port.sleep(PAUSE).await
+                        }
+                        Err(error) => break recorder.report(format!("after healing: {error}")),
+                    }
+                }
+            };
+            self.spawn(SUPERVISOR, Box::pin(visit));
+            // The task has ended when it has dropped its reference.
+            self.run_until(PROGRESS_MAX * 2, |_| Arc::strong_count(&visited) == 1);
+            last_ts = visited.load(Ordering::Relaxed);
+            if last_ts == 0 {
+                let detail = "no transaction commits after healing".to_owned();
+                return Err(Violation::NoProgress(detail));
+            }
+        }
+        Ok(last_ts)
+    }
+
+    /// The counters of a transactional run so far.
+    #[must_use]
+    pub fn txn_counters(&self) -> Option<TxnCounters> {
+        let txn = self.txn.as_ref()?;
+        let (journal, life_time) = (txn.journal.lock(), self.gc_options().life_time);
+        let mut counters = journal.counters;
+        for node in txn.nodes.values() {
+            counters.add_metrics(node.service.metrics());
+        }
+        for history in journal.spaces.iter().map(|space| &space.history) {
+            for txn in history
+                .transactions
+                .iter()
+                .filter(|txn| !txn.writes.is_empty())
+            {
+                if let Some(((_, started), (called, _))) = txn.begin.zip(txn.commit) {
+                    counters.commits += 1;
+                    counters.pessimistic_commits += u64::from(txn.is_pessimistic);
+                    counters.long_commits += u64::from(called - started > life_time);
+                } else if txn.outcome == Outcome::Unknown {
+                    let mut commits = history.commits.iter();
+                    let is_committed = commits.any(|record| record.start_ts == txn.start_ts);
+                    counters.unknown_outcomes += 1;
+                    counters.unknown_committed += u64::from(is_committed);
+                }
+            }
+        }
+        Some(counters)
+    }
+}

@@ -1,0 +1,300 @@
+//! The node around a store's [`TxnService`], for one life of the store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rand::Rng;
+use strata_proto::metapb::{Peer, Region};
+use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
+use strata_raftstore::{
+    Answer, Directory, KNOWN_LEVEL, ReadClass, ReadJob, Reply, ReplyFn, SYSTEM_REGION_ID,
+};
+use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
+use strata_txn::{GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnService};
+
+use super::executor::{Port, Process};
+use super::rpc::{Callee, Handler, call};
+use super::system::{self, SystemTerm};
+use crate::cluster::guard::guarded;
+use crate::cluster::{Cluster, ProcessEvent};
+
+/// Share of snapshots whose data is not cached, so that commands move to a reader thread.
+const COLD_SNAPSHOTS: f64 = 0.25;
+
+/// The transactional side of a running store.
+pub(super) struct Node {
+    pub host: Arc<SimHost>,
+    pub service: TxnService,
+    /// The last term in which this store has led region 1.
+    pub system: Mutex<Option<Arc<SystemTerm>>>,
+}
+
+pub(super) struct SimHost {
+    pub port: Port,
+    store: u64,
+    view: Mutex<View>,
+}
+
+/// What a task can read without waiting. It is refreshed before every poll.
+struct View {
+    directory: Arc<Directory>,
+    v1: Version1Use,
+    wall_ms: u64,
+}
+
+impl SimHost {
+    pub(super) fn wall_ms(&self) -> u64 {
+        self.view.lock().wall_ms
+    }
+
+    /// The term of this store's peer of region 1, or 0.
+    pub(super) fn system_term(&self) -> u64 {
+        let view = self.view.lock();
+        let entry = view.directory.get(SYSTEM_REGION_ID);
+        entry.map_or(0, |entry| entry.view.term())
+    }
+
+    fn time_until(&self, deadline: Duration) -> Duration {
+        deadline.saturating_sub(self.port.now())
+    }
+}
+
+/// The handler of a transactional command. The error is what the server sends as a region error.
+pub(super) fn serve(request: Request) -> impl Handler<Result<Response, Refusal>> {
+    move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
+        Box::pin(async move {
+            let refused = match node.service.execute(request, deadline).await {
+                Ok(response) => return Ok(response),
+                Err(refused) => refused,
+            };
+            match refused.refusal.clone() {
+                Refusal::Abort(text) => Ok(refused.into_response(|_| Err(text))),
+                other => Err(other),
+            }
+        })
+    }
+}
+
+impl Host for SimHost {
+    fn store_id(&self) -> u64 {
+        self.store
+    }
+
+    fn now(&self) -> Duration {
+        self.port.now()
+    }
+
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.port.sleep_until(at))
+    }
+
+    fn execute(&self, request: strata_raftstore::Request, reply: ReplyFn) {
+        let store = self.store;
+        self.port
+            .submit(move |cluster| cluster.execute_for_node(store, request, reply));
+    }
+
+    fn run_read(&self, _: ReadClass, job: ReadJob) -> Result<(), strata_raftstore::Error> {
+        let store = self.store;
+        let read = move |cluster: &mut Cluster| {
+            if let Err(reason) = guarded(job) {
+                cluster.store_failed(store, reason);
+            }
+        };
+        self.port.submit(move |cluster| {
+            let delay = cluster.draw_time(cluster.store(store).disk.read);
+            cluster.schedule(store, delay, ProcessEvent::Job(Box::new(read)));
+        });
+        Ok(())
+    }
+
+    /// Transactional runs do not split by load.
+    fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
+
+    fn led_regions(&self) -> Vec<Region> {
+        let view = self.view.lock();
+        let led = view.directory.iter().filter(|entry| entry.leads());
+        led.filter(|entry| entry.region.id != SYSTEM_REGION_ID)
+            .map(|entry| (*entry.region).clone())
+            .collect()
+    }
+
+    fn cluster_level(&self) -> u64 {
+        KNOWN_LEVEL
+    }
+
+    fn outdated_store(&self, _: Duration) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { None })
+    }
+
+    fn v1_use(&self) -> Version1Use {
+        self.view.lock().v1
+    }
+
+    fn raw_v1_bytes(&self) -> u64 {
+        0
+    }
+
+    fn request_transactional_v1(&self) {
+        let store = self.store;
+        self.port.submit(move |cluster| {
+            cluster.splits_of(store).requested_v1 = Version1Use::Transactional;
+        });
+    }
+
+    fn coordinate(
+        &self,
+        request: coordinate_request::Body,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
+        let timeout = self.time_until(deadline);
+        Box::pin(system::coordinate(&self.port, request, timeout))
+    }
+
+    fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>> {
+        let position = strata_client::txn::backend::Position::At(boundary);
+        let timeout = self.time_until(deadline);
+        Box::pin(system::locate(&self.port, position, timeout))
+    }
+
+    fn send(
+        &self,
+        store_id: u64,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Option<Response>> {
+        let (callee, timeout) = (Callee::Store(store_id), self.time_until(deadline));
+        Box::pin(async move {
+            let result = call(&self.port, callee, timeout, serve(request)).await;
+            result.ok()?.ok()
+        })
+    }
+}
+
+/// A snapshot of which nothing is cached.
+struct Cold(Arc<dyn ReadView + Send + Sync>);
+
+impl ReadView for Cold {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.0.get(cf, key)
+    }
+
+    fn get_cached(&self, _: Cf, _: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Err(EngineError::NotCached)
+    }
+
+    fn scan(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.0.scan(cf, start, end, direction, visit)
+    }
+
+    fn scan_cached(
+        &self,
+        _: Cf,
+        _: &[u8],
+        _: Option<&[u8]>,
+        _: Direction,
+        _: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        Err(EngineError::NotCached)
+    }
+}
+
+impl Cluster {
+    /// Gives a store that has started its service, if this is a transactional run.
+    pub(crate) fn start_node(&mut self, id: u64) {
+        let (Some(txn), Some(view)) = (&self.txn, self.view_of(id)) else {
+            return;
+        };
+        let store = self.store(id);
+        let process = Process::Store {
+            id,
+            life: store.life,
+        };
+        let host = Arc::new(SimHost {
+            port: txn.executor.port(process),
+            store: id,
+            view: Mutex::new(view),
+        });
+        let options = TxnOptions {
+            max_key_bytes: store.options.max_key_bytes,
+            max_entry_bytes: store.options.max_entry_bytes,
+            max_response_bytes: store.options.max_answer_bytes,
+            gc: self.gc_options(),
+        };
+        let node = Arc::new(Node {
+            service: TxnService::new(host.clone(), options),
+            host,
+            system: Mutex::default(),
+        });
+        self.txn_mut().nodes.insert(id, node.clone());
+        let collect = async move { node.service.collect_garbage().await };
+        self.spawn(process, Box::pin(collect));
+    }
+
+    /// Drops a store's service with all its tasks, and with the snapshots and latches that they hold.
+    pub(crate) fn end_node(&mut self, id: u64) {
+        let Some(txn) = &mut self.txn else { return };
+        if let Some(node) = txn.nodes.remove(&id) {
+            txn.executor.end(node.host.port.process);
+            let metrics = node.service.metrics();
+            txn.journal.lock().counters.add_metrics(metrics);
+        }
+    }
+
+    pub(super) fn gc_options(&self) -> GcOptions {
+        let life_time = Duration::from_millis(self.txn().settings.life_time_ms);
+        GcOptions { life_time }
+    }
+
+    fn view_of(&self, id: u64) -> Option<View> {
+        let store = self.store(id);
+        Some(View {
+            directory: store.core.as_ref()?.directory().load(),
+            v1: self.version1_use(id),
+            wall_ms: store.clock.now(self.now()).wall_ms,
+        })
+    }
+
+    /// Prepares a poll of a store's task, and returns the store's monotonic time.
+    pub(super) fn refresh_node(&mut self, id: u64) -> Duration {
+        let view = self.view_of(id).expect("only running stores have tasks");
+        let furthest = &mut self.txn_mut().furthest_wall_ms;
+        *furthest = view.wall_ms.max(*furthest);
+        *self.txn().nodes[&id].host.view.lock() = view;
+        self.store(id).clock.monotonic(self.now())
+    }
+
+    fn execute_for_node(&mut self, id: u64, request: strata_raftstore::Request, reply: ReplyFn) {
+        let is_cold = self.rng.random_bool(COLD_SNAPSHOTS);
+        let reply = Reply::new(move |mut result| {
+            if let (true, Ok(Answer::Snapshot(snapshot))) = (is_cold, &mut result) {
+                snapshot.view = Arc::new(Cold(snapshot.view.clone()));
+            }
+            reply(result);
+        });
+        let (mut effects, region_id) = (Vec::new(), request.header.region_id);
+        let admitted = self.step_core(id, |core, now| {
+            core.admit(now, request, reply, &mut effects).detach();
+        });
+        if admitted.is_none() {
+            return;
+        }
+        let (now, count) = (self.now(), effects.len() as u64);
+        self.trace.note(now, "execute", [id, region_id, count, 0]);
+        self.carry_out(id, effects);
+        // A request without effects has gone to its shard.
+        if count == 0 {
+            self.schedule_step(id);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Calls from a client or a store to a store.
+//!
+//! A request or its response may be delayed or lost. The caller notices a loss at its timeout, or sooner if the
+//! connection is reset. If it stops waiting, the store either drops the handler, as gRPC does, or never learns of it.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, Either, select};
+use rand::Rng;
+use rand::seq::IndexedRandom;
+use strata_raftstore::SYSTEM_REGION_ID;
+
+use super::executor::Port;
+use super::host::Node;
+use crate::cluster::Cluster;
+
+/// Latency between clients and stores.
+const TRAVEL: (Duration, Duration) = (Duration::from_micros(50), Duration::from_micros(600));
+/// Extra latency of a straggler.
+const STRAGGLE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(600));
+/// Share of losses that reset the connection, and the time until the caller notices.
+const RESETS: f64 = 0.8;
+const RESET_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(20));
+/// Share of calls whose handler is dropped when the caller stops waiting.
+const CANCELLABLE: f64 = 0.5;
+
+/// Whom a call is for.
+#[derive(Clone, Copy)]
+pub(super) enum Callee {
+    Store(u64),
+    /// A store that believes it leads region 1.
+    SystemLeader,
+}
+
+/// Why a call has no response.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lost {
+    /// The store was down, so the request has no effect.
+    Unreachable,
+    /// The request may have been executed, or may be executed later.
+    Unknown,
+}
+
+/// Serves a call on a store, given its deadline by that store's clock.
+pub(super) trait Handler<T>:
+    FnOnce(Arc<Node>, Duration) -> BoxFuture<'static, T> + Send + 'static
+{
+}
+
+impl<T, F: FnOnce(Arc<Node>, Duration) -> BoxFuture<'static, T> + Send + 'static> Handler<T> for F {}
+
+/// The caller sees [`Lost::Unknown`] when this is dropped.
+type Reply<T> = oneshot::Sender<Result<T, Lost>>;
+
+/// Makes one attempt. The request is sent by the first poll.
+pub(super) async fn call<T: Send + 'static>(
+    port: &Port,
+    callee: Callee,
+    timeout: Duration,
+    handler: impl Handler<T>,
+) -> Result<T, Lost> {
+    let ((reply, response), caller) = (oneshot::channel(), port.process.store());
+    port.submit(move |cluster| cluster.send_rpc(caller, callee, timeout, handler, reply));
+    match select(response, pin!(port.sleep(timeout))).await {
+        Either::Left((Ok(result), _)) => result,
+        _ => Err(Lost::Unknown),
+    }
+}
+
+impl Cluster {
+    fn send_rpc<T: Send + 'static>(
+        &mut self,
+        caller: Option<u64>,
+        callee: Callee,
+        timeout: Duration,
+        handler: impl Handler<T>,
+        reply: Reply<T>,
+    ) {
+        let store = match callee {
+            Callee::Store(id) => id,
+            Callee::SystemLeader => self.draw_system_leader(),
+        };
+        let Some(mut delay) = self.draw_travel(caller, Some(store)) else {
+            return self.lose(reply, timeout);
+        };
+        if let (None, Some((share, hold))) = (caller, self.options.held_requests)
+            && self.rng.random_bool(share)
+        {
+            delay += self.draw_time(hold);
+        }
+        self.after(delay, move |cluster| {
+            cluster.on_rpc(caller, store, timeout, handler, reply);
+        });
+    }
+
+    fn on_rpc<T: Send + 'static>(
+        &mut self,
+        caller: Option<u64>,
+        store: u64,
+        timeout: Duration,
+        handler: impl Handler<T>,
+        mut reply: Reply<T>,
+    ) {
+        let now = self.now();
+        self.trace
+            .note(now, "rpc", [caller.unwrap_or(0), store, 0, 0]);
+        let Some(node) = self.txn().nodes.get(&store).cloned() else {
+            return drop(reply.send(Err(Lost::Unreachable)));
+        };
+        let (port, is_cancellable) = (node.host.port.clone(), self.rng.random_bool(CANCELLABLE));
+        let process = port.process;
+        let serve = async move {
+            // The store gives up first, so that its error can reach the caller.
+            let running = handler(node, port.now() + timeout * 9 / 10);
+            let response = match is_cancellable {
+                false => Some(running.await),
+                true => match select(running, reply.cancellation()).await {
+                    Either::Left((response, _)) => Some(response),
+                    Either::Right(_) => None,
+                },
+            };
+            port.submit(move |cluster| {
+                let Some(response) = response else {
+                    return cluster.journal().counters.cancelled_calls += 1;
+                };
+                match cluster.draw_travel(Some(store), caller) {
+                    Some(delay) => cluster.after(delay, move |_| drop(reply.send(Ok(response)))),
+                    None => cluster.lose(reply, timeout),
+                }
+            });
+        };
+        self.spawn(process, Box::pin(serve));
+    }
+
+    fn lose<T: Send + 'static>(&mut self, reply: Reply<T>, timeout: Duration) {
+        self.counters.lost_to_clients += 1;
+        let delay = match self.rng.random_bool(RESETS) {
+            true => self.draw_time(RESET_DELAY),
+            false => timeout,
+        };
+        self.after(delay, move |_| drop(reply));
+    }
+
+    /// The latency of a message between stores or clients (`None`). `None`: it is lost.
+    fn draw_travel(&mut self, from: Option<u64>, to: Option<u64>) -> Option<Duration> {
+        let Some((from, to)) = from.zip(to) else {
+            let settings = self.txn().settings;
+            let share = |permille: u32| f64::from(permille) / 1000.0 * f64::from(!self.healed);
+            let lost = self.options.client_loss.max(share(settings.lost_permille));
+            let straggles = share(settings.stragglers_permille);
+            let straggles = self.rng.random_bool(straggles);
+            let delay = self.draw_time(if straggles { STRAGGLE } else { TRAVEL });
+            return (!self.rng.random_bool(lost)).then_some(delay);
+        };
+        if from == to {
+            return Some(Duration::ZERO);
+        }
+        let is_lost =
+            self.network.is_cut(from, to) || self.rng.random_bool(self.network.weather().lost);
+        (!is_lost).then(|| self.network.frame_delay(from, to, &mut self.rng))
+    }
+
+    /// A deposed leader is as likely as its successor.
+    fn draw_system_leader(&mut self) -> u64 {
+        let mut ids = self.store_ids();
+        ids.retain(|id| {
+            let entry = self.store(*id).entry(SYSTEM_REGION_ID);
+            entry.is_some_and(|entry| entry.leads())
+        });
+        ids.choose(&mut self.rng).copied().unwrap_or(1)
+    }
+}

@@ -1,0 +1,187 @@
+//! Checks the stored records of transactions. It decodes them itself, so that it shares no bug with their readers.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use prost::Message;
+use strata_client::txn::ApiVersion;
+use strata_proto::raft_serverpb::PeerState;
+use strata_proto::stratapb::LockRecord;
+use strata_raftstore::SYSTEM_REGION_ID;
+use strata_storage::{
+    Cf, Change, Direction, EngineError, Fault, MemEngine, ReadView, WriteBatch, keys,
+    memcomparable, read_region_state,
+};
+
+use super::key_prefix;
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+use crate::txn_history::{CommitKind, CommitRecord};
+
+/// The `lock`, `write` and `default` column families of each API version.
+const FAMILIES: [(ApiVersion, [Cf; 3]); 2] = [
+    (ApiVersion::V1, [Cf::Lock, Cf::Write, Cf::Default]),
+    (ApiVersion::V2, [Cf::Lock2, Cf::Write2, Cf::Default2]),
+];
+/// The flag of a write record that holds its value.
+const SHORT_VALUE: u8 = 2;
+
+/// The key and timestamp in an engine key. Locks have the timestamp 0.
+fn parse_key(engine_key: &[u8]) -> (Bytes, u64) {
+    let encoded = keys::parse_data_key(engine_key).expect("a data key");
+    let (key, length) = memcomparable::decode(encoded).expect("an encoded key");
+    let ts = encoded[length..].try_into().map(u64::from_be_bytes);
+    (key.into(), ts.map_or(0, |inverted| !inverted))
+}
+
+/// The kind (`None`: a rollback) and start timestamp of a write record.
+fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
+    let kind = match stored[0] {
+        b'P' => Some(CommitKind::Put),
+        b'D' => Some(CommitKind::Delete),
+        b'L' => Some(CommitKind::Lock),
+        _ => None,
+    };
+    let start_ts = stored[2..10].try_into().expect("eight bytes");
+    (kind, u64::from_be_bytes(start_ts))
+}
+
+/// A replica that has applied everything that any replica of its region has.
+struct Replica<'a> {
+    kv: &'a MemEngine,
+    range: (Vec<u8>, Vec<u8>),
+}
+
+impl Replica<'_> {
+    fn records(&self, cf: Cf) -> Vec<((Bytes, u64), Bytes)> {
+        let mut records = Vec::new();
+        let mut visit = |key: &[u8], value: &[u8]| {
+            records.push((parse_key(key), Bytes::copy_from_slice(value)));
+            ControlFlow::Continue(())
+        };
+        let (start, end) = &self.range;
+        self.kv
+            .scan(cf, start, Some(end), Direction::Forward, &mut visit)
+            .expect("no read fault is armed");
+        records
+    }
+
+    fn lock_up_to(&self, safe_point: u64) -> Option<String> {
+        let families = FAMILIES.iter();
+        let mut locks = families.flat_map(|(_, [locks, ..])| self.records(*locks));
+        locks.find_map(|((key, _), stored)| {
+            let lock = LockRecord::decode(stored).expect("a lock record");
+            (lock.start_ts <= safe_point).then(|| format!("key {key:?} has {lock:?}"))
+        })
+    }
+
+    /// A record other than the latest put of a key and its value.
+    fn garbage(&self) -> Option<String> {
+        for (_, [_, writes, values]) in FAMILIES {
+            let (mut previous, mut needed) = (None, BTreeSet::new());
+            for ((key, ts), stored) in self.records(writes) {
+                let (kind, start_ts) = parse_write(&stored);
+                if kind != Some(CommitKind::Put) || previous.as_ref() == Some(&key) {
+                    return Some(format!("key {key:?} still has {kind:?} at {ts}"));
+                }
+                if stored[1] & SHORT_VALUE == 0 {
+                    needed.insert((key.clone(), start_ts));
+                }
+                previous = Some(key);
+            }
+            let stored = BTreeSet::from_iter(self.records(values).into_iter().map(|(key, _)| key));
+            if stored != needed {
+                return Some(format!("long values {stored:?} are stored for {needed:?}"));
+            }
+        }
+        self.lock_up_to(u64::MAX)
+    }
+}
+
+impl Cluster {
+    /// Records the commits in a batch that a store has applied.
+    pub(crate) fn observe_commits(&mut self, batch: &WriteBatch) {
+        let Some(txn) = &self.txn else { return };
+        for change in batch.changes() {
+            let Change::Put { cf, key, value } = change else {
+                continue;
+            };
+            let Some((api, _)) = FAMILIES.iter().find(|(_, [_, writes, _])| writes == cf) else {
+                continue;
+            };
+            let ((key, commit_ts), (Some(kind), start_ts)) = (parse_key(key), parse_write(value))
+            else {
+                continue;
+            };
+            let mut journal = txn.journal.lock();
+            let space = journal.spaces.iter_mut().find(|space| space.api == *api);
+            let history = &mut space.expect("only clients write").history;
+            history.commits.insert(CommitRecord {
+                start_ts,
+                key: key.slice(key_prefix(*api).len()..),
+                commit_ts,
+                kind,
+            });
+        }
+    }
+
+    /// Region 1 has returned these safe points.
+    pub(super) fn on_safe_points(&mut self, txn: u64, gc: u64) {
+        let mut journal = self.journal();
+        journal.txn_safe_point = journal.txn_safe_point.max(txn);
+        if gc > journal.gc_safe_point {
+            journal.gc_safe_point = gc;
+            journal.counters.gc_rounds += 1;
+            drop(journal);
+            self.check_old_locks();
+        }
+    }
+
+    /// Checks that no lock is at or before the GC safe point. Its primary's commit record may be deleted at any time.
+    pub(crate) fn check_old_locks(&mut self) {
+        let Some(txn) = &self.txn else { return };
+        let safe_point = txn.journal.lock().gc_safe_point;
+        let mut replicas = self.newest_replicas().flatten();
+        let found = replicas.find_map(|replica| replica.lock_up_to(safe_point));
+        drop(replicas);
+        if let Some(lock) = found {
+            let detail = format!("the safe point is {safe_point}, but {lock}");
+            self.checker.report(Violation::GarbageCollection(detail));
+        }
+    }
+
+    /// What is left to delete, once the GC safe point has passed all transactions.
+    pub(super) fn garbage(&self) -> Option<String> {
+        self.newest_replicas().find_map(|replica| match replica {
+            Some(replica) => replica.garbage(),
+            None => Some("a region has no current replica".to_owned()),
+        })
+    }
+
+    fn newest_replicas(&self) -> impl Iterator<Item = Option<Replica<'_>>> {
+        let ids = self.regions.iter().map(|region| region.id);
+        let ids = ids.filter(|id| *id != SYSTEM_REGION_ID);
+        ids.map(|id| self.newest_replica(id))
+    }
+
+    fn newest_replica(&self, region_id: u64) -> Option<Replica<'_>> {
+        let required = self.freshness.required(region_id);
+        self.stores.iter().find_map(|(id, store)| {
+            if !store.is_up() || store.wiped || self.freshness.applied(*id, region_id) < required {
+                return None;
+            }
+            let kv = &store.engines.kv;
+            if let Err(EngineError::ReadFailed { .. }) = kv.get(Cf::Raft, b"") {
+                // This read has met a fault that was meant for the store.
+                kv.fail_next(Fault::Read);
+                return None;
+            }
+            let state = read_region_state(kv, region_id).ok()??;
+            let is_normal = state.state() == PeerState::Normal;
+            let region = state.region.filter(|_| is_normal)?;
+            let range = keys::data_range(&region.start_key, &region.end_key);
+            Some(Replica { kv, range })
+        })
+    }
+}

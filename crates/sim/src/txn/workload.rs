@@ -1,0 +1,377 @@
+//! The clients of a transactional run.
+//!
+//! Each draws one transaction after another and never retries. It may be stopped after any of its calls: either its
+//! process crashes, or only the transaction's future is dropped and its cleanup still runs.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{Either, select};
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use strata_client::txn::{CommitMode, TxnResult};
+use strata_client::{Options, Timestamp, TxnClient, TxnError, TxnOptions};
+
+use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
+use super::executor::{Port, Process};
+use super::session::{Recorder, Session};
+use super::{TxnSettings, TxnWorkload};
+use crate::cluster::Cluster;
+use crate::cluster::effects::INJECTED;
+use crate::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
+use crate::world::network::between;
+
+/// Timeout of one step of a transaction, with its retries.
+const OPERATION_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Longest backoff.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Most calls before a coordinator is stopped, counted from the start of its transaction or its commit.
+const CALLS_BEFORE_STOP_MAX: u32 = 8;
+/// Distance of a future timestamp. Wall clocks never jump this far.
+const FUTURE_MS: i64 = 500 * 365 * 24 * 3_600_000;
+/// Padding of a long value.
+const LONG_VALUE_BYTES: usize = 300;
+
+pub(super) struct Client {
+    /// Outlives the client's processes.
+    supervisor: Port,
+    recorder: Recorder,
+    backend: Arc<SimBackend>,
+    settings: TxnSettings,
+    workload: TxnWorkload,
+    rng: ChaCha8Rng,
+}
+
+impl Cluster {
+    /// A new client process for a key space.
+    pub(super) fn start_process(&mut self, space: usize) -> (Recorder, Arc<SimBackend>) {
+        let seed = self.rng.random();
+        let txn = self.txn_mut();
+        txn.processes += 1;
+        let port = txn.executor.port(Process::Client(txn.processes));
+        let backend = Arc::new(SimBackend::new(port.clone(), txn.journal.clone(), seed));
+        let options = Options {
+            operation_timeout: OPERATION_TIMEOUT,
+            attempt_timeout: ATTEMPT_TIMEOUT,
+            pause_max: PAUSE_MAX,
+            seed,
+            ..Options::default()
+        };
+        let api = txn.journal.lock().spaces[space].api;
+        let recorder = Recorder {
+            client: TxnClient::with_backend(backend.clone(), options).with_api_version(api),
+            port,
+            journal: txn.journal.clone(),
+            space,
+            keys: txn.keys.clone(),
+        };
+        (recorder, backend)
+    }
+
+    pub(super) fn start_txn_client(&mut self, space: usize, pause_max: Duration) {
+        let (recorder, backend) = self.start_process(space);
+        let workload = self.journal().spaces[space].workload;
+        let client = Client {
+            supervisor: self.txn().executor.port(super::SUPERVISOR),
+            recorder,
+            backend,
+            settings: self.txn().settings,
+            workload,
+            rng: ChaCha8Rng::seed_from_u64(self.rng.random()),
+        };
+        self.journal().running_clients += 1;
+        self.spawn(super::SUPERVISOR, Box::pin(client.run(pause_max)));
+    }
+}
+
+impl Client {
+    async fn run(mut self, pause_max: Duration) {
+        loop {
+            let pause = between(&mut self.rng, (Duration::from_micros(50), pause_max));
+            self.supervisor.sleep(pause).await;
+            if !self.recorder.journal.lock().take_turn() {
+                break;
+            }
+            let recorder = self.recorder.clone();
+            let was_stopped = match self.rng.random_range(0..100) {
+                0 => self.read_future(&recorder).await,
+                1..=12 => self.read_past(&recorder).await,
+                _ => self.transact(&recorder).await,
+            };
+            if was_stopped == Some(Stop::Crash) {
+                let space = recorder.space;
+                let start = move |cluster: &mut Cluster| cluster.start_process(space);
+                (self.recorder, self.backend) = self.supervisor.ask(start).await;
+            }
+        }
+        self.recorder.journal.lock().running_clients -= 1;
+    }
+
+    fn chance(&mut self, percent: u32) -> bool {
+        self.rng.random_ratio(percent, 100)
+    }
+
+    /// Accepts the errors that a correct cluster may return under faults.
+    fn judge<T>(&self, start_ts: u64, result: TxnResult<T>) -> Option<T> {
+        let error = match result {
+            Ok(value) => return Some(value),
+            Err(error) => error,
+        };
+        let mut journal = self.recorder.journal.lock();
+        let is_expected = match &error {
+            TxnError::Refused(text) if text.contains("GC safe point") => {
+                journal.counters.too_old += 1;
+                start_ts <= journal.txn_safe_point
+            }
+            TxnError::Refused(text) => {
+                text.contains(INJECTED) || text.contains("PessimisticLockNotFound")
+            }
+            TxnError::AlreadyExists { .. } | TxnError::Unavailable(_) | TxnError::Unknown(_) => {
+                true
+            }
+            other => other.is_conflict(),
+        };
+        if !is_expected {
+            let detail = format!("transaction {start_ts}: {error}");
+            self.recorder.report(detail);
+        }
+        None
+    }
+
+    async fn read_future(&mut self, recorder: &Recorder) -> Option<Stop> {
+        let mut ts: Timestamp = recorder.client.timestamp().await.ok()?;
+        ts.physical += FUTURE_MS;
+        let key = self.key();
+        match recorder.client.snapshot(ts).get(&key).await {
+            Err(TxnError::Refused(_)) => recorder.journal.lock().counters.future_reads += 1,
+            Err(TxnError::Unavailable(_)) => {}
+            other => recorder.report(format!("a read in the far future returned {other:?}")),
+        }
+        None
+    }
+
+    /// Reads around the safe points, or exactly at a recent commit.
+    async fn read_past(&mut self, recorder: &Recorder) -> Option<Stop> {
+        let now = recorder.client.timestamp().await.ok()?.version();
+        let start_ts = {
+            let journal = recorder.journal.lock();
+            let (gc, txn) = (journal.gc_safe_point, journal.txn_safe_point);
+            let recent = journal.spaces[recorder.space].history.transactions.iter();
+            let mut commits = recent.rev().filter_map(|txn| match txn.outcome {
+                Outcome::Committed(ts) => Some(ts),
+                _ => None,
+            });
+            match self.rng.random_range(0..6) {
+                0 => gc,
+                1 => self.rng.random_range(gc..=txn),
+                2 => self.rng.random_range(txn..=now.max(txn)),
+                _ => {
+                    let commit_ts = commits.nth(self.rng.random_range(0..60))?;
+                    commit_ts - u64::from(self.rng.random::<bool>())
+                }
+            }
+        };
+        let session = recorder.snapshot(start_ts.clamp(1, now));
+        let result = self.read_all(&session).await;
+        self.judge(start_ts, result)?;
+        recorder.journal.lock().counters.past_reads += 1;
+        None
+    }
+
+    fn draw_options(&mut self) -> TxnOptions {
+        let mut options = TxnOptions::default();
+        options.pessimistic = self.chance(self.settings.pessimistic_percent);
+        options.commit_mode = match self.chance(self.settings.two_phase_percent) {
+            true => CommitMode::TwoPhase,
+            false if self.chance(50) => CommitMode::Async,
+            false => CommitMode::OnePhase,
+        };
+        options.lock_ttl = Duration::from_millis(self.settings.lock_ttl_ms);
+        options.strict_commit_order = self.chance(20);
+        if self.chance(10) {
+            // Some regions then fall back to two phases.
+            options.commit_window = Duration::from_millis(self.rng.random_range(0..5));
+        }
+        options
+    }
+
+    async fn transact(&mut self, recorder: &Recorder) -> Option<Stop> {
+        let options = self.draw_options();
+        let is_pessimistic = options.pessimistic;
+        let mut session = self.judge(0, recorder.begin(options).await)?;
+        let start_ts = session.start_ts();
+        let stop = self.chance(self.settings.stopped_percent).then(|| {
+            let stop = if self.chance(75) {
+                Stop::Crash
+            } else {
+                Stop::Drop
+            };
+            (stop, self.rng.random_range(1..=CALLS_BEFORE_STOP_MAX))
+        });
+        let (backend, supervisor) = (self.backend.clone(), self.supervisor.clone());
+        let stops_early = self.chance(30);
+        let body = self.body(&mut session, is_pessimistic);
+        let body = until_stopped(&backend, &supervisor, stop.filter(|_| stops_early), body);
+        let result = match body.await {
+            Err(stop) => return Some(stop),
+            Ok(result) => result,
+        };
+        if self.judge(start_ts, result).is_none() || self.chance(3) {
+            session.rollback().await;
+            return None;
+        }
+        let stop = stop.map(|(stop, calls)| (stop, calls.div_ceil(2)));
+        match until_stopped(&backend, &supervisor, stop, session.commit()).await {
+            Ok(result) => self.judge(start_ts, result).and(None),
+            Err(stop) => Some(stop),
+        }
+    }
+
+    async fn body(&mut self, session: &mut Session<'_>, is_pessimistic: bool) -> TxnResult<()> {
+        if self.chance(15) {
+            return self.read_all(session).await;
+        }
+        match self.workload {
+            TxnWorkload::Bank => self.transfer(session, is_pessimistic).await?,
+            TxnWorkload::Append | TxnWorkload::Register => {
+                for _ in 0..self.rng.random_range(1..=4) {
+                    match self.operate(session, is_pessimistic).await {
+                        // A failed request may leave a lock that names another primary key.
+                        Err(error) if error.is_conflict() && self.chance(50) => {}
+                        result => result?,
+                    }
+                }
+            }
+        }
+        let pause_ms = match self.rng.random_range(0..1000) {
+            // Only heartbeats keep the safe point from passing it.
+            drawn if drawn < self.settings.long_permille => {
+                self.settings.life_time_ms + self.rng.random_range(0..500)
+            }
+            // Later transactions read its keys first.
+            800.. => self.rng.random_range(1..30),
+            _ => 0,
+        };
+        self.supervisor.sleep(Duration::from_millis(pause_ms)).await;
+        Ok(())
+    }
+
+    async fn transfer(&mut self, session: &mut Session<'_>, is_pessimistic: bool) -> TxnResult<()> {
+        let mut accounts = self.keys(2);
+        accounts.shuffle(&mut self.rng);
+        let amount = self.rng.random_range(1..=2);
+        for (account, change) in accounts.iter().zip([-amount, amount]) {
+            let value = self.read_to_write(session, account, is_pessimistic).await?;
+            // The check of the total reports a malformed balance.
+            let balance = balance_of(value.as_ref()).unwrap_or_default() + change;
+            let value = (balance != OPENING_BALANCE).then(|| self.value(session, balance));
+            session.set(account, value).await?;
+        }
+        Ok(())
+    }
+
+    async fn operate(&mut self, session: &mut Session<'_>, is_pessimistic: bool) -> TxnResult<()> {
+        let key = self.key();
+        match self.rng.random_range(0..20) {
+            0..=3 => session.get(&key).await.map(drop),
+            4 => session.batch_get(&self.keys(3)).await,
+            5 | 6 => {
+                let count = self.recorder.keys.len();
+                let start = self.rng.random_range(0..count);
+                let range = start..self.rng.random_range(start + 1..=count);
+                let limit = self.chance(50).then(|| self.rng.random_range(1..=3));
+                session.scan(range, self.rng.random(), limit).await
+            }
+            7 => session.get_for_update(&key).await.map(drop),
+            8 => session.lock_keys(&self.keys(2)).await,
+            _ if self.workload == TxnWorkload::Append => {
+                let list = self.read_to_write(session, &key, is_pessimistic).await?;
+                let list = appended(list.as_ref(), session.position);
+                session.set(&key, Some(list)).await
+            }
+            9..=11 => session.set(&key, None).await,
+            12 => session.insert(&key, self.value(session, 0)).await,
+            _ => session.set(&key, Some(self.value(session, 0))).await,
+        }
+    }
+
+    /// An optimistic transaction's write conflicts by itself. A pessimistic one must read under its lock.
+    async fn read_to_write(
+        &mut self,
+        session: &mut Session<'_>,
+        key: &Bytes,
+        is_pessimistic: bool,
+    ) -> TxnResult<Option<Bytes>> {
+        match is_pessimistic {
+            true => session.get_for_update(key).await,
+            false => session.get(key).await,
+        }
+    }
+
+    async fn read_all(&mut self, session: &Session<'_>) -> TxnResult<()> {
+        let keys = self.recorder.keys.clone();
+        match self.rng.random_range(0..5) {
+            0 | 1 => session.batch_get(&keys).await,
+            2 | 3 => session.scan(0..keys.len(), self.rng.random(), None).await,
+            _ => {
+                for key in keys.iter() {
+                    session.get(key).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn key(&mut self) -> Bytes {
+        self.keys(1).remove(0)
+    }
+
+    /// Distinct and sorted.
+    fn keys(&mut self, count: usize) -> Vec<Bytes> {
+        let mut keys = self.recorder.keys.to_vec();
+        keys.shuffle(&mut self.rng);
+        keys.truncate(count);
+        keys.sort_unstable();
+        keys
+    }
+
+    /// A value that names its writer, and ends with a number.
+    fn value(&mut self, session: &Session<'_>, number: i64) -> Bytes {
+        let width = if self.chance(25) { LONG_VALUE_BYTES } else { 0 };
+        format!("{:width$} {number}", session.position).into()
+    }
+}
+
+/// How a coordinator is stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    /// Its process ends, with all cleanup.
+    Crash,
+    /// Its future is dropped.
+    Drop,
+}
+
+/// Runs a future, unless it is stopped after so many calls.
+async fn until_stopped<T>(
+    backend: &SimBackend,
+    supervisor: &Port,
+    stop: Option<(Stop, u32)>,
+    future: impl Future<Output = T>,
+) -> Result<T, Stop> {
+    let Some((stop, calls)) = stop else {
+        return Ok(future.await);
+    };
+    let future = pin!(future);
+    if let Either::Right((output, _)) = select(backend.light_fuse(calls), future).await {
+        return Ok(output);
+    }
+    if stop == Stop::Crash {
+        let process = backend.port.process;
+        let crash = move |cluster: &mut Cluster| cluster.txn_mut().executor.end(process);
+        supervisor.ask(crash).await;
+    }
+    Err(stop)
+}

@@ -1,0 +1,42 @@
+//! The invariant of the bank workload: transfers keep the sum of all balances.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Anomaly, TxnHistory};
+
+/// The balance of an account whose key has no value.
+pub const OPENING_BALANCE: i64 = 100;
+
+/// The balance in a value, which is its last word. `None`: the value is malformed.
+#[must_use]
+pub fn balance_of(value: Option<&Bytes>) -> Option<i64> {
+    let Some(value) = value else {
+        return Some(OPENING_BALANCE);
+    };
+    let text = std::str::from_utf8(value).ok()?;
+    text.rsplit(' ').next()?.parse().ok()
+}
+
+/// Checks the total of every snapshot from which all `accounts` were read.
+///
+/// # Errors
+/// The first wrong total.
+pub fn check_bank(history: &TxnHistory, accounts: usize) -> Result<(), Anomaly> {
+    let expected = OPENING_BALANCE * accounts as i64;
+    for txn in &history.transactions {
+        let reads = txn.reads.iter().filter(|read| read.lock_ts.is_none());
+        let balances: BTreeMap<&Bytes, Option<i64>> = reads
+            .map(|read| (&read.key, balance_of(read.value.as_ref())))
+            .collect();
+        let total: Option<i64> = balances.values().copied().sum();
+        if balances.len() == accounts && total != Some(expected) {
+            return Err(Anomaly::Total(format!(
+                "the total at {} is not {expected}: {balances:?}",
+                txn.start_ts
+            )));
+        }
+    }
+    Ok(())
+}
