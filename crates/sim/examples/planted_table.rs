@@ -1,4 +1,4 @@
-//! Prints how many seeds of the default swarm it takes to find each planted fault.
+//! Prints how many seeds it takes to find each planted fault.
 //!
 //! Each fault is played on several disjoint ranges of seeds, from the start of a range until a checker
 //! reports a violation. The table shows the median number of seeds, and how often each violation was found.
@@ -32,9 +32,9 @@ struct Found {
 fn play(fault: Fault, first: u64) -> Found {
     let _planting = plant(Some(fault));
     for count in 0..SEEDS_MAX {
-        if let Err(failure) = Plan::draw(first + count).run() {
+        if let Err(failure) = Plan::draw_for(fault, first + count).run() {
             let nothing = plant(None);
-            if let Err(failure) = Plan::draw(first + count).run() {
+            if let Err(failure) = Plan::draw_for(fault, first + count).run() {
                 panic!("seed {} is not clean: {failure}", first + count);
             }
             drop(nothing);

@@ -8,12 +8,25 @@ use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::EntryCommand;
+use strata_raft::planted::Fault;
 use strata_raftstore::{
     ApplyTask, ApplyWork, DataWrite, JobDone, ReadTask, RegionJob, SYSTEM_REGION_ID,
 };
 use strata_storage::{Cf, Durability, Engine, EngineError, Engines, MemEngine, WriteBatch, keys};
 
 use crate::checks::observers::states_written;
+use crate::swarm::Plan;
+
+impl Plan {
+    /// The plan of a seed, from the family whose clients exercise the rule that `fault` breaks.
+    #[must_use]
+    pub fn draw_for(fault: Fault, seed: u64) -> Self {
+        match (Fault::ChangesInAnotherTerm..=Fault::RollbackWithoutRecord).contains(&fault) {
+            true => Plan::draw_txn(seed),
+            false => Plan::draw(seed),
+        }
+    }
+}
 
 /// The planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strata_sim::swarm::{self, Plan, trace_file};
-use strata_sim::{Counters, RunReport};
+use strata_sim::{Counters, RunReport, TxnCounters};
 
 /// Runs that shrinking a failing plan may take.
 const SHRINK_RUNS_MAX: usize = 300;
@@ -32,7 +32,7 @@ pub fn run(global: &Global, args: SimArgs) -> Outcome {
     let one_seed = args.seeds.end - args.seeds.start == 1;
     let one = match &args.plan {
         Some(path) => Some(read_plan(path)?),
-        None => one_seed.then(|| Plan::draw(args.seeds.start)),
+        None => one_seed.then(|| draw(&args, args.seeds.start)),
     };
     if let Some(plan) = one {
         return run_one(
@@ -46,6 +46,13 @@ pub fn run(global: &Global, args: SimArgs) -> Outcome {
         return Err(Failure::CommandLine(line.into()));
     }
     run_many(global, &args)
+}
+
+fn draw(args: &SimArgs, seed: u64) -> Plan {
+    match args.txn {
+        true => Plan::draw_txn(seed),
+        false => Plan::draw(seed),
+    }
 }
 
 fn with_operations(mut plan: Plan, ops: Option<u64>) -> Plan {
@@ -86,23 +93,27 @@ struct Sums {
     simulated: Duration,
     acknowledged: u64,
     counters: Counters,
+    txn_counters: Option<TxnCounters>,
 }
 
 impl Sums {
     fn add(&mut self, run: &Run) {
         self.runs += 1;
-        let (length, counters) = match run {
+        let (length, counters, txn_counters) = match run {
             Ok(report) => {
                 self.acknowledged += report.acknowledged;
-                (report.length, &report.counters)
+                (report.length, &report.counters, &report.txn_counters)
             }
             Err(failure) => {
                 self.failed += 1;
-                (failure.length, &failure.counters)
+                (failure.length, &failure.counters, &failure.txn_counters)
             }
         };
         self.simulated += length;
         self.counters.add(counters);
+        if let Some(counters) = txn_counters {
+            self.txn_counters.get_or_insert_default().add(counters);
+        }
     }
 }
 
@@ -121,7 +132,7 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
         for _ in 0..threads {
             scope.spawn(|| {
                 while let Some(seed) = seeds.take() {
-                    let plan = with_operations(Plan::draw(seed), args.ops);
+                    let plan = with_operations(draw(args, seed), args.ops);
                     let run = plan.run();
                     let mut sums = sums.lock().unwrap_or_else(|broken| broken.into_inner());
                     sums.add(&run);
@@ -162,7 +173,8 @@ fn print_failing_seed(
     let ops = args
         .ops
         .map_or(String::new(), |ops| format!(" --ops {ops}"));
-    let again = format!("strata sim --seeds {seed}..{}{ops}", seed + 1);
+    let txn = if args.txn { " --txn" } else { "" };
+    let again = format!("strata sim{txn} --seeds {seed}..{}{ops}", seed + 1);
     let violations = texts(&failure.violations);
     let line = json!({ "seed": seed, "violations": violations, "again": again });
     output::print(global.format, &line, || {
@@ -179,9 +191,10 @@ fn texts(violations: &[impl ToString]) -> Vec<String> {
 }
 
 /// Counters for programs, and as a table for people.
-fn reached(counters: &Counters) -> (Value, String) {
+fn reached(counters: &Counters, txn_counters: Option<TxnCounters>) -> (Value, String) {
     let (mut object, mut rows) = (serde_json::Map::new(), Vec::new());
-    for (words, count) in counters.rows() {
+    let txn_rows = txn_counters.iter().flat_map(TxnCounters::rows);
+    for (words, count) in counters.rows().into_iter().chain(txn_rows) {
         object.insert(words.to_owned(), count.into());
         rows.push(vec![words.to_owned(), count.to_string()]);
     }
@@ -192,7 +205,7 @@ fn print_sums(global: &Global, sums: &Sums, threads: u64, wall: Duration) -> Out
     let simulated = sums.simulated.as_secs_f64();
     let speed = simulated / wall.as_secs_f64() / threads as f64;
     let rate = sums.acknowledged as f64 / simulated;
-    let (counters, table) = reached(&sums.counters);
+    let (counters, table) = reached(&sums.counters, sums.txn_counters);
     let line = json!({
         "seeds": sums.runs,
         "failed": sums.failed,
@@ -240,7 +253,7 @@ fn run_one(global: &Global, plan: &Plan, trace_to: Option<&Path>) -> Outcome {
 }
 
 fn print_report(global: &Global, plan: &Plan, report: &RunReport) -> Outcome {
-    let (counters, table) = reached(&report.counters);
+    let (counters, table) = reached(&report.counters, report.txn_counters);
     let line = json!({
         "seed": plan.seed,
         "failed": 0,

@@ -30,6 +30,30 @@ fn sim_runs_seeds_and_prints_what_they_reached() {
     assert!(line["counters"]["lease reads"].as_u64() > Some(0), "{line}");
 }
 
+#[test]
+fn sim_txn_runs_transactions_and_replays_their_trace() {
+    let done = sim(&["--txn", "--seeds", "0..3", "--format", "json"]);
+    assert_eq!(done.status.code(), Some(0), "{}", text(&done.stdout));
+    let line: serde_json::Value = serde_json::from_slice(&done.stdout).expect("one JSON value");
+    assert_eq!(line["seeds"], 3);
+    assert!(line["acknowledged"].as_u64() > Some(0), "{line}");
+    assert_eq!(
+        line["counters"]["transactions committed"],
+        line["acknowledged"]
+    );
+
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("run.txt");
+    let file = path.to_str().expect("a UTF-8 path");
+    let done = sim(&["--txn", "--seeds", "1..2", "--ops", "50", "--trace", file]);
+    assert!(text(&done.stdout).contains("GC rounds"), "{done:?}");
+    let done = sim(&["--replay", file]);
+    assert!(text(&done.stdout).starts_with("equal: "), "{done:?}");
+
+    // The file says which kind of run it holds.
+    assert_eq!(sim(&["--txn", "--replay", file]).status.code(), Some(2));
+}
+
 /// Two threads ask once more each when the seeds are used up.
 #[test]
 fn sim_seeds_may_reach_up_to_the_largest_number() {

@@ -102,6 +102,7 @@ impl Cluster {
         self.learn_regions(batch);
         self.observe_commits(batch);
         let named = self.freshness.on_write(id, batch);
+        self.observe_locks(batch);
         let states = states_written(batch);
         // The first batch of an install is ahead of the raft engine (rule `install-repeated`).
         let installs = |region_id| states.contains(&(region_id, PeerState::Applying));

@@ -144,7 +144,6 @@ impl Cluster {
             }
         }
         self.serve_timestamps();
-        self.check_old_locks();
         self.queue.push(INTERVAL, Event::Scheduler);
     }
 

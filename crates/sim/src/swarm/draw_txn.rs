@@ -33,8 +33,31 @@ impl Plan {
             }
         }
         plan.strikes.retain(|strike| strike.at_ms < LENGTH_MS);
+        let mut txn = draw_settings(&mut rng);
         let splits = rng.random_range(1..=6);
         let transfers = one_of(&mut rng, &[0, 3, 10, 25]);
+        // Slow readers delay a quarter of all commands, so few transactions would commit.
+        plan.settings.slow_readers &= rng.random_ratio(1, 4);
+        // Half of the seeds widen one race, which needs several rare delays at once. They have fewer other faults, so
+        // that transactions still commit.
+        let race = rng.random_range(0..8);
+        if race < 4 {
+            plan.strikes.retain(|_| rng.random_ratio(1, 3));
+        }
+        match race {
+            // A leader returns while a command of its earlier term is still being computed.
+            0 => txn.stalled_permille = 25,
+            // Callers give up while their entries are in flight.
+            1 => (txn.slow_syncs, plan.clients.short_deadlines_percent) = (true, 40),
+            // The safe point passes transactions whose locks are in flight.
+            2 => {
+                (txn.stalled_permille, txn.stopped_percent) = (60, 25);
+                (txn.life_time_ms, txn.lock_ttl_ms) = (100, 1_000);
+            }
+            // Prewrites arrive after their transaction's other locks have expired.
+            3 => (txn.stragglers_permille, txn.lock_ttl_ms) = (30, 30),
+            _ => {}
+        }
         for (kind, count) in [(FaultKind::Split, splits), (FaultKind::Transfer, transfers)] {
             plan.strikes.extend((0..count).map(|number| Strike {
                 // API v2 starts with one region, so the first split comes early.
@@ -44,8 +67,6 @@ impl Plan {
             }));
         }
         plan.strikes.sort_by_key(|strike| strike.at_ms);
-        // Slow readers delay a quarter of all commands, so few transactions would commit.
-        plan.settings.slow_readers &= rng.random_ratio(1, 3);
         let plain = rng.random_range(3..=8);
         Plan {
             stores: plan.stores.min(5),
@@ -59,7 +80,7 @@ impl Plan {
                 group_keys: rng.random_range(2..=4),
                 ..plan.clients
             },
-            txn: Some(draw_settings(&mut rng)),
+            txn: Some(txn),
             ..plan
         }
     }
@@ -78,12 +99,15 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
         life_time_ms: one_of(rng, &[100, 400, 1_000, 2_000]),
         lock_ttl_ms: one_of(rng, &[30, 100, 300, 1_000]),
         region_split_bytes: one_of(rng, &[2_000, LARGE, LARGE, LARGE]),
+        slow_syncs: false,
         pessimistic_percent: one_of(rng, &[0, 30, 30, 100]),
         two_phase_percent: one_of(rng, &[0, 30, 30, 100]),
         stopped_percent: one_of(rng, &[0, 3, 10, 25]),
-        long_permille: one_of(rng, &[0, 5, 30]),
+        long_permille: one_of(rng, &[0, 3, 15]),
         lost_permille: one_of(rng, &[0, 0, 5, 20]),
         stragglers_permille: one_of(rng, &[0, 2, 10]),
         duplicated_permille: one_of(rng, &[0, 20, 100]),
+        stalled_permille: one_of(rng, &[0, 0, 3]),
+        has_services: rng.random_ratio(1, 3),
     }
 }

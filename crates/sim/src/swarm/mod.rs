@@ -310,6 +310,7 @@ impl Plan {
                     txn.duplicated_permille.into(),
                     0..=1000,
                 ),
+                ("stalled_permille", txn.stalled_permille.into(), 0..=1000),
             ]);
         }
         numbers

@@ -98,6 +98,9 @@ impl Plan {
         if self.settings.slow_readers {
             disk.read = SLOW_READ;
         }
+        if self.txn.is_some_and(|txn| txn.slow_syncs) {
+            disk.sync = Disk::slow().sync;
+        }
         let options = ClusterOptions {
             disk,
             regions: self.regions,

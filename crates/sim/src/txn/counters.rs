@@ -55,6 +55,8 @@ counters! {
     stopped_elsewhere "coordinators stopped elsewhere",
     /// Handlers that a store dropped because their caller had gone.
     cancelled_calls "calls cancelled on the store",
+    /// Changes whose thread stalled before it proposed them.
+    stalled_proposals "proposals stalled",
     /// Requests that arrived a second time.
     duplicated_requests "requests duplicated",
     /// Values above 255 bytes that were read.
@@ -65,6 +67,8 @@ counters! {
     too_old "calls refused as too old",
     /// Reads at future timestamps that were refused.
     future_reads "future reads refused",
+    /// Snapshots that a service safe point kept readable although a later point was requested.
+    held_snapshots "snapshots held by a service",
     /// Rounds of garbage collection that completed.
     gc_rounds "GC rounds",
     /// Locks that GC resolved.

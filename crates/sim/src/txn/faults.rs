@@ -1,4 +1,5 @@
-//! Splits and leader transfers in a transactional run. They aim at the regions that hold the clients' keys.
+//! Splits, leader transfers and stalled proposals in a transactional run. They aim at the regions that hold the clients'
+//! keys.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
-use strata_raftstore::{RequestBody, SYSTEM_REGION_ID};
+use strata_raftstore::{Request, RequestBody, SYSTEM_REGION_ID};
 use strata_storage::memcomparable;
 
 use super::key_prefix;
@@ -17,7 +18,30 @@ use crate::world::network::between;
 const BURST_TRANSFERS_MAX: u32 = 6;
 const BURST_GAP: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(60));
 
+/// Time for which a thread stalls before it proposes its changes.
+const STALL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(700));
+
 impl Cluster {
+    /// How long a store's thread stalls before the store gets this request. Meanwhile the leadership may leave the store
+    /// and return.
+    pub(super) fn draw_stall(&mut self, store: u64, request: &Request) -> Option<Duration> {
+        let permille = self.txn().settings.stalled_permille;
+        let is_proposal = matches!(request.body, RequestBody::Changes(_));
+        if self.healed || !is_proposal || !self.rng.random_ratio(permille, 1000) {
+            return None;
+        }
+        let (stall, region_id) = (self.draw_time(STALL), request.header.region_id);
+        if self.rng.random() {
+            let choice = usize::from(self.rng.random::<u8>());
+            self.transfer_away(region_id, choice);
+            self.after(stall * 3 / 4, move |cluster| {
+                cluster.transfer(region_id, store)
+            });
+        }
+        self.journal().counters.stalled_proposals += 1;
+        Some(stall)
+    }
+
     /// One of the clients' keys, in the form of a region boundary.
     fn draw_boundary(&self, rng: &mut ChaCha8Rng) -> Bytes {
         let api = self.journal().spaces.choose(rng).expect("a space").api;
@@ -55,6 +79,12 @@ impl Cluster {
         let region = self.present_region(region_id);
         let stores = region.peers.iter().map(|peer| peer.store_id);
         if let Some(to_store_id) = stores.filter(|id| *id != leader).cycle().nth(choice) {
+            self.transfer(region_id, to_store_id);
+        }
+    }
+
+    fn transfer(&mut self, region_id: u64, to_store_id: u64) {
+        if let Some(leader) = self.leader_of(region_id) {
             let body = RequestBody::TransferLeader { to_store_id };
             self.call_and_forget(leader, region_id, None, body);
         }

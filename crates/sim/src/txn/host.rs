@@ -93,8 +93,15 @@ impl Host for SimHost {
 
     fn execute(&self, request: strata_raftstore::Request, reply: ReplyFn) {
         let store = self.store;
-        self.port
-            .submit(move |cluster| cluster.execute_for_node(store, request, reply));
+        self.port.submit(move |cluster| {
+            let stall = cluster.draw_stall(store, &request);
+            let execute =
+                move |cluster: &mut Cluster| cluster.execute_for_node(store, request, reply);
+            match stall {
+                Some(stall) => cluster.schedule(store, stall, ProcessEvent::Job(Box::new(execute))),
+                None => execute(cluster),
+            }
+        });
     }
 
     fn run_read(&self, _: ReadClass, job: ReadJob) -> Result<(), strata_raftstore::Error> {

@@ -5,8 +5,8 @@
 //! | `executor`, `rpc` | run futures on the event queue, and carry their calls |
 //! | `host`, `system` | the node around each store's service, and around the coordinator on region 1's leader |
 //! | `backend` | the environment of the production client |
-//! | `workload`, `session` | draw transactions, and record them in a [`TxnHistory`] |
-//! | `faults` | splits and leader transfers |
+//! | `workload`, `snapshots`, `session` | draw transactions, and record them in a [`TxnHistory`] |
+//! | `faults` | splits, leader transfers and stalled proposals |
 //! | `stored`, `finish` | checks of stored records, and the end of a run |
 
 mod backend;
@@ -17,6 +17,7 @@ mod finish;
 mod host;
 mod rpc;
 mod session;
+mod snapshots;
 mod stored;
 mod system;
 mod workload;
@@ -70,6 +71,10 @@ pub struct TxnSettings {
     pub lock_ttl_ms: u64,
     /// The size at which regions split, in bytes.
     pub region_split_bytes: u64,
+    /// True: every sync of a log takes up to 120 ms, so that entries stay in flight for long.
+    pub slow_syncs: bool,
+    /// True: clients also set service safe points, and request safe points.
+    pub has_services: bool,
     /// Share of transactions that are pessimistic.
     pub pessimistic_percent: u32,
     /// Share of transactions that commit in two phases. The others try async commit or 1PC.
@@ -84,6 +89,8 @@ pub struct TxnSettings {
     pub stragglers_permille: u32,
     /// Share of requests that arrive a second time.
     pub duplicated_permille: u32,
+    /// Share of changes whose thread stalls before it proposes them.
+    pub stalled_permille: u32,
 }
 
 /// The state of a transactional run.

@@ -126,6 +126,24 @@ impl Cluster {
         }
     }
 
+    /// Checks the locks at once if a batch has written an old one: its client may remove it within milliseconds.
+    pub(crate) fn observe_locks(&mut self, batch: &WriteBatch) {
+        let Some(txn) = &self.txn else { return };
+        let safe_point = txn.journal.lock().gc_safe_point;
+        let is_old_lock = |change: &Change| match change {
+            Change::Put {
+                cf: Cf::Lock | Cf::Lock2,
+                value,
+                ..
+            } => LockRecord::decode(value.clone()).is_ok_and(|lock| lock.start_ts <= safe_point),
+            _ => false,
+        };
+        // A replica that lags may write it rightly.
+        if batch.changes().iter().any(is_old_lock) {
+            self.check_old_locks();
+        }
+    }
+
     /// Region 1 has returned these safe points.
     pub(super) fn on_safe_points(&mut self, txn: u64, gc: u64) {
         let mut journal = self.journal();
@@ -139,9 +157,8 @@ impl Cluster {
     }
 
     /// Checks that no lock is at or before the GC safe point. Its primary's commit record may be deleted at any time.
-    pub(crate) fn check_old_locks(&mut self) {
-        let Some(txn) = &self.txn else { return };
-        let safe_point = txn.journal.lock().gc_safe_point;
+    fn check_old_locks(&mut self) {
+        let safe_point = self.journal().gc_safe_point;
         let mut replicas = self.newest_replicas().flatten();
         let found = replicas.find_map(|replica| replica.lock_up_to(safe_point));
         drop(replicas);

@@ -139,6 +139,15 @@ pub(super) async fn coordinate(
     result.map_err(|lost| format!("{lost:?}"))?
 }
 
+/// Sets a service's safe point or requests one, as the safe-point calls do. `None`: it has failed, or may have.
+pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) -> Option<GcState> {
+    let handler = |node, deadline| -> BoxFuture<'static, Result<_, String>> {
+        Box::pin(async move { System::new(node, deadline)?.update_gc(update).await })
+    };
+    let result = call(port, Callee::SystemLeader, timeout, handler).await;
+    result.ok()?.ok()
+}
+
 /// The region at a position and its leader, as the scheduler knows them.
 pub(super) async fn locate(
     port: &Port,

@@ -13,7 +13,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_client::txn::{CommitMode, TxnResult};
-use strata_client::{Options, Timestamp, TxnClient, TxnError, TxnOptions};
+use strata_client::{Options, TxnClient, TxnError, TxnOptions};
 
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
 use super::executor::{Port, Process};
@@ -21,7 +21,7 @@ use super::session::{Recorder, Session};
 use super::{TxnSettings, TxnWorkload};
 use crate::cluster::Cluster;
 use crate::cluster::effects::INJECTED;
-use crate::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
+use crate::txn_history::{OPENING_BALANCE, appended, balance_of};
 use crate::world::network::between;
 
 /// Timeout of one step of a transaction, with its retries.
@@ -30,8 +30,6 @@ const OPERATION_TIMEOUT: Duration = Duration::from_millis(2500);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Most calls before a coordinator is stopped, counted from the start of its transaction or its commit.
 const CALLS_BEFORE_STOP_MAX: u32 = 8;
-/// Distance of a future timestamp. Wall clocks never jump this far.
-const FUTURE_MS: i64 = 500 * 365 * 24 * 3_600_000;
 /// Padding of a long value.
 const LONG_VALUE_BYTES: usize = 300;
 
@@ -42,7 +40,7 @@ pub(super) struct Client {
     backend: Arc<SimBackend>,
     settings: TxnSettings,
     workload: TxnWorkload,
-    rng: ChaCha8Rng,
+    pub rng: ChaCha8Rng,
 }
 
 impl Cluster {
@@ -97,8 +95,9 @@ impl Client {
             }
             let recorder = self.recorder.clone();
             let was_stopped = match self.rng.random_range(0..100) {
-                0 => self.read_future(&recorder).await,
-                1..=12 => self.read_past(&recorder).await,
+                0 => self.read_future(&recorder).await.and(None),
+                1 if self.settings.has_services => self.hold_snapshot(&recorder).await.and(None),
+                1..=12 => self.read_past(&recorder).await.and(None),
                 _ => self.transact(&recorder).await,
             };
             if was_stopped == Some(Stop::Crash) {
@@ -115,7 +114,7 @@ impl Client {
     }
 
     /// Accepts the errors that a correct cluster may return under faults.
-    fn judge<T>(&self, start_ts: u64, result: TxnResult<T>) -> Option<T> {
+    pub(super) fn judge<T>(&self, start_ts: u64, result: TxnResult<T>) -> Option<T> {
         let error = match result {
             Ok(value) => return Some(value),
             Err(error) => error,
@@ -138,46 +137,6 @@ impl Client {
             let detail = format!("transaction {start_ts}: {error}");
             self.recorder.report(detail);
         }
-        None
-    }
-
-    async fn read_future(&mut self, recorder: &Recorder) -> Option<Stop> {
-        let mut ts: Timestamp = recorder.client.timestamp().await.ok()?;
-        ts.physical += FUTURE_MS;
-        let key = self.key();
-        match recorder.client.snapshot(ts).get(&key).await {
-            Err(TxnError::Refused(_)) => recorder.journal.lock().counters.future_reads += 1,
-            Err(TxnError::Unavailable(_)) => {}
-            other => recorder.report(format!("a read in the far future returned {other:?}")),
-        }
-        None
-    }
-
-    /// Reads around the safe points, or exactly at a recent commit.
-    async fn read_past(&mut self, recorder: &Recorder) -> Option<Stop> {
-        let now = recorder.client.timestamp().await.ok()?.version();
-        let start_ts = {
-            let journal = recorder.journal.lock();
-            let (gc, txn) = (journal.gc_safe_point, journal.txn_safe_point);
-            let recent = journal.spaces[recorder.space].history.transactions.iter();
-            let mut commits = recent.rev().filter_map(|txn| match txn.outcome {
-                Outcome::Committed(ts) => Some(ts),
-                _ => None,
-            });
-            match self.rng.random_range(0..6) {
-                0 => gc,
-                1 => self.rng.random_range(gc..=txn),
-                2 => self.rng.random_range(txn..=now.max(txn)),
-                _ => {
-                    let commit_ts = commits.nth(self.rng.random_range(0..60))?;
-                    commit_ts - u64::from(self.rng.random::<bool>())
-                }
-            }
-        };
-        let session = recorder.snapshot(start_ts.clamp(1, now));
-        let result = self.read_all(&session).await;
-        self.judge(start_ts, result)?;
-        recorder.journal.lock().counters.past_reads += 1;
         None
     }
 
@@ -249,7 +208,7 @@ impl Client {
         let pause_ms = match self.rng.random_range(0..1000) {
             // Only heartbeats keep the safe point from passing it.
             drawn if drawn < self.settings.long_permille => {
-                self.settings.life_time_ms + self.rng.random_range(0..500)
+                self.settings.life_time_ms + self.rng.random_range(700..1_000)
             }
             // Later transactions read its keys first.
             800.. => self.rng.random_range(1..30),
@@ -311,7 +270,7 @@ impl Client {
         }
     }
 
-    async fn read_all(&mut self, session: &Session<'_>) -> TxnResult<()> {
+    pub(super) async fn read_all(&mut self, session: &Session<'_>) -> TxnResult<()> {
         let keys = self.recorder.keys.clone();
         match self.rng.random_range(0..5) {
             0 | 1 => session.batch_get(&keys).await,
@@ -325,7 +284,7 @@ impl Client {
         }
     }
 
-    fn key(&mut self) -> Bytes {
+    pub(super) fn key(&mut self) -> Bytes {
         self.keys(1).remove(0)
     }
 

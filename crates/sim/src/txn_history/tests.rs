@@ -1,1 +1,277 @@
+//! Hand-made histories: each checker accepts what snapshot isolation allows, and names each anomaly.
 
+use super::*;
+
+fn bytes(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+fn at(ms: u64) -> (Duration, Duration) {
+    (Duration::from_millis(ms), Duration::from_millis(ms))
+}
+
+/// A transaction whose calls return at the times of their timestamps.
+fn txn(start_ts: u64) -> TxnRecord {
+    TxnRecord {
+        start_ts,
+        begin: Some(at(start_ts)),
+        ..TxnRecord::default()
+    }
+}
+
+/// The list with the elements of these positions in the history; `None` if there are none.
+fn list(positions: &[usize]) -> Option<Bytes> {
+    let append = |list: Option<Bytes>, position: &usize| Some(appended(list.as_ref(), *position));
+    positions.iter().fold(None, append)
+}
+
+impl TxnRecord {
+    fn read_value(mut self, key: &str, value: Option<Bytes>) -> Self {
+        self.reads.push(Read {
+            key: bytes(key),
+            lock_ts: None,
+            value,
+        });
+        self
+    }
+
+    fn read(self, key: &str, value: Option<&str>) -> Self {
+        self.read_value(key, value.map(bytes))
+    }
+
+    fn sees(self, key: &str, positions: &[usize]) -> Self {
+        self.read_value(key, list(positions))
+    }
+
+    fn write(mut self, key: &str, change: Change) -> Self {
+        let write = Write {
+            change,
+            since_ts: self.start_ts,
+            is_insert: false,
+        };
+        self.writes.insert(bytes(key), write);
+        self
+    }
+
+    fn put(self, key: &str, value: &str) -> Self {
+        self.write(key, Change::Put(bytes(value)))
+    }
+
+    fn leaves(self, key: &str, positions: &[usize]) -> Self {
+        self.write(key, Change::Put(list(positions).expect("not empty")))
+    }
+
+    /// The transaction has locked the key at this timestamp, and made its last read with that lock.
+    fn locked_at(mut self, key: &str, ts: u64) -> Self {
+        self.is_pessimistic = true;
+        self.reads.last_mut().expect("a read").lock_ts = Some(ts);
+        self.writes.get_mut(&bytes(key)).expect("a write").since_ts = ts;
+        self
+    }
+
+    fn committed(mut self, ts: u64) -> Self {
+        (self.outcome, self.commit) = (Outcome::Committed(ts), Some(at(ts)));
+        self
+    }
+}
+
+/// With the commit records of the transactions that are committed.
+fn history<const N: usize>(transactions: [TxnRecord; N]) -> TxnHistory {
+    let mut commits = BTreeSet::new();
+    for txn in &transactions {
+        if let Outcome::Committed(commit_ts) = txn.outcome {
+            commits.extend(txn.writes.iter().map(|(key, write)| CommitRecord {
+                start_ts: txn.start_ts,
+                key: key.clone(),
+                commit_ts,
+                kind: write.change.kind(),
+            }));
+        }
+    }
+    TxnHistory {
+        transactions: transactions.into(),
+        commits,
+    }
+}
+
+#[track_caller]
+fn assert_finds(result: Result<(), Anomaly>, words: &str) {
+    let text = result.expect_err("an anomaly").to_string();
+    assert!(text.contains(words), "{text}");
+}
+
+#[test]
+fn a_read_must_see_the_last_commit_at_or_before_its_timestamp() {
+    let with_read = |ts, value| {
+        check_timestamps(&history([
+            txn(10).put("a", "1").committed(20),
+            txn(30).write("a", Change::Lock).committed(40),
+            txn(50).write("a", Change::Delete).committed(60),
+            txn(55).put("a", "aborted"),
+            txn(ts).read("a", value),
+        ]))
+    };
+    for (ts, right) in [(19, None), (20, Some("1")), (59, Some("1")), (60, None)] {
+        for value in [None, Some("1"), Some("aborted")] {
+            match value == right {
+                true => assert_eq!(with_read(ts, value), Ok(())),
+                false => assert_finds(with_read(ts, value), "wrong read"),
+            }
+        }
+    }
+}
+
+#[test]
+fn writers_of_a_key_must_not_overlap() {
+    let first = || txn(10).put("a", "1").committed(30);
+    let second = || txn(20).read("a", None).put("a", "2").committed(40);
+    assert_finds(check_timestamps(&history([first(), second()])), "conflict");
+    let lock = txn(20).write("a", Change::Lock).committed(40);
+    assert_finds(check_timestamps(&history([first(), lock])), "conflict");
+    let early = second().locked_at("a", 29);
+    assert_finds(check_timestamps(&history([first(), early])), "conflict");
+    let late = txn(20).read("a", Some("1")).put("a", "2").committed(40);
+    let late = late.locked_at("a", 30);
+    assert_eq!(check_timestamps(&history([first(), late])), Ok(()));
+}
+
+#[test]
+fn an_insert_must_not_replace_a_value() {
+    let mut insert = txn(30).put("a", "2").committed(40);
+    insert.writes.values_mut().for_each(|w| w.is_insert = true);
+    assert_eq!(check_timestamps(&history([insert.clone()])), Ok(()));
+    let earlier = txn(10).put("a", "1").committed(20);
+    assert_finds(check_timestamps(&history([earlier, insert])), "inserted");
+}
+
+#[test]
+fn an_unknown_outcome_is_all_or_nothing_at_one_timestamp() {
+    let with = |value, change: fn(&mut BTreeSet<CommitRecord>)| {
+        let writer = txn(10).put("a", "1").put("b", "1").committed(20);
+        let mut history = history([writer, txn(30).read("a", value)]);
+        history.transactions[0].outcome = Outcome::Unknown;
+        change(&mut history.commits);
+        check_timestamps(&history)
+    };
+    assert_eq!(with(Some("1"), |_| {}), Ok(()));
+    assert_eq!(with(None, BTreeSet::clear), Ok(()));
+    assert_finds(with(None, |_| {}), "wrong read");
+    assert_finds(with(Some("1"), BTreeSet::clear), "wrong read");
+    let partial = with(Some("1"), |commits| drop(commits.pop_last()));
+    assert_finds(partial, "has not committed key");
+    let twice = with(Some("1"), |commits| {
+        let mut record = commits.pop_last().expect("two records");
+        record.commit_ts += 1;
+        commits.insert(record);
+    });
+    assert_finds(twice, "wrong record");
+}
+
+#[test]
+fn the_records_must_match_what_the_client_was_told() {
+    let with = |change: fn(&mut TxnHistory)| {
+        let mut history = history([txn(10).put("a", "1").committed(20)]);
+        change(&mut history);
+        check_timestamps(&history)
+    };
+    let aborted = with(|history| history.transactions[0].outcome = Outcome::Aborted);
+    assert_finds(aborted, "is committed");
+    let later = with(|history| history.transactions[0].outcome = Outcome::Committed(21));
+    assert_finds(later, "wrong record");
+    assert_finds(with(|history| history.commits.clear()), "has not committed");
+    let nobody = with(|history| history.transactions.clear());
+    assert_finds(nobody, "no transaction has written");
+}
+
+#[test]
+fn timestamps_must_follow_real_time() {
+    let began_at = |ms, start_ts| TxnRecord {
+        begin: Some(at(ms)),
+        ..txn(start_ts)
+    };
+    let first = || txn(10).put("a", "1").committed(20);
+    let check = |second| check_timestamps(&history([first(), second]));
+    assert_eq!(check(began_at(19, 15)), Ok(()));
+    assert_finds(check(began_at(21, 15)), "real-time");
+    assert_finds(check(began_at(11, 9)), "real-time");
+    let mut overtaken = txn(11).put("b", "1").committed(15);
+    overtaken.commit = Some(at(21));
+    assert_eq!(check(overtaken.clone()), Ok(()));
+    overtaken.has_strict_order = true;
+    assert_finds(check(overtaken), "real-time");
+}
+
+#[test]
+fn write_skew_is_allowed() {
+    let history = history([
+        txn(10).sees("b", &[]).leaves("a", &[0]).committed(30),
+        txn(20).sees("a", &[]).leaves("b", &[1]).committed(40),
+        txn(50).sees("a", &[0]).sees("b", &[1]),
+    ]);
+    assert_eq!(check_cycles(&history), Ok(()));
+    assert_eq!(check_timestamps(&history), Ok(()));
+}
+
+#[test]
+fn cycles_of_writes_and_reads_are_found() {
+    let g0 = history([
+        txn(1).leaves("a", &[0]).leaves("b", &[1, 0]).committed(3),
+        txn(2).leaves("a", &[0, 1]).leaves("b", &[1]).committed(4),
+        txn(5).sees("a", &[0, 1]).sees("b", &[1, 0]),
+    ]);
+    assert_finds(check_cycles(&g0), "G0");
+    let g1c = history([
+        txn(1).leaves("a", &[0]).sees("b", &[1]).committed(3),
+        txn(2).leaves("b", &[1]).sees("a", &[0]).committed(4),
+    ]);
+    assert_finds(check_cycles(&g1c), "G1c");
+}
+
+#[test]
+fn read_skew_is_found_also_through_other_transactions() {
+    let with_reader = |reader| {
+        check_cycles(&history([
+            txn(1).leaves("a", &[0]).committed(2),
+            txn(3).sees("a", &[0]).leaves("b", &[1]).committed(4),
+            reader,
+            txn(9).sees("a", &[0]).sees("b", &[1]),
+        ]))
+    };
+    assert_eq!(with_reader(txn(5).sees("a", &[0]).sees("b", &[])), Ok(()));
+    let skewed = || txn(5).sees("a", &[]).sees("b", &[1]);
+    assert_finds(with_reader(skewed()), "G-single");
+    // A read under a pessimistic lock is later than the snapshot by design.
+    let locking = skewed().write("b", Change::Lock).locked_at("b", 6);
+    assert_eq!(with_reader(locking.committed(7)), Ok(()));
+}
+
+#[test]
+fn aborted_intermediate_and_lost_appends_are_found() {
+    let aborted = history([txn(1).leaves("a", &[0]), txn(2).sees("a", &[0])]);
+    assert_finds(check_cycles(&aborted), "G1a");
+    let intermediate = history([
+        txn(1).leaves("a", &[0, 0]).committed(2),
+        txn(3).sees("a", &[0]),
+        txn(4).sees("a", &[0, 0]),
+    ]);
+    assert_finds(check_cycles(&intermediate), "G1b");
+    let lost = history([
+        txn(1).leaves("a", &[0]).committed(3),
+        txn(2).leaves("a", &[1]).committed(4),
+        txn(5).sees("a", &[1]),
+    ]);
+    assert_finds(check_cycles(&lost), "is lost");
+}
+
+#[test]
+fn the_total_of_every_complete_snapshot_is_checked() {
+    let with = |second| {
+        let reader = txn(1).read("a", Some("7 98")).read("b", second);
+        let partial = txn(2).read("a", Some("7 98"));
+        check_bank(&history([partial, reader]), 2)
+    };
+    assert_eq!(with(Some("  7 102")), Ok(()));
+    for wrong in [None, Some("7 103"), Some("nonsense")] {
+        assert_finds(with(wrong), "the total at 1");
+    }
+}

@@ -12,11 +12,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x9ccdfd7bb83ca94b),
-    (2, 0xc8670bf177efcdff),
-    (3, 0x9e88b3bc353fadf1),
-    (5, 0x7e3dfbbcf1c76b03),
-    (8, 0x93bff89ccc7b9b2c),
+    (1, 0x92deb406b6cebcda),
+    (2, 0xd38715a90cbe1e8c),
+    (3, 0xfc436f1c9449aa15),
+    (5, 0x16accced77bc3605),
+    (8, 0xfbd42edb8f78e142),
 ];
 
 fn hash(seed: u64) -> u64 {

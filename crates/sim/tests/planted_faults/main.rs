@@ -1,4 +1,4 @@
-//! The default swarm finds every planted fault within a bounded number of seeds.
+//! The default swarm, or its transactional family, finds every planted fault within a bounded number of seeds.
 //!
 //! `make sim` prints which checker finds each fault, and the median number of seeds over several ranges.
 //! The first seeds, on which most faults are found, are also played without a fault.
@@ -62,6 +62,21 @@ planted_faults! {
     planted_fault_removal_before_addition RemovedBeforeAdded 1,
     planted_fault_step_without_its_epoch_check StepWithoutEpochCheck 38,
     planted_fault_timestamp_without_a_lease TimestampWithoutLease 9,
+    planted_fault_changes_proposed_in_another_term ChangesInAnotherTerm 0,
+    planted_fault_latches_released_at_the_deadline LatchesReleasedAtDeadline 0,
+    planted_fault_snapshot_before_the_latches SnapshotBeforeLatches 0,
+    planted_fault_read_does_not_raise_max_ts ReadWithoutMaxTs 0,
+    planted_fault_read_ignores_in_flight_locks ReadIgnoresInFlight 0,
+    planted_fault_snapshot_before_the_wait_for_in_flight_locks SnapshotBeforeInFlightWait 0,
+    planted_fault_max_ts_read_before_the_locks_are_in_flight MaxTsBeforeInFlight 0,
+    planted_fault_new_leader_without_a_timestamp_or_safe_points NewLeaderNotSynced 0,
+    planted_fault_future_timestamp_accepted FutureTimestampAccepted 0,
+    planted_fault_lock_below_the_safe_point LockBelowSafePoint 0,
+    planted_fault_locks_resolved_before_earlier_commands_finish RoundWithoutBarrier 0,
+    planted_fault_versions_deleted_before_the_round_is_complete CollectedBeforeRoundEnds 0,
+    planted_fault_delete_marker_removed_first MarkerDeletedFirst 0,
+    planted_fault_read_below_the_safe_point ReadBelowSafePoint 0,
+    planted_fault_rollback_without_a_record RollbackWithoutRecord 0,
 }
 
 #[test]

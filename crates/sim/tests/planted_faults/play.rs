@@ -1,4 +1,4 @@
-//! Plays seeds of the default swarm with a planted fault until a checker reports a violation.
+//! Plays seeds with a planted fault until a checker reports a violation.
 
 use strata_raft::planted::{Fault, plant};
 use strata_sim::Violation;
@@ -14,7 +14,7 @@ pub fn must_be_found(fault: Fault, pinned: u64) {
     let found = std::iter::once(pinned)
         .chain(0..SEEDS_MAX)
         .find_map(|seed| {
-            let failure = Plan::draw(seed).run().err()?;
+            let failure = Plan::draw_for(fault, seed).run().err()?;
             // A panic of the simulator itself does not count.
             let stopped = matches!(failure.violations[0], Violation::RunStopped(_));
             (!stopped).then_some((seed, failure))
@@ -25,7 +25,7 @@ pub fn must_be_found(fault: Fault, pinned: u64) {
         panic!("{name}: not found in {SEEDS_MAX} seeds");
     };
     println!("{fault:?} {seed}: {}", failure.violations[0]);
-    if let Err(failure) = Plan::draw(seed).run() {
+    if let Err(failure) = Plan::draw_for(fault, seed).run() {
         panic!("seed {seed} is not clean without {name}: {failure}");
     }
 }

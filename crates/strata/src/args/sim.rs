@@ -11,6 +11,7 @@ const SEEDS_MAX: u64 = 10_000_000;
 #[command(after_help = "Examples:
   strata sim                            simulate 200 clusters and print a coverage table
   strata sim --seeds 0..2000            run more seeds, one thread per core
+  strata sim --txn --seeds 0..2000      run transactions instead of raw operations
   strata sim --seeds 17..18             show one seed's failure, last events and minimal faults
   strata sim --plan plan.json           run the minimized plan of a failing seed
   strata sim --seeds 17..18 --trace run.txt     record every event
@@ -22,7 +23,10 @@ pub struct SimArgs {
     /// Seeds from A (inclusive) to B (exclusive); each seed fully determines one run.
     #[arg(long, default_value = "0..200", value_name = "A..B", value_parser = seeds)]
     pub seeds: Range<u64>,
-    /// Maximum number of client operations per run (default: as many as fit in 28 simulated seconds).
+    /// Run transactions in all commit modes, with garbage collection, instead of raw operations.
+    #[arg(long, conflicts_with_all = ["plan", "replay"])]
+    pub txn: bool,
+    /// Maximum number of client operations or transactions per run (default: as many as fit).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub ops: Option<u64>,
     /// Run the plan in this file instead of a range of seeds.

@@ -1,0 +1,98 @@
+//! A client's reads at timestamps of its own choice: in the future, in the past, and under a service safe point.
+//!
+//! Each function returns `None` if a fault has cut it short.
+
+use std::time::Duration;
+
+use rand::Rng;
+use strata_client::{Timestamp, TxnError};
+use strata_proto::stratapb::update_gc::Change;
+use strata_proto::stratapb::{ServiceSafePoint, UpdateGc};
+
+use super::backend::ATTEMPT_TIMEOUT;
+use super::session::Recorder;
+use super::system::change_gc;
+use super::workload::Client;
+use crate::txn_history::Outcome;
+use crate::world::network::between;
+
+/// Distance of a future timestamp. Wall clocks never jump this far.
+const FUTURE_MS: i64 = 500 * 365 * 24 * 3_600_000;
+/// TTL of a service safe point.
+const SERVICE_TTL_MS: u64 = 1_200;
+/// Time from setting it to reading its snapshot.
+const SERVICE_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
+
+impl Client {
+    pub(super) async fn read_future(&mut self, recorder: &Recorder) -> Option<()> {
+        let mut ts: Timestamp = recorder.client.timestamp().await.ok()?;
+        ts.physical += FUTURE_MS;
+        let key = self.key();
+        match recorder.client.snapshot(ts).get(&key).await {
+            Err(TxnError::Refused(_)) => recorder.journal.lock().counters.future_reads += 1,
+            Err(TxnError::Unavailable(_)) => {}
+            other => recorder.report(format!("a read in the far future returned {other:?}")),
+        }
+        Some(())
+    }
+
+    /// Reads around the safe points, or exactly at a recent commit.
+    pub(super) async fn read_past(&mut self, recorder: &Recorder) -> Option<()> {
+        let now = recorder.client.timestamp().await.ok()?.version();
+        let start_ts = {
+            let journal = recorder.journal.lock();
+            let (gc, txn) = (journal.gc_safe_point, journal.txn_safe_point);
+            let recent = journal.spaces[recorder.space].history.transactions.iter();
+            let mut commits = recent.rev().filter_map(|txn| match txn.outcome {
+                Outcome::Committed(ts) => Some(ts),
+                _ => None,
+            });
+            match self.rng.random_range(0..6) {
+                0 => gc,
+                1 => self.rng.random_range(gc..=txn),
+                2 => self.rng.random_range(txn..=now.max(txn)),
+                _ => {
+                    let commit_ts = commits.nth(self.rng.random_range(0..60))?;
+                    commit_ts - u64::from(self.rng.random::<bool>())
+                }
+            }
+        };
+        let session = recorder.snapshot(start_ts.clamp(1, now));
+        let result = self.read_all(&session).await;
+        self.judge(start_ts, result)?;
+        recorder.journal.lock().counters.past_reads += 1;
+        Some(())
+    }
+
+    /// Holds a snapshot as a backup does, requests a later safe point, and reads the snapshot after a pause.
+    pub(super) async fn hold_snapshot(&mut self, recorder: &Recorder) -> Option<()> {
+        let held = recorder.client.timestamp().await.ok()?;
+        let (held_ts, now_ms) = (held.version(), held.physical as u64);
+        let change = |change| {
+            let change = Some(change);
+            change_gc(&recorder.port, UpdateGc { now_ms, change }, ATTEMPT_TIMEOUT)
+        };
+        let service = ServiceSafePoint {
+            id: held_ts.to_string().into(),
+            safe_point: held_ts,
+            expires_ms: now_ms + SERVICE_TTL_MS,
+        };
+        let state = change(Change::Service(service)).await;
+        state.filter(|state| state.txn_safe_point <= held_ts)?;
+        let later = recorder.client.timestamp().await.ok()?;
+        change(Change::Request(later.version())).await?;
+        let pause = between(&mut self.rng, SERVICE_PAUSE);
+        recorder.port.sleep(pause).await;
+        let result = self.read_all(&recorder.snapshot(held_ts)).await;
+        let was_read = self.judge(held_ts, result).is_some();
+        let safe_point = recorder.journal.lock().txn_safe_point;
+        let now = recorder.client.timestamp().await.ok()?;
+        if safe_point > held_ts && (now.physical as u64) < now_ms + SERVICE_TTL_MS {
+            recorder.report(format!(
+                "the safe point {safe_point} has passed a service's {held_ts}"
+            ));
+        }
+        recorder.journal.lock().counters.held_snapshots += u64::from(was_read);
+        Some(())
+    }
+}

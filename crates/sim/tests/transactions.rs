@@ -1,0 +1,85 @@
+//! Runs fixed seeds of the transactional family. `strata sim --txn` runs more.
+
+use strata_sim::swarm::{Plan, trace_file};
+use strata_sim::{Counters, RunReport, TxnCounters, TxnWorkload};
+
+/// Number of fixed seeds.
+const SEEDS: u64 = 100;
+/// How often they must reach each counted situation.
+const REACHED_MIN: u64 = 10;
+
+fn run(plan: &Plan) -> (RunReport, TxnCounters) {
+    let seed = plan.seed;
+    let report = plan.run().unwrap_or_else(|failure| {
+        panic!(
+            "seed {seed}: {failure}\nreproduce with `strata sim --plan FILE` and this plan:\n{}",
+            plan.to_json()
+        )
+    });
+    (report, report.txn_counters.expect("a transactional plan"))
+}
+
+#[test]
+fn transactional_seeds_are_clean_and_reach_rare_situations() {
+    let (mut cluster, mut transactions) = (Counters::default(), TxnCounters::default());
+    for seed in 0..SEEDS {
+        let (report, counters) = run(&Plan::draw_txn(seed));
+        cluster.add(&report.counters);
+        transactions.add(&counters);
+    }
+    let mut rows = transactions.rows();
+    rows.extend([
+        ("splits", cluster.splits),
+        ("replica operators", cluster.operators),
+        ("leader changes", cluster.leader_changes),
+        ("snapshots installed", cluster.snapshots_installed),
+        ("crashes with kv behind", cluster.crash_kv_behind),
+    ]);
+    println!("{rows:?}");
+    rows.retain(|(_, times)| *times < REACHED_MIN);
+    assert!(rows.is_empty(), "reached too rarely: {rows:?}");
+}
+
+#[test]
+fn equal_transactional_plans_give_equal_traces() {
+    for seed in 0..3 {
+        let plan = Plan::draw_txn(seed);
+        let [first, second] = [(); 2].map(|()| {
+            let (run, trace) = plan.run_traced();
+            (run.expect("a clean seed"), trace_file::write(&plan, &trace))
+        });
+        assert_eq!(first.0, second.0, "seed {seed}");
+        assert!(first.1 == second.1, "seed {seed}: the traces differ");
+    }
+}
+
+/// One client without faults, whose transactions all last longer than the GC life time and the TTL of their locks.
+fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
+    let mut plan = Plan::draw_txn(0);
+    plan.strikes.clear();
+    (plan.clients.plain, plan.clients.short_deadlines_percent) = (1, 0);
+    (plan.length_ms, plan.settings.slow_readers) = (30_000, false);
+    let txn = plan.txn.as_mut().expect("a transactional plan");
+    (txn.v1, txn.v2) = (None, Some(TxnWorkload::Bank));
+    (txn.life_time_ms, txn.lock_ttl_ms) = (2_000, 600);
+    (txn.pessimistic_percent, txn.long_permille) = (pessimistic_percent, 1000);
+    (txn.stopped_percent, txn.duplicated_permille) = (0, 0);
+    (txn.slow_syncs, txn.has_services) = (false, false);
+    (
+        txn.lost_permille,
+        txn.stragglers_permille,
+        txn.stalled_permille,
+    ) = (0, 0, 0);
+    run(&plan).1
+}
+
+#[test]
+fn only_heartbeats_hold_the_safe_point_back() {
+    let with_heartbeats = long_transactions(100);
+    assert!(with_heartbeats.long_commits >= 6, "{with_heartbeats:?}");
+    assert_eq!(with_heartbeats.gc_resolved_locks, 0);
+    // An optimistic transaction sends none before its commit.
+    let without = long_transactions(0);
+    assert_eq!(without.long_commits, 0, "{without:?}");
+    assert!(without.too_old >= 6, "{without:?}");
+}
