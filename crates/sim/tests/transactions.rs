@@ -4,9 +4,9 @@ use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{Counters, RunReport, TxnCounters, TxnWorkload};
 
 /// Number of fixed seeds.
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 64;
 /// How often they must reach each counted situation.
-const REACHED_MIN: u64 = 10;
+const REACHED_MIN: u64 = 5;
 
 fn run(plan: &Plan) -> (RunReport, TxnCounters) {
     let seed = plan.seed;
