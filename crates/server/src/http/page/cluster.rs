@@ -383,7 +383,7 @@ mod tests {
             ..TxnFigures::default()
         }));
         for text in [
-            "\"Conflicts/s\">12<",
+            "\"Conflicts/s\">12.0<",
             "\"Waiting\">5<",
             "held back by service &lt;b&gt;",
         ] {
