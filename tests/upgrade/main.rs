@@ -101,7 +101,7 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     cluster.start_node(3);
     eventually_sync("the old program to end", || {
         let output = cluster.output(3);
-        let is_refused = output.contains("data format 4 is newer");
+        let is_refused = output.contains("data format 8 is newer");
         is_refused.then_some(()).ok_or(output)
     })
     .await;

@@ -151,7 +151,7 @@ pub enum Command {
     /// Diagnose cluster problems and suggest fixes, or show a latency breakdown for a key's region.
     #[command(after_help = "Examples:
   strata why
-  strata why user:1000               show the key's region and its write latency by stage")]
+  strata why user:1000               show the key's region, lock and write latency")]
     Why(WhyArgs),
     /// Inspect and manage regions.
     Region(RegionArgs),
@@ -196,7 +196,7 @@ pub enum Command {
 
 #[derive(Debug, Args)]
 pub struct WhyArgs {
-    /// Show a latency breakdown for the region that contains this key.
+    /// Show this key's lock and its waiters, and a latency breakdown for its region.
     pub key: Option<String>,
     /// Interpret the key as hexadecimal.
     #[arg(long, requires = "key")]

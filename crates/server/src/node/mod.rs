@@ -181,7 +181,7 @@ impl Node {
             truncated_at,
             layout,
             persist_admission,
-            bar_first_release,
+            mark_level,
         } = opened;
         info!(logger, "starting"; "program" => &options.program,
             "cluster" => format!("{:016x}", ident.cluster_id),
@@ -191,7 +191,7 @@ impl Node {
             info!(logger, "truncated an incomplete write that a crash left at the end of the Raft log";
                 "place" => %place);
         }
-        let decisions = open::decisions_in(&engines.kv, &ident, bar_first_release)?;
+        let decisions = open::decisions_in(&engines.kv, &ident, mark_level)?;
         let cluster = cluster_of(options, &ident, security, decisions);
         let incarnations = open::incarnations_in(&engines.kv)?;
         let admission = Arc::new(Admission::new(
@@ -253,7 +253,7 @@ impl Node {
         disk.refresh();
         let pd = PdService::new(locator.clone(), logger.clone());
         let mut node = Node {
-            txn: txn_service(locator.clone(), pd, &config),
+            txn: txn_service(locator.clone(), pd, overview.clone(), &config),
             ident,
             data_dir: options.data_dir.clone(),
             reports: reports.clone(),

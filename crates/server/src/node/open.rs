@@ -45,9 +45,12 @@ pub(crate) struct Opened<E: SnapshotEngine> {
     pub(crate) layout: Vec<Region>,
     /// Syncs that the store is admitted.
     pub(crate) persist_admission: WriteFolder,
-    /// Syncs that the first release must not open the folder any more.
-    pub(crate) bar_first_release: WriteFolder,
+    /// Syncs the folder's format for a cluster level.
+    pub(crate) mark_level: MarkLevel,
 }
+
+/// See [`DataFolder::mark_level`].
+pub(crate) type MarkLevel = Box<dyn Fn(u64) -> Result<(), String> + Send + Sync>;
 
 /// Writes something to the data folder so that it survives a power cut.
 pub(crate) type WriteFolder = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
@@ -81,7 +84,9 @@ pub(crate) fn open(
         let known = read_decisions(&folder.engines().kv)?;
         if let Some(Joined { ident, decisions }) = join(folder.ident(), &known)? {
             let decisions = together(&known, &decisions).map_err(NodeError::Refused)?;
-            folder.bar_first_release().map_err(|error| refuse(&error))?;
+            folder
+                .mark_level(decisions.level)
+                .map_err(|error| refuse(&error))?;
             if folder.ident().is_none() {
                 folder
                     .bootstrap(&ident, &[])
@@ -122,11 +127,9 @@ pub(crate) fn open(
         let mut folder = folder.lock();
         folder.mark_admitted().map_err(|error| error.to_string())
     };
-    let bar_first_release = move || {
+    let mark_level = move |level| {
         let folder = same.lock();
-        folder
-            .bar_first_release()
-            .map_err(|error| error.to_string())
+        folder.mark_level(level).map_err(|error| error.to_string())
     };
     Ok(Opened {
         engines,
@@ -136,7 +139,7 @@ pub(crate) fn open(
         truncated_at,
         layout,
         persist_admission: Box::new(persist_admission),
-        bar_first_release: Box::new(bar_first_release),
+        mark_level: Box::new(mark_level),
     })
 }
 
@@ -254,7 +257,7 @@ fn write_decisions<E: Engine>(kv: &E, known: &ClusterDecisions) -> Result<(), St
 pub(crate) fn decisions_in<E: Engine>(
     kv: &E,
     ident: &StoreIdent,
-    bar_first_release: WriteFolder,
+    mark_level: MarkLevel,
 ) -> Result<Decisions, NodeError> {
     let mut known = read_decisions(kv)?;
     if known.v1() == Version1Use::Undecided && ident.api_v1 == FOUNDED_RAW {
@@ -263,7 +266,7 @@ pub(crate) fn decisions_in<E: Engine>(
     let kv = kv.clone();
     let persist = Box::new(move |known: &ClusterDecisions| {
         if known.level > 0 {
-            bar_first_release()?;
+            mark_level(known.level)?;
         }
         write_decisions(&kv, known)
     });

@@ -188,6 +188,14 @@ impl Overview {
         (state, self.begun.elapsed())
     }
 
+    /// Approximate bytes of raw API v1 data on the other nodes, as they last reported them.
+    pub(crate) fn others_raw_v1_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        let others = state.nodes.iter().filter(|(id, _)| !state.is_own(**id));
+        let figures = others.filter_map(|(_, known)| known.summary.as_ref()?.figures.as_ref());
+        figures.fold(0, |sum, figures| sum.saturating_add(figures.raw_v1_bytes))
+    }
+
     /// Stores that lag, or whose disk is slow or full.
     pub(crate) fn unfit_stores(&self) -> BTreeSet<u64> {
         let kinds = [

@@ -10,6 +10,7 @@ use strata_proto::stratapb::{
     LaggingReplica, NodeFigures, NodeSummary, SchedulingSummary, TxnFigures,
 };
 use strata_raftstore::RegionSummary;
+use strata_storage::Cf;
 
 use super::Sources;
 use super::measure::Measured;
@@ -201,6 +202,7 @@ impl SummaryMaker {
             snapshots_installed: store.snapshots_installed.get(),
             regions: regions.len() as u64,
             leaders,
+            raw_v1_bytes: self.sources.store.family_bytes(Cf::Raw),
             measured_seconds_ago: measured.at.elapsed().as_secs_f64(),
         };
         let leaderless = regions.iter().filter(|region| region.leader.is_none());

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::overview::Overview;
 use crate::pd::{Locator, PdService};
 
 struct NodeHost {
@@ -30,6 +31,7 @@ struct NodeHost {
     cluster: Arc<Cluster>,
     locator: Arc<Locator>,
     pd: PdService,
+    overview: Weak<Overview>,
     /// Largest response that is taken from another store, in bytes.
     message_bytes_max: usize,
 }
@@ -38,6 +40,7 @@ struct NodeHost {
 pub(crate) fn txn_service(
     locator: Arc<Locator>,
     pd: PdService,
+    overview: Arc<Overview>,
     config: &Config,
 ) -> Arc<TxnService> {
     let options = TxnOptions {
@@ -56,6 +59,7 @@ pub(crate) fn txn_service(
             cluster: locator.cluster.clone(),
             locator,
             pd,
+            overview: Arc::downgrade(&overview),
             message_bytes_max: config.server.max_message_size.bytes(),
         };
         TxnService::new(Arc::new(host), options)
@@ -176,7 +180,7 @@ impl Host for NodeHost {
         self.cluster.decisions().known().v1()
     }
 
-    /// Replicas are balanced, so this store's share stands for the others'.
+    /// All stores count, because this one may have just joined. Its own data is a lower bound.
     fn raw_v1_bytes(&self) -> u64 {
         let stores = self.cluster.addresses().len() as u64;
         let listed = self
@@ -187,7 +191,12 @@ impl Host for NodeHost {
             .as_ref()
             .map(|list| list.replicas);
         let replicas = u64::from(listed.unwrap_or(self.locator.settings().bootstrap_replicas));
-        self.store.family_bytes(Cf::Raw) * stores / replicas.min(stores).max(1)
+        let own = self.store.family_bytes(Cf::Raw);
+        let others = self
+            .overview
+            .upgrade()
+            .map_or(0, |overview| overview.others_raw_v1_bytes());
+        own.max(own.saturating_add(others) / replicas.min(stores).max(1))
     }
 
     fn request_transactional_v1(&self) {

@@ -59,8 +59,7 @@ pub fn change_raft_engine(
     let kv = &folder.engines().kv;
     let decisions: Option<ClusterDecisions> =
         record::get(kv, Cf::Raft, RecordKind::ClusterDecisions, &decisions)?;
-    let later_commands = decisions.is_some_and(|decisions| decisions.level > 0);
-    files::write_format(path, to, later_commands)?;
+    files::write_format(path, to, decisions.map_or(0, |decisions| decisions.level))?;
     let DataFolder { engines, lock, .. } = folder;
     drop(engines);
     let _ = files::remove_engine(&old);

@@ -30,6 +30,12 @@ const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
 /// The version in `FORMAT` where the raft engine is as in [`FORMAT_VERSION`], and may hold commands that
 /// the first release does not know: it would refuse them when it applies the log, and go on.
 const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
+/// The versions in `FORMAT` from cluster level 4 on, for a raft engine in RocksDB and for one with a log of its own.
+/// The kv engine may then have column families that earlier versions cannot open.
+const FORMAT_VERSION_TRANSACTIONS: u32 = 7;
+const FORMAT_VERSION_TRANSACTIONS_LOG: u32 = 8;
+/// The cluster level from which on they are used.
+const TRANSACTIONS_LEVEL: u64 = 4;
 /// Word in front of the version in `FORMAT`.
 const FORMAT_WORD: &str = "strata";
 /// Longest `FORMAT` and `LOCK` that are read.
@@ -70,14 +76,20 @@ pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, FolderE
         .strip_prefix(FORMAT_WORD)
         .and_then(|rest| rest.trim().parse().ok());
     match version {
-        Some(FORMAT_VERSION | FORMAT_VERSION_LATER_COMMANDS) => Ok(Some(RaftEngineKind::Log)),
-        Some(FORMAT_VERSION_RAFT_DB) => Ok(Some(RaftEngineKind::RocksDb)),
-        Some(found) if found > FORMAT_VERSION => Err(FolderError::NewerFormat {
+        Some(FORMAT_VERSION | FORMAT_VERSION_LATER_COMMANDS | FORMAT_VERSION_TRANSACTIONS_LOG) => {
+            Ok(Some(RaftEngineKind::Log))
+        }
+        Some(FORMAT_VERSION_RAFT_DB | FORMAT_VERSION_TRANSACTIONS) => {
+            Ok(Some(RaftEngineKind::RocksDb))
+        }
+        Some(found) if found > FORMAT_VERSION_TRANSACTIONS_LOG => Err(FolderError::NewerFormat {
             folder: path.to_owned(),
             found,
-            known: FORMAT_VERSION_LATER_COMMANDS,
+            known: FORMAT_VERSION_TRANSACTIONS_LOG,
         }),
-        Some(found) if found > 0 => check_version(path, found).map(|()| None),
+        Some(found) if (1..FORMAT_VERSION).contains(&found) => {
+            check_version(path, found).map(|()| None)
+        }
         _ => Err(FolderError::UnknownFormat {
             folder: path.to_owned(),
             found: text,
@@ -126,16 +138,18 @@ pub(super) fn has_raft_engine(folder: &Path, kind: RaftEngineKind) -> bool {
 }
 
 /// Writes the format of a folder whose raft engine is of this kind: in a new folder before any other file,
-/// in another as the step that changes its engine. `later_commands`: the first release must not open it.
+/// in another as the step that changes its engine. `level`: the cluster's, which earlier versions may not know.
 pub(super) fn write_format(
     path: &Path,
     raft: RaftEngineKind,
-    later_commands: bool,
+    level: u64,
 ) -> Result<(), FolderError> {
-    let version = match (raft, later_commands) {
-        (RaftEngineKind::Log, false) => FORMAT_VERSION,
-        (RaftEngineKind::Log, true) => FORMAT_VERSION_LATER_COMMANDS,
-        // It does not know this engine.
+    let version = match (raft, level) {
+        (RaftEngineKind::Log, TRANSACTIONS_LEVEL..) => FORMAT_VERSION_TRANSACTIONS_LOG,
+        (RaftEngineKind::RocksDb, TRANSACTIONS_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
+        (RaftEngineKind::Log, 0) => FORMAT_VERSION,
+        (RaftEngineKind::Log, _) => FORMAT_VERSION_LATER_COMMANDS,
+        // The first release does not know this engine.
         (RaftEngineKind::RocksDb, _) => FORMAT_VERSION_RAFT_DB,
     };
     let text = format!("{FORMAT_WORD} {version}\n");

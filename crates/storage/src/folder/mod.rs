@@ -6,8 +6,8 @@
 //! DATA/IDENT    copy of the store's identity, read before anything is opened
 //! DATA/kv       kv engine
 //! DATA/raft     raft engine with a log of its own: format 2, or 4 once it may hold commands that the first
-//!               release does not know
-//! DATA/raftdb   raft engine in RocksDB: format 3
+//!               release does not know, or 8 from cluster level 4 on
+//! DATA/raftdb   raft engine in RocksDB: format 3, or 7 from cluster level 4 on
 //! ```
 //! Other files in the folder are left alone.
 //!
@@ -133,7 +133,7 @@ impl DataFolder {
         let raft_engine = match files::read_format(path)? {
             Some(found) => found,
             None => {
-                files::write_format(path, options.raft_engine, false)?;
+                files::write_format(path, options.raft_engine, 0)?;
                 options.raft_engine
             }
         };
@@ -218,13 +218,12 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Marks the folder so that the first release refuses it: from now on the log may hold commands
-    /// that it does not know.
+    /// Marks the folder so that versions that could misread it at this cluster level refuse it.
     ///
     /// # Errors
     /// Errors of writing files.
-    pub fn bar_first_release(&self) -> Result<(), FolderError> {
-        files::write_format(&self.path, self.raft_engine, true)
+    pub fn mark_level(&self, level: u64) -> Result<(), FolderError> {
+        files::write_format(&self.path, self.raft_engine, level)
     }
 
     /// Records that the other initial stores know this folder's incarnation; see

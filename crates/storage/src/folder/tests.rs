@@ -151,13 +151,13 @@ fn folder_interrupted_before_its_identity_is_new() {
 #[test]
 fn bad_input_newer_format_folder() {
     let folder = initialised();
-    fs::write(folder.path().join("FORMAT"), "strata 5\n").unwrap();
+    fs::write(folder.path().join("FORMAT"), "strata 9\n").unwrap();
     let error = refused(folder.path(), &expected());
     assert!(matches!(
         error,
         FolderError::NewerFormat {
-            found: 5,
-            known: 4,
+            found: 9,
+            known: 8,
             ..
         }
     ));
@@ -457,27 +457,36 @@ fn raft_content(folder: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     (reader.raft_engine(), found)
 }
 
-/// The first release knows format 2 alone.
+/// The first release knows format 2 alone, and the second formats up to 4.
 #[test]
-fn folder_with_later_commands_has_a_format_that_the_first_release_refuses() {
+fn folder_with_later_commands_has_a_format_that_earlier_releases_refuse() {
+    check_formats(1, (3, 4));
+    check_formats(3, (3, 4));
+    check_formats(4, (7, 8));
+}
+
+fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
     let folder = folder_of(RaftEngineKind::Log);
     let format = || fs::read_to_string(folder.path().join("FORMAT")).unwrap();
     let open = || DataFolder::open(folder.path(), &options(), &expected()).unwrap();
     let opened = open();
-    opened.bar_first_release().unwrap();
+    opened.mark_level(level).unwrap();
     let mut batch = WriteBatch::new();
     let decisions = ClusterDecisions {
-        level: 1,
+        level,
         ..ClusterDecisions::default()
     };
     record::put(&mut batch, Cf::Raft, keys::cluster_decisions(), &decisions);
     let kv = &opened.engines().kv;
     kv.write(&batch, Durability::Synced).unwrap();
     drop(opened);
-    assert_eq!(format(), "strata 4\n");
+    assert_eq!(format(), format!("strata {with_log}\n"));
     assert_eq!(open().raft_engine(), RaftEngineKind::Log);
     // Also where the engine changes, and changes back.
-    for (kind, expected) in [(RaftEngineKind::RocksDb, 3), (RaftEngineKind::Log, 4)] {
+    for (kind, expected) in [
+        (RaftEngineKind::RocksDb, in_rocksdb),
+        (RaftEngineKind::Log, with_log),
+    ] {
         assert!(change_raft_engine(folder.path(), &options(), kind).unwrap());
         assert_eq!(format(), format!("strata {expected}\n"));
         assert_eq!(open().raft_engine(), kind);

@@ -110,7 +110,7 @@ fn new_folder(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
         engines,
         layout,
         persist_admission: Box::new(|| Ok(())),
-        bar_first_release: Box::new(|| Ok(())),
+        mark_level: Box::new(|_| Ok(())),
         ident,
         raft_engine: RaftEngineKind::default(),
         truncated_at: None,
