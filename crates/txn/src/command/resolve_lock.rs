@@ -66,6 +66,7 @@ pub(crate) fn find(
                 Lock {
                     kind: lock.kind,
                     start_ts: lock.start_ts,
+                    use_async_commit: lock.use_async_commit,
                     primary,
                     ..Lock::default()
                 },
@@ -99,24 +100,15 @@ pub(crate) fn resolve(
         let Some(mut lock) = reader.lock(key)? else {
             continue;
         };
-        // The Rust client derives an async commit's outcome from its secondary keys alone. Without any, it asks for a
-        // rollback, although the transaction is committed. Otherwise it may have committed other keys below this
-        // lock's minimum already, and refusing that timestamp would leave the lock for ever.
-        let sole_commit_ts =
-            (lock.use_async_commit && lock.primary == key && lock.secondaries.is_empty())
-                .then_some(lock.min_commit_ts);
-        // Nor can a secondary lock overrule its primary key: GC would never complete another round.
-        if lock.use_async_commit || lock.primary != key {
+        // A secondary lock cannot overrule its primary key: GC would never complete another round.
+        if lock.primary != key {
             lock.min_commit_ts = Timestamp::ZERO;
         }
         match resolutions.get(&lock.start_ts) {
             Some(Resolution::Commit(commit_ts)) => {
                 commit_lock(reader, &mut batch, key, lock, *commit_ts)?
             }
-            Some(Resolution::Rollback) => match sole_commit_ts {
-                Some(commit_ts) => commit_lock(reader, &mut batch, key, lock, commit_ts)?,
-                None => rollback_lock(reader, &mut batch, key, &lock, safe)?,
-            },
+            Some(Resolution::Rollback) => rollback_lock(reader, &mut batch, key, &lock, safe)?,
             Some(Resolution::Release(up_to))
                 if lock.is_pessimistic() && lock.for_update_ts <= *up_to =>
             {

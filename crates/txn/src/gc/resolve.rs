@@ -61,18 +61,21 @@ impl TxnService {
                 );
                 let found = found.await?;
                 drop(snapshot);
-                self.resolve_found(region_id, api, found.locks).await?;
+                let count = found.locks.len() as u64;
+                self.resolve_found(api, found.locks, || target(api)).await?;
+                self.metrics.gc_resolved_locks.add(count);
                 next = found.next;
             }
         }
         Ok(region)
     }
 
-    async fn resolve_found(
+    /// Determines the outcome of each lock's transaction, and resolves the lock accordingly.
+    pub(crate) async fn resolve_found(
         &self,
-        region_id: u64,
         api: Api,
         mut locks: Vec<(Bytes, Lock)>,
+        target: impl Fn() -> Target,
     ) -> Result<()> {
         let group_of = |lock: &Lock| (lock.start_ts, lock.is_pessimistic(), lock.primary.clone());
         locks.sort_by_key(|(_, lock)| group_of(lock));
@@ -84,14 +87,12 @@ impl TxnService {
                 false => self.outcome(api, lock).await?,
             };
             let keys: Vec<Bytes> = group.iter().map(|(key, _)| key.clone()).collect();
-            let target = Target::local(region_id, api, self.host.now() + STEP_TIME);
             self.resolve_keys(
-                &target,
+                &target(),
                 &keys,
                 &Arc::new(Resolutions::from([(lock.start_ts, resolution)])),
             )
             .await?;
-            self.metrics.gc_resolved_locks.add(keys.len() as u64);
         }
         Ok(())
     }

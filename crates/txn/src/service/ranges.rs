@@ -94,8 +94,16 @@ impl TxnService {
             );
             let found = found.await?;
             drop(snapshot);
-            let keys: Vec<Bytes> = found.locks.into_iter().map(|(key, _)| key).collect();
+            // The Rust client's GC derives an async commit's outcome from the secondary locks that it finds. It
+            // overlooks missing ones and the primary lock's minimum, so the store determines the outcome itself.
+            let (doubtful, certain): (Vec<_>, Vec<_>) =
+                found.locks.into_iter().partition(|(_, lock)| {
+                    lock.use_async_commit
+                        && !matches!(resolutions[&lock.start_ts], Resolution::Release(_))
+                });
+            let keys: Vec<Bytes> = certain.into_iter().map(|(key, _)| key).collect();
             self.resolve_keys(target, &keys, &resolutions).await?;
+            Box::pin(self.resolve_found(target.api, doubtful, || target.clone())).await?;
             next = found.next;
         }
         Ok(())

@@ -247,16 +247,30 @@ fn resolving_takes_several_transactions_or_some_keys() {
     );
 }
 
-/// The Rust client ignores the primary lock's minimum, and may have committed the secondaries below it.
+/// The Rust client's GC ignores the primary lock's minimum.
 #[test]
-fn resolving_commits_an_async_lock_below_its_minimum() {
+fn resolving_a_region_commits_an_async_transaction_at_its_own_timestamp() {
     script(
-        "prewrite 10 a=1 --async --secondaries=b --min-commit=30 => ok min_commit=30
+        "prewrite 10 b=1 --async --primary=a --min-commit=20 => ok min_commit=20
+         prewrite 10 a=1 --async --secondaries=b --min-commit=30 => ok min_commit=30
          prewrite 11 c=1 --min-commit=30
          resolve 10 20
          resolve 11 20 => commit_ts_expired: c attempted=20 min_commit=30
          dump => lock c ...
-              => write a@20 Put start=10 value=1",
+              => write a@30 Put start=10 value=1
+              => write b@30 Put start=10 value=1",
+    );
+}
+
+/// The Rust client's GC asks for a commit if any secondary key is locked.
+#[test]
+fn resolving_a_region_cannot_commit_a_part_of_an_async_transaction() {
+    script(
+        "prewrite 10 a=1 b=1 --async --secondaries=b,c => ok min_commit=11
+         resolve 10 11
+         dump => write a@10 Rollback start=10
+              => write b@10 Rollback start=10
+              => write c@10 Rollback start=10",
     );
 }
 
@@ -269,6 +283,8 @@ fn resolving_cannot_undo_an_async_commit_of_one_key() {
          resolve 0 0 --txns=10:0,11:0,12:0
          dump => write a@15 Put start=10 value=1
               => write b@11 Rollback start=11
-              => write d@12 Rollback start=12",
+              => write c@11 Rollback start=11
+              => write d@12 Rollback start=12
+              => write e@12 Rollback start=12",
     );
 }
