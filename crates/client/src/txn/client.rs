@@ -92,8 +92,11 @@ impl TxnClient {
         Ok(Timestamp::from_version(version))
     }
 
-    /// A read-only view of the data at a timestamp. Its reads are refused if the timestamp lies in the
-    /// future or has been garbage collected.
+    /// A read-only view of the data at a timestamp. Its reads are refused if the timestamp has been garbage
+    /// collected, or lies more than a second in the future.
+    ///
+    /// Pass a timestamp from [`Self::timestamp`] or an earlier one, not the local clock. A read ahead of the
+    /// cluster's time moves later commits beyond it, where other readers miss them until that time has come.
     pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
         Snapshot::new(self.clone(), timestamp.version())
     }

@@ -213,13 +213,16 @@ impl Resolver<'_> {
         let mut decided = None;
         for (keys, response) in self.client.send_all(&secondaries, request).await? {
             self.client.api.check(response.error.as_ref())?;
-            if response.locks.len() < keys
-                && *decided.get_or_insert(response.commit_ts) != response.commit_ts
-            {
-                return Err(TxnError::Malformed(format!(
-                    "the keys of transaction {} disagree about its outcome",
-                    primary.lock_version
-                )));
+            if response.locks.len() < keys {
+                // A commit record outweighs a missing one, which GC may have deleted since the primary was read.
+                let known = decided.unwrap_or(0);
+                if known != 0 && ![0, known].contains(&response.commit_ts) {
+                    return Err(TxnError::Malformed(format!(
+                        "the keys of transaction {} have different commit timestamps",
+                        primary.lock_version
+                    )));
+                }
+                decided = Some(response.commit_ts.max(known));
             }
             for lock in &response.locks {
                 fell_back |= !lock.use_async_commit;
