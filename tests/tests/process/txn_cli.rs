@@ -246,12 +246,15 @@ async fn txn_runs_one_operation_or_a_whole_script() {
 async fn check_txn_passes_and_removes_its_keys() {
     let cluster = Cluster::start_stable().await;
     for (flags, api, regions) in [("", "v2", 1), (" --api v1", "v1", 6)] {
-        let words = format!("check --txn --seconds 2 --format json{flags}");
-        let report: Value = command(&cluster, &words, "")
-            .expect(0)
-            .stdout
-            .parse()
-            .unwrap();
+        // A slow machine needs a longer run to complete enough transactions.
+        let check = |seconds| {
+            let words = format!("check --txn --seconds {seconds} --format json{flags}");
+            command(&cluster, &words, "")
+        };
+        let mut runs = [2, 8, 32].into_iter().map(check);
+        let run = runs.find(|run| !run.stderr.contains("too few for a verdict"));
+        let run = run.expect("the check completes transactions");
+        let report: Value = run.expect(0).stdout.parse().unwrap();
         assert_eq!(report["verdict"], "snapshot isolation holds");
         assert_eq!(report["regions"], regions);
         let left = command(&cluster, &format!("txn scan --api {api}"), "");

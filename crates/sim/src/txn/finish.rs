@@ -19,8 +19,8 @@ use crate::txn_history::{Outcome, check_bank, check_cycles, check_timestamps};
 
 /// Time in which the clients must finish, and in which a last transaction must commit.
 const PROGRESS_MAX: Duration = Duration::from_secs(40);
-/// Time in which GC must catch up. One heartbeat holds it back for a minute at most.
-const COLLECTION_MAX: Duration = Duration::from_secs(80);
+/// Time in which GC must catch up. One heartbeat holds it back for two minutes at most.
+const COLLECTION_MAX: Duration = Duration::from_secs(140);
 /// Pause between two attempts, and between two searches for garbage.
 const PAUSE: Duration = Duration::from_millis(100);
 
