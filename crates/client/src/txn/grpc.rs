@@ -6,10 +6,12 @@
 use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
 };
+use super::streams::{Sent, Streams};
 use crate::attempt::{Call, Core, Kind, StoreAnswer};
 use crate::budget::Budget;
 use crate::scheduler::timed;
 use crate::{Error, Route, Scheduler, Timestamps};
+use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::errorpb;
@@ -24,6 +26,7 @@ type Waiter = oneshot::Sender<Result<u64, Failure>>;
 
 pub(super) struct Grpc {
     core: Core,
+    streams: Streams,
     waiters: mpsc::Sender<Waiter>,
     runtime: Handle,
     origin: Instant,
@@ -36,6 +39,7 @@ impl Grpc {
         runtime.spawn(serve_timestamps(Timestamps::new(&scheduler), queue));
         Self {
             core: Core::new(scheduler),
+            streams: Streams::default(),
             waiters,
             runtime,
             origin: Instant::now(),
@@ -44,6 +48,26 @@ impl Grpc {
 
     fn budget(&self, timeout: Duration) -> Budget {
         self.core.scheduler.budget().limited_to(timeout)
+    }
+
+    /// Sends a request on the store's stream, or else as a unary call.
+    fn dispatch(
+        &self,
+        store_id: u64,
+        target: Call,
+        request: Request,
+    ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
+        let open = |outgoing| {
+            let mut client = target.client.clone();
+            async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
+        };
+        match self.streams.send(store_id, request, target.time, open) {
+            Sent::No(request) => call(target, request),
+            Sent::OnStream(response) => Box::pin(async {
+                let lost = |_| tonic::Status::unavailable("the store did not report the outcome");
+                response.await.map(tonic::Response::new).map_err(lost)
+            }),
+        }
     }
 }
 
@@ -147,7 +171,7 @@ impl Backend for Grpc {
         };
         Box::pin(async move {
             let mut budget = self.budget(timeout);
-            let send = |target| call(target, request);
+            let send = |target| self.dispatch(route.leader.store_id, target, request);
             let response = self.core.attempt(&route, kind, &mut budget, send).await;
             // Without a response, the budget knows whether the request may have been executed.
             let response = response.map_err(failure)?;

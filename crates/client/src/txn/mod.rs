@@ -10,7 +10,7 @@
 //!   It ends with [`TxnError::Unknown`]. After any other error the transaction has changed nothing.
 //! * Any future may be dropped at any time. Locks that it leaves behind expire.
 //! * The protocol reaches the network, the clock and the executor only through `backend::Backend`, so
-//!   that the simulator runs this code deterministically. `grpc` is the only file that uses tokio.
+//!   that the simulator runs this code deterministically. Only `grpc` and `streams` use tokio.
 
 mod attempts;
 #[doc(hidden)]
@@ -27,6 +27,7 @@ mod pessimistic;
 mod resolve;
 mod scan;
 mod snapshot;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod transaction;

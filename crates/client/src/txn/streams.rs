@@ -1,0 +1,239 @@
+//! One `BatchCommands` stream per store, on which concurrent small requests share messages.
+//!
+//! The stream is only a shortcut. While it is opening, full or broken, callers make unary calls, which also tell
+//! whether a store is unreachable. A request on the stream is sent at most once.
+
+use super::backend::{Request, Response};
+use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_request};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+/// Most requests without a response on one stream. The store responds to each by its deadline.
+const IN_FLIGHT_MAX: usize = 1024;
+/// Most requests in one message.
+const MESSAGE_REQUESTS_MAX: usize = 128;
+/// A larger request, or a read of more keys, would delay the others.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+const READ_KEYS_MAX: usize = 16;
+
+type Numbered = (u64, Request);
+/// Not boxed: the compiler cannot prove that a call with a boxed stream is `Send`.
+pub(super) type Outgoing =
+    Map<ReadyChunks<ReceiverStream<Numbered>>, fn(Vec<Numbered>) -> BatchCommandsRequest>;
+pub(super) type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
+
+/// The streams of one client, by store. Dropping it ends them.
+#[derive(Default)]
+pub(super) struct Streams(Mutex<BTreeMap<u64, Stream>>);
+
+struct Stream {
+    requests: mpsc::Sender<Numbered>,
+    state: Arc<Mutex<State>>,
+}
+
+enum State {
+    Opening,
+    Open {
+        last_id: u64,
+        waiting: BTreeMap<u64, oneshot::Sender<Response>>,
+    },
+    Closed,
+}
+
+/// How a request travels.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is matched at once, never stored"
+)]
+pub(super) enum Sent {
+    /// If the sender is dropped, the request may have been executed.
+    OnStream(oneshot::Receiver<Response>),
+    /// The caller makes a unary call.
+    No(Request),
+}
+
+impl Streams {
+    /// Sends a request if it is small and the store's stream has room. If there is no stream, `open` is run in the
+    /// background for later requests.
+    pub(super) fn send<F>(
+        &self,
+        store_id: u64,
+        mut request: Request,
+        time: Duration,
+        open: impl FnOnce(Outgoing) -> F,
+    ) -> Sent
+    where
+        F: Future<Output = Result<Incoming, Status>> + Send + 'static,
+    {
+        if !prepare(&mut request, time) {
+            return Sent::No(request);
+        }
+        let mut streams = self.0.lock();
+        if let Some(stream) = streams.get(&store_id) {
+            match &mut *stream.state.lock() {
+                State::Open { last_id, waiting } if waiting.len() < IN_FLIGHT_MAX => {
+                    let Ok(slot) = stream.requests.try_reserve() else {
+                        return Sent::No(request);
+                    };
+                    let (reply, response) = oneshot::channel();
+                    *last_id += 1;
+                    waiting.insert(*last_id, reply);
+                    slot.send((*last_id, request));
+                    return Sent::OnStream(response);
+                }
+                State::Open { .. } | State::Opening => return Sent::No(request),
+                State::Closed => {}
+            }
+        }
+        let (requests, queue) = mpsc::channel(IN_FLIGHT_MAX);
+        let chunks = ReceiverStream::new(queue).ready_chunks(MESSAGE_REQUESTS_MAX);
+        let state = Arc::new(Mutex::new(State::Opening));
+        tokio::spawn(receive(open(chunks.map(message)), state.clone()));
+        streams.insert(store_id, Stream { requests, state });
+        Sent::No(request)
+    }
+}
+
+/// True if the request suits a stream. It then carries its own time limit, because the stream has none.
+fn prepare(request: &mut Request, time: Duration) -> bool {
+    if request.encoded_len() > REQUEST_BYTES_MAX {
+        return false;
+    }
+    let context = match request {
+        Request::Get(get) => &mut get.context,
+        Request::BatchGet(get) if get.keys.len() <= READ_KEYS_MAX => &mut get.context,
+        Request::Prewrite(prewrite) => &mut prewrite.context,
+        Request::Commit(commit) => &mut commit.context,
+        _ => return false,
+    };
+    // Zero would select the store's default.
+    context.get_or_insert_default().max_execution_duration_ms = (time.as_millis() as u64).max(1);
+    true
+}
+
+fn message(chunk: Vec<Numbered>) -> BatchCommandsRequest {
+    let wrap = |(id, request)| (id, batch_commands_request::Request { cmd: Some(request) });
+    let (request_ids, requests) = chunk.into_iter().map(wrap).unzip();
+    BatchCommandsRequest {
+        requests,
+        request_ids,
+    }
+}
+
+/// Passes responses to their callers until the stream ends.
+async fn receive(open: impl Future<Output = Result<Incoming, Status>>, state: Arc<Mutex<State>>) {
+    if let Ok(mut incoming) = open.await {
+        *state.lock() = State::Open {
+            last_id: 0,
+            waiting: BTreeMap::new(),
+        };
+        while let Some(Ok(message)) = incoming.next().await {
+            let State::Open { waiting, .. } = &mut *state.lock() else {
+                break;
+            };
+            for (id, response) in message.request_ids.iter().zip(message.responses) {
+                // An empty response means that the store does not know the outcome.
+                if let (Some(reply), Some(response)) = (waiting.remove(id), response.cmd) {
+                    drop(reply.send(response));
+                }
+            }
+        }
+    }
+    *state.lock() = State::Closed;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strata_proto::kvrpcpb::{GetRequest, GetResponse, ScanRequest};
+    use strata_proto::tikvpb::batch_commands_response;
+
+    const TIME: Duration = Duration::from_secs(2);
+
+    /// The store's ends of a stream.
+    struct Store {
+        requests: Outgoing,
+        responses: mpsc::Sender<Result<BatchCommandsResponse, Status>>,
+    }
+
+    fn get(key_bytes: usize) -> Request {
+        Request::Get(GetRequest {
+            key: vec![0; key_bytes].into(),
+            ..GetRequest::default()
+        })
+    }
+
+    /// Expects that no stream exists, and opens one.
+    async fn open(streams: &Streams) -> Store {
+        let ((responses, incoming), mut requests) = (mpsc::channel(1), None);
+        let sent = streams.send(1, get(1), TIME, |outgoing| {
+            requests = Some(outgoing);
+            async { Ok(ReceiverStream::new(incoming).boxed()) }
+        });
+        assert!(matches!(sent, Sent::No(_)));
+        assert!(send(streams, get(1)).is_none(), "the stream is opening");
+        tokio::time::sleep(TIME).await;
+        Store {
+            requests: requests.expect("a stream is opened"),
+            responses,
+        }
+    }
+
+    fn send(streams: &Streams, request: Request) -> Option<oneshot::Receiver<Response>> {
+        let open = |_| -> std::future::Pending<_> { panic!("a second stream is opened") };
+        match streams.send(1, request, TIME, open) {
+            Sent::OnStream(response) => Some(response),
+            Sent::No(_) => None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_share_a_message_and_get_their_own_responses() {
+        let streams = Streams::default();
+        let mut store = open(&streams).await;
+        let [first, second, third] = [1, 2, 3].map(|bytes| send(&streams, get(bytes)).unwrap());
+        let message = store.requests.next().await.unwrap();
+        let [first_id, second_id, _] = message.request_ids[..] else {
+            panic!("{message:?}")
+        };
+        let Some(Request::Get(GetRequest { context, .. })) = &message.requests[0].cmd else {
+            panic!("{message:?}")
+        };
+        assert_eq!(context.as_ref().unwrap().max_execution_duration_ms, 2000);
+
+        let found = Response::Get(GetResponse::default());
+        let responses = [Some(found.clone()), None];
+        let message = BatchCommandsResponse {
+            request_ids: vec![second_id, first_id],
+            responses: (responses.map(|cmd| batch_commands_response::Response { cmd })).into(),
+        };
+        store.responses.send(Ok(message)).await.unwrap();
+        assert_eq!(second.await, Ok(found));
+        assert!(first.await.is_err(), "an empty response");
+
+        drop(store);
+        assert!(third.await.is_err(), "the stream has ended");
+        let mut store = open(&streams).await;
+        drop(streams);
+        assert!(store.requests.next().await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_and_excess_requests_stay_off_the_stream() {
+        let streams = Streams::default();
+        let mut store = open(&streams).await;
+        assert!(send(&streams, get(REQUEST_BYTES_MAX)).is_none());
+        assert!(send(&streams, Request::Scan(ScanRequest::default())).is_none());
+        for _ in 0..IN_FLIGHT_MAX {
+            assert!(send(&streams, get(1)).is_some());
+            store.requests.next().await.unwrap();
+        }
+        assert!(send(&streams, get(1)).is_none());
+    }
+}
