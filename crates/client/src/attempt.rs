@@ -100,6 +100,8 @@ pub(crate) struct Core {
 
 /// Where and how one request goes.
 pub(crate) struct Call {
+    /// The store's address, as `HOST:PORT`.
+    pub(crate) address: Arc<str>,
     /// The store's service.
     pub(crate) client: TikvClient<Connection>,
     /// The connection under it, for services of our own.
@@ -284,6 +286,7 @@ impl Core {
             .max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(channels::MESSAGE_BYTES_MAX);
         let call = Call {
+            address: address.clone(),
             client,
             connection,
             context: context(route),

@@ -20,7 +20,8 @@ pub struct Options {
     /// state when they are executed twice in a row, but the lost one may still be executed
     /// after writes of others. A compare-and-swap is never sent again.
     pub repeat_unknown_writes: bool,
-    /// Connections for each store. One carries some ten thousand requests a second.
+    /// Connections for each store. One carries some ten thousand requests a second. Small transactional
+    /// requests share a stream on one of them.
     pub connections_per_store: usize,
     /// Seed of the generator that jitters the pauses.
     pub seed: u64,

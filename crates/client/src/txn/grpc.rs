@@ -53,7 +53,6 @@ impl Grpc {
     /// Sends a request on the store's stream, or else as a unary call.
     fn dispatch(
         &self,
-        store_id: u64,
         target: Call,
         request: Request,
     ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
@@ -61,7 +60,10 @@ impl Grpc {
             let mut client = target.client.clone();
             async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
         };
-        match self.streams.send(store_id, request, target.time, open) {
+        match self
+            .streams
+            .send(&target.address, request, target.time, open)
+        {
             Sent::No(request) => call(target, request),
             Sent::OnStream(response) => Box::pin(async {
                 let lost = |_| tonic::Status::unavailable("the store did not report the outcome");
@@ -171,7 +173,7 @@ impl Backend for Grpc {
         };
         Box::pin(async move {
             let mut budget = self.budget(timeout);
-            let send = |target| self.dispatch(route.leader.store_id, target, request);
+            let send = |target| self.dispatch(target, request);
             let response = self.core.attempt(&route, kind, &mut budget, send).await;
             // Without a response, the budget knows whether the request may have been executed.
             let response = response.map_err(failure)?;

@@ -28,9 +28,9 @@ pub(super) type Outgoing =
     Map<ReadyChunks<ReceiverStream<Numbered>>, fn(Vec<Numbered>) -> BatchCommandsRequest>;
 pub(super) type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
-/// The streams of one client, by store. Dropping it ends them.
+/// The streams of one client, by address, because a store may move. Dropping it ends them.
 #[derive(Default)]
-pub(super) struct Streams(Mutex<BTreeMap<u64, Stream>>);
+pub(super) struct Streams(Mutex<BTreeMap<String, Stream>>);
 
 struct Stream {
     requests: mpsc::Sender<Numbered>,
@@ -63,7 +63,7 @@ impl Streams {
     /// background for later requests.
     pub(super) fn send<F>(
         &self,
-        store_id: u64,
+        address: &str,
         mut request: Request,
         time: Duration,
         open: impl FnOnce(Outgoing) -> F,
@@ -75,7 +75,7 @@ impl Streams {
             return Sent::No(request);
         }
         let mut streams = self.0.lock();
-        if let Some(stream) = streams.get(&store_id) {
+        if let Some(stream) = streams.get(address) {
             match &mut *stream.state.lock() {
                 State::Open { last_id, waiting } if waiting.len() < IN_FLIGHT_MAX => {
                     let Ok(slot) = stream.requests.try_reserve() else {
@@ -95,7 +95,7 @@ impl Streams {
         let chunks = ReceiverStream::new(queue).ready_chunks(MESSAGE_REQUESTS_MAX);
         let state = Arc::new(Mutex::new(State::Opening));
         tokio::spawn(receive(open(chunks.map(message)), state.clone()));
-        streams.insert(store_id, Stream { requests, state });
+        streams.insert(address.to_owned(), Stream { requests, state });
         Sent::No(request)
     }
 }
@@ -154,6 +154,7 @@ mod tests {
     use strata_proto::kvrpcpb::{GetRequest, GetResponse, ScanRequest};
     use strata_proto::tikvpb::batch_commands_response;
 
+    const ADDRESS: &str = "a:1";
     const TIME: Duration = Duration::from_secs(2);
 
     /// The store's ends of a stream.
@@ -172,7 +173,7 @@ mod tests {
     /// Expects that no stream exists, and opens one.
     async fn open(streams: &Streams) -> Store {
         let ((responses, incoming), mut requests) = (mpsc::channel(1), None);
-        let sent = streams.send(1, get(1), TIME, |outgoing| {
+        let sent = streams.send(ADDRESS, get(1), TIME, |outgoing| {
             requests = Some(outgoing);
             async { Ok(ReceiverStream::new(incoming).boxed()) }
         });
@@ -187,7 +188,7 @@ mod tests {
 
     fn send(streams: &Streams, request: Request) -> Option<oneshot::Receiver<Response>> {
         let open = |_| -> std::future::Pending<_> { panic!("a second stream is opened") };
-        match streams.send(1, request, TIME, open) {
+        match streams.send(ADDRESS, request, TIME, open) {
             Sent::OnStream(response) => Some(response),
             Sent::No(_) => None,
         }
@@ -222,6 +223,17 @@ mod tests {
         let mut store = open(&streams).await;
         drop(streams);
         assert!(store.requests.next().await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn another_address_gets_its_own_stream() {
+        let (streams, mut opened) = (Streams::default(), false);
+        let _store = open(&streams).await;
+        let sent = streams.send("b:1", get(1), TIME, |_| {
+            opened = true;
+            std::future::pending()
+        });
+        assert!(opened && matches!(sent, Sent::No(_)));
     }
 
     #[tokio::test(start_paused = true)]
