@@ -100,8 +100,9 @@ pub(crate) fn resolve(
         let Some(mut lock) = reader.lock(key)? else {
             continue;
         };
-        // A secondary lock cannot overrule its primary key: GC would never complete another round.
-        if lock.primary != key {
+        // A secondary lock cannot overrule its primary key, nor an async commit's primary lock a secondary key that is
+        // already committed: GC would never complete another round.
+        if lock.use_async_commit || lock.primary != key {
             lock.min_commit_ts = Timestamp::ZERO;
         }
         match resolutions.get(&lock.start_ts) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_proto::kvrpcpb::*;
-use strata_raftstore::ReadClass;
+use strata_raftstore::{Error as StoreError, ReadClass};
 use strata_storage::memcomparable;
 
 use super::admit::{check_commit_order, check_in_region};
@@ -14,7 +14,7 @@ use super::{Target, TxnService};
 use crate::command::resolve_lock::{self, Resolution, Resolutions};
 use crate::concurrency::Scope;
 use crate::error::{Error, Refusal, Result};
-use crate::host::{Request, Response};
+use crate::host::{Request, Response, within};
 use crate::timestamp::Timestamp;
 
 impl TxnService {
@@ -103,7 +103,10 @@ impl TxnService {
                 });
             let keys: Vec<Bytes> = certain.into_iter().map(|(key, _)| key).collect();
             self.resolve_keys(target, &keys, &resolutions).await?;
-            Box::pin(self.resolve_found(target.api, doubtful, || target.clone())).await?;
+            let resolving = Box::pin(self.resolve_found(target.api, doubtful, || target.clone()));
+            within(&*self.host, target.deadline(), resolving)
+                .await
+                .ok_or(StoreError::DeadlineExceeded)??;
             next = found.next;
         }
         Ok(())

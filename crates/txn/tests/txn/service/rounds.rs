@@ -310,6 +310,19 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
 /// After a read slightly ahead of region 1, an async commit that falls back gives its later locks a minimum that the
 /// commit timestamp need not reach.
 #[test]
+fn a_round_commits_an_async_primary_lock_at_the_timestamp_of_a_committed_secondary() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "prewrite 10 b=1 --async --primary=a --min-commit=20 => ok min_commit=20
+         prewrite 10 a=1 --async --secondaries=b --min-commit=30 => ok min_commit=30
+         resolve 10 20 b",
+    );
+    cluster.start_gc();
+    cluster.collect(40);
+    cluster.script("batch_get 40 a b --commit-ts => a=1 commit=20, b=1 commit=20");
+}
+
+#[test]
 fn a_round_commits_a_secondary_lock_below_its_minimum() {
     let cluster = Cluster::new();
     cluster.script(
