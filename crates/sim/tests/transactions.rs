@@ -40,6 +40,18 @@ fn transactional_seeds_are_clean_and_reach_rare_situations() {
     assert!(rows.is_empty(), "reached too rarely: {rows:?}");
 }
 
+/// GC deletes a secondary key's commit record while a client recovers the async commit.
+#[test]
+fn async_commit_recovery_overlaps_with_gc() {
+    let (_, counters) = run(&Plan::draw_txn(660));
+    assert!(
+        counters
+            .rows()
+            .iter()
+            .any(|&(name, times)| name == "versions deleted by GC" && times > 0)
+    );
+}
+
 #[test]
 fn equal_transactional_plans_give_equal_traces() {
     for seed in 0..3 {
