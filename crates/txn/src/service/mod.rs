@@ -8,10 +8,11 @@
 //! A caller may drop a future at any point: what must outlive it belongs to the store's reply callback.
 //!
 //! Elsewhere: which requests are served (`admit`), what the store learns from region 1 (`sync`), the responses that
-//! carry errors (`wire`), calls to other stores (`remote`).
+//! carry errors (`wire`), calls to other stores (`remote`), the outcome of another client's transaction (`outcome`).
 
 mod admit;
 mod locking;
+mod outcome;
 mod ranges;
 mod reads;
 mod remote;
