@@ -3,6 +3,8 @@
 //! GC needs this for abandoned locks, and KvResolveLock where its caller may be wrong. The primary key decides. If it
 //! holds an async commit's lock, the secondary keys do. Either may be on another store.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +27,65 @@ use crate::timestamp::Timestamp;
 const CALL_TIME: Duration = Duration::from_secs(5);
 
 impl TxnService {
+    /// Resolves locks, which are in key order, as requested. For a transaction that may have used async commit, the
+    /// store determines the outcome instead: the Rust client's GC derives it from the secondary locks that it finds,
+    /// and overlooks missing ones and the primary lock's minimum commit timestamp.
+    pub(super) async fn resolve_checked(
+        &self,
+        target: &Target,
+        locks: Vec<(Bytes, Lock)>,
+        requested: &Arc<Resolutions>,
+    ) -> Result<()> {
+        let (mut certain, mut doubtful, mut disputed) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for (key, lock) in locks {
+            let is_doubtful = match requested[&lock.start_ts] {
+                Resolution::Release(_) => false,
+                _ if lock.use_async_commit => true,
+                // A secondary lock that has fallen back to two phases looks like any other.
+                Resolution::Commit(_) if !lock.is_pessimistic() && lock.primary != key => {
+                    match disputed.entry((lock.start_ts, lock.primary.clone())) {
+                        Entry::Occupied(known) => *known.get(),
+                        Entry::Vacant(unknown) => {
+                            *unknown.insert(self.primary_disputes_commit(target, &lock).await?)
+                        }
+                    }
+                }
+                Resolution::Commit(_) | Resolution::Rollback => false,
+            };
+            match is_doubtful {
+                true => doubtful.push((key, lock)),
+                false => certain.push(key),
+            }
+        }
+        self.resolve_keys(target, &certain, requested).await?;
+        self.resolve_found(target.api, doubtful, || target.clone())
+            .await
+    }
+
+    /// Whether the lock's primary key is rolled back, or holds an async commit's lock. It changes nothing.
+    async fn primary_disputes_commit(&self, target: &Target, lock: &Lock) -> Result<bool> {
+        let request = |_: &_, context| {
+            Request::CheckTxnStatus(CheckTxnStatusRequest {
+                context,
+                primary_key: lock.primary.clone(),
+                lock_ts: lock.start_ts.0,
+                ..CheckTxnStatusRequest::default()
+            })
+        };
+        let boundary = encode(&lock.primary).into();
+        match self
+            .call_leader(target.api, boundary, target.deadline(), request)
+            .await?
+        {
+            (_, Response::CheckTxnStatus(status)) => Ok(status.error.is_none()
+                && status.commit_version == 0
+                && status
+                    .lock_info
+                    .is_none_or(|primary| primary.use_async_commit)),
+            (_, other) => Err(unexpected(&other)),
+        }
+    }
+
     /// Determines the outcome of each lock's transaction, and resolves the lock accordingly.
     pub(crate) async fn resolve_found(
         &self,

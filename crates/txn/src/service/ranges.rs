@@ -94,16 +94,7 @@ impl TxnService {
             );
             let found = found.await?;
             drop(snapshot);
-            // The Rust client's GC derives an async commit's outcome from the secondary locks that it finds. It
-            // overlooks missing ones and the primary lock's minimum, so the store determines the outcome itself.
-            let (doubtful, certain): (Vec<_>, Vec<_>) =
-                found.locks.into_iter().partition(|(_, lock)| {
-                    lock.use_async_commit
-                        && !matches!(resolutions[&lock.start_ts], Resolution::Release(_))
-                });
-            let keys: Vec<Bytes> = certain.into_iter().map(|(key, _)| key).collect();
-            self.resolve_keys(target, &keys, &resolutions).await?;
-            let resolving = Box::pin(self.resolve_found(target.api, doubtful, || target.clone()));
+            let resolving = Box::pin(self.resolve_checked(target, found.locks, &resolutions));
             within(&*self.host, target.deadline(), resolving)
                 .await
                 .ok_or(StoreError::DeadlineExceeded)??;

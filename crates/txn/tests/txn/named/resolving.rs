@@ -274,6 +274,20 @@ fn resolving_a_region_cannot_commit_a_part_of_an_async_transaction() {
     );
 }
 
+/// A missing secondary key hides the fallback from the Rust client's GC, which then asks for a commit.
+#[test]
+fn resolving_a_region_cannot_commit_a_part_of_a_transaction_that_fell_back() {
+    for primary_is_resolved in ["", "rollback 10 a"] {
+        script(&format!(
+            "prewrite 10 a=1 --async --secondaries=b,c => ok min_commit=11
+             prewrite 10 b=1 --primary=a
+             {primary_is_resolved}
+             resolve 10 11
+             batch_get 20 a b c => none"
+        ));
+    }
+}
+
 #[test]
 fn resolving_cannot_undo_an_async_commit_of_one_key() {
     script(
