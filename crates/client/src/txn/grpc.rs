@@ -6,7 +6,7 @@
 use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
 };
-use super::streams::{Sent, Streams};
+use super::streams::{Sent, Streams, response};
 use crate::attempt::{Call, Core, Kind, StoreAnswer};
 use crate::budget::Budget;
 use crate::scheduler::timed;
@@ -65,10 +65,9 @@ impl Grpc {
             .send(&target.address, request, target.time, open)
         {
             Sent::No(request) => call(target, request),
-            Sent::OnStream(response) => Box::pin(async {
-                let lost = |_| tonic::Status::unavailable("the store did not report the outcome");
-                response.await.map(tonic::Response::new).map_err(lost)
-            }),
+            Sent::OnStream(sent) => {
+                Box::pin(async { response(sent).await.map(tonic::Response::new) })
+            }
         }
     }
 }

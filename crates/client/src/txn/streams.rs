@@ -52,7 +52,7 @@ enum State {
     reason = "it is matched at once, never stored"
 )]
 pub(super) enum Sent {
-    /// If the sender is dropped, the request may have been executed.
+    /// Await it with [`response`].
     OnStream(oneshot::Receiver<Response>),
     /// The caller makes a unary call.
     No(Request),
@@ -98,6 +98,12 @@ impl Streams {
         streams.insert(address.to_owned(), Stream { requests, state });
         Sent::No(request)
     }
+}
+
+/// An error means that the request may have been executed, like that of a unary call whose connection broke.
+pub(super) async fn response(sent: oneshot::Receiver<Response>) -> Result<Response, Status> {
+    sent.await
+        .map_err(|_| Status::unavailable("the store did not report the outcome"))
 }
 
 /// True if the request suits a stream. It then carries its own time limit, because the stream has none.
@@ -151,6 +157,8 @@ async fn receive(open: impl Future<Output = Result<Incoming, Status>>, state: Ar
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::channels::was_never_sent;
+    use crate::scheduler::is_final;
     use strata_proto::kvrpcpb::{GetRequest, GetResponse, ScanRequest};
     use strata_proto::tikvpb::batch_commands_response;
 
@@ -168,6 +176,12 @@ mod tests {
             key: vec![0; key_bytes].into(),
             ..GetRequest::default()
         })
+    }
+
+    /// Either of the other kinds of error would let a commit that has happened be reported as failed.
+    async fn assert_unknown(sent: oneshot::Receiver<Response>) {
+        let status = response(sent).await.unwrap_err();
+        assert!(!was_never_sent(&status) && !is_final(&status), "{status:?}");
     }
 
     /// Expects that no stream exists, and opens one.
@@ -216,10 +230,10 @@ mod tests {
         };
         store.responses.send(Ok(message)).await.unwrap();
         assert_eq!(second.await, Ok(found));
-        assert!(first.await.is_err(), "an empty response");
+        assert_unknown(first).await;
 
         drop(store);
-        assert!(third.await.is_err(), "the stream has ended");
+        assert_unknown(third).await;
         let mut store = open(&streams).await;
         drop(streams);
         assert!(store.requests.next().await.is_none());
