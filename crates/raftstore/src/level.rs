@@ -23,7 +23,7 @@ pub const SPLIT_LEVEL: u64 = 2;
 /// From this level on replicas move: earlier versions know only the bootstrap stores.
 pub const MEMBERSHIP_LEVEL: u64 = 3;
 /// From this level on the leader can propose changes that it has computed, which transactions need.
-pub const TRANSACTION_LEVEL: u64 = 4;
+pub const TRANSACTION_LEVEL: u64 = strata_storage::TRANSACTION_LEVEL;
 
 /// The level as this store has heard of it. It is shared, as it rises while the store runs.
 #[derive(Clone, Debug, Default)]

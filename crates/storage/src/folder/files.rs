@@ -34,8 +34,8 @@ const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
 /// The kv engine may then have column families that earlier versions cannot open.
 const FORMAT_VERSION_TRANSACTIONS: u32 = 7;
 const FORMAT_VERSION_TRANSACTIONS_LOG: u32 = 8;
-/// The cluster level from which on they are used.
-const TRANSACTIONS_LEVEL: u64 = 4;
+/// The first cluster level with transactions, and so with these formats.
+pub const TRANSACTION_LEVEL: u64 = 4;
 /// Word in front of the version in `FORMAT`.
 const FORMAT_WORD: &str = "strata";
 /// Longest `FORMAT` and `LOCK` that are read.
@@ -145,8 +145,8 @@ pub(super) fn write_format(
     level: u64,
 ) -> Result<(), FolderError> {
     let version = match (raft, level) {
-        (RaftEngineKind::Log, TRANSACTIONS_LEVEL..) => FORMAT_VERSION_TRANSACTIONS_LOG,
-        (RaftEngineKind::RocksDb, TRANSACTIONS_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
+        (RaftEngineKind::Log, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS_LOG,
+        (RaftEngineKind::RocksDb, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
         (RaftEngineKind::Log, 0) => FORMAT_VERSION,
         (RaftEngineKind::Log, _) => FORMAT_VERSION_LATER_COMMANDS,
         // The first release does not know this engine.

@@ -46,6 +46,7 @@ use files::FolderLock;
 
 pub use change::change_raft_engine;
 pub use error::FolderError;
+pub use files::TRANSACTION_LEVEL;
 pub use reader::FolderReader;
 
 /// The store's identity on the command line. It must match a folder that is initialised; `None`
