@@ -3,6 +3,8 @@
 //! Any node forwards unary calls to the leader of region 1. Streams of timestamps are forwarded only if
 //! the client permits it, with the header that it uses for PD: a client that can reach the leader should
 //! connect to it. Region 1 appears in no answer.
+//!
+//! The calls are methods of one trait, so they share this file. The longer ones do their work in sibling modules.
 
 use std::sync::Arc;
 use std::time::Duration;
