@@ -4,7 +4,7 @@
 //! Report   [`Lead::on_reports`] takes the reports of a store. Differences from the replicated state are
 //!          returned as [`Update`]s, each to be replicated as one command.
 //! Written  [`Lead::on_response`] takes the outcome of each. Only then does the directory change, so that
-//!          look-ups find replicated regions only. A failed update is repeated with the next report of the
+//!          lookups find replicated regions only. A failed update is repeated with the next report of the
 //!          region or store. Changes that were reported during a successful write are written next, at
 //!          once.
 //! Tick     [`Lead::tick`] updates the store list and runs the scheduling policies.

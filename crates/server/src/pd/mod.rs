@@ -7,7 +7,7 @@
 //! Report   Each store reports the regions that it leads to the leader of region 1
 //!          (`reporter`).
 //! Schedule The leader ticks the scheduler and replicates changes of the store list (`scheduling`).
-//! Serve    `pdpb.PD` (`service`), its timestamps (`timestamps`) and streams of look-ups
+//! Serve    `pdpb.PD` (`service`), its timestamps (`timestamps`) and streams of lookups
 //!          (`query_region`); `keyspacepb.Keyspace` (`keyspace`).
 //! GC       The leader coordinates transactions (`coordinate`); clients move safe points (`safe_points`, `etcd`).
 

@@ -1,4 +1,4 @@
-//! Streams of look-ups with many keys and ids in each request. Go clients find regions this way.
+//! Streams of lookups with many keys and ids in each request. Go clients find regions this way.
 //!
 //! One answer for each request, in order. Clients wait for it without a timeout, so it is sent at once,
 //! even if a region has no leader at the moment.
@@ -31,7 +31,7 @@ use super::locate::{Locator, forwarding};
 pub(crate) type QueryRegionStream =
     Pin<Box<dyn Stream<Item = Result<QueryRegionResponse, Status>> + Send>>;
 
-/// Most look-ups in a request: ten times as many as a Go client sends.
+/// Most lookups in a request: ten times as many as a Go client sends.
 const LOOK_UPS_MAX: usize = 100_000;
 /// Calls to the leader at once for one request.
 const CALLS_TOGETHER: usize = 16;

@@ -1,4 +1,4 @@
-//! A server that answers PD look-ups, RawPut and RawGet from constants.
+//! A server that answers PD lookups, RawPut and RawGet from constants.
 //!
 //! It shows the best that client, gRPC and this machine can do: load generator, connections, and the code and
 //! settings of the port are those of a node, but there is no store. It runs as a child process.

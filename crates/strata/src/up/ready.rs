@@ -1,5 +1,5 @@
 //! Waits until a local cluster is ready: every node answers, every region has a leader, a put and a get
-//! through the scheduler's look-ups have succeeded in the first and the last region, and every node uses the
+//! through the scheduler's lookups have succeeded in the first and the last region, and every node uses the
 //! highest cluster level, which splits and transactions need. The probes are raw, so they do not decide API v1.
 
 use crate::http_get::{http_get, json_page};

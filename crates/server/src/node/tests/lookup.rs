@@ -1,4 +1,4 @@
-//! The newer look-ups of published clients: many regions at once, keyspaces, and pages for tools.
+//! The newer lookups of published clients: many regions at once, keyspaces, and pages for tools.
 
 use strata_proto::keyspacepb::LoadKeyspaceRequest;
 use strata_proto::keyspacepb::keyspace_client::KeyspaceClient;
