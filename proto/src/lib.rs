@@ -10,6 +10,10 @@
 
 pub mod codec;
 
+/// A gRPC header of region lookups. The caller wants no leader in the response unless one is known. Other
+/// callers get a live peer instead.
+pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
+
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

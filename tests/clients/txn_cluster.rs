@@ -24,7 +24,9 @@ pub async fn for_calls() -> Cluster {
 
 /// A cluster in which the accounts start in two regions.
 pub async fn for_bank() -> Cluster {
-    let cluster = Cluster::start().await;
+    // An election outlasts the wait of a region lookup, so clients see the region without a leader.
+    let options = ClusterOptions::default().with("STRATA_RAFT_ELECTION_TICKS", 15);
+    let cluster = Cluster::start_with(options).await;
     split(&cluster, "account-20").await;
     cluster
 }

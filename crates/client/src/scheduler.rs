@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strata_proto::pdpb::pd_client::PdClient;
-use strata_proto::{metapb, pdpb};
+use strata_proto::{KNOWN_LEADER_ONLY, metapb, pdpb};
 use strata_socket::Security;
 
 /// Timeout of a call. Nodes forward for at most half a second; the rest is for the network.
@@ -215,7 +215,7 @@ impl Scheduler {
         let answer = self
             .unary(budget, |mut client, header, time| {
                 let request = region_request(header, key);
-                async move { client.get_region(timed(request, time)).await }
+                async move { client.get_region(lookup(request, time)).await }
             })
             .await?;
         region_info(answer, || format!("a region for key {key:02x?}"))
@@ -237,7 +237,7 @@ impl Scheduler {
         let answer = self
             .unary(budget, |mut client, header, time| {
                 let request = region_request(header, key);
-                async move { client.get_prev_region(timed(request, time)).await }
+                async move { client.get_prev_region(lookup(request, time)).await }
             })
             .await?;
         region_info(answer, || format!("a region left of key {key:02x?}"))
@@ -255,7 +255,7 @@ impl Scheduler {
                     region_id,
                     ..Default::default()
                 };
-                client.get_region_by_id(timed(request, time)).await
+                client.get_region_by_id(lookup(request, time)).await
             })
             .await?;
         region_info(answer, || format!("region {region_id}"))
@@ -502,6 +502,14 @@ impl Scheduler {
 pub(crate) fn timed<T>(message: T, time: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(time);
+    request
+}
+
+/// A region lookup whose response names a leader only if one is known.
+fn lookup<T>(message: T, time: Duration) -> tonic::Request<T> {
+    let mut request = timed(message, time);
+    let set = tonic::metadata::MetadataValue::from_static("1");
+    request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
     request
 }
 

@@ -44,7 +44,7 @@ pub use directory::{Directory, ReportRefused, ReportVerdict};
 pub use gc::{read_gc_state, update_gc};
 pub use lead::{Lead, ReportOutcome, Update, UpdateOutcome};
 pub use level::{decisions, is_left_out, level_of, record_of, set_level};
-pub use lookup::choose_leader;
+pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState};

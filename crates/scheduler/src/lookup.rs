@@ -1,9 +1,9 @@
-//! Chooses the leader of a region that a look-up returns.
+//! Chooses the leader of a region that a lookup returns.
 //!
 //! Published clients fail, or use up their whole time, when they are sent to a store that is down or to a
-//! follower. So a look-up returns the leader that was last reported; before the first report, the one that
+//! follower. So a lookup returns the leader that was last reported; before the first report, the one that
 //! this store's own peer knows; and never one whose store is known to be down. If none is left, the
-//! look-up waits for a report.
+//! lookup waits for a report, and at its deadline names a substitute.
 
 use strata_proto::metapb::{Peer, Region};
 
@@ -27,6 +27,22 @@ pub fn choose_leader(
                 .any(|peer| peer.id == leader.id && peer.store_id == leader.store_id);
             member && !is_down(leader.store_id)
         })
+        .copied()
+}
+
+/// The peer to name as the leader of a region that has none, preferably the one on `own_store`.
+///
+/// PD names the last known leader, however old, and clients rely on getting one: the Python client caches a
+/// region without a leader permanently. A follower holds a request until the election ends, or responds with
+/// `NotLeader`, after which every client repeats the lookup.
+pub fn substitute_leader(
+    region: &Region,
+    own_store: u64,
+    is_down: impl Fn(&Peer) -> bool,
+) -> Option<Peer> {
+    let peers = region.peers.iter();
+    peers
+        .min_by_key(|peer| (peer.store_id != own_store, is_down(peer)))
         .copied()
 }
 
@@ -65,6 +81,17 @@ mod tests {
         assert_eq!(choose(Some(1), Some(2), &[1]), Some(2));
         assert_eq!(choose(Some(1), Some(1), &[1]), None);
         assert_eq!(choose(Some(1), Some(2), &[1, 2]), None);
+    }
+
+    #[test]
+    fn the_substitute_is_the_own_peer_then_a_live_one_then_any() {
+        let substitute = |own_store, down: &[u64]| {
+            let is_down = |peer: &Peer| down.contains(&peer.store_id);
+            substitute_leader(&region(2, "", "", 1, 1), own_store, is_down)
+        };
+        assert_eq!(substitute(3, &[3]), Some(peer(3)));
+        assert_eq!(substitute(4, &[1]), Some(peer(2)));
+        assert_eq!(substitute(4, &[1, 2, 3]), Some(peer(1)));
     }
 
     #[test]

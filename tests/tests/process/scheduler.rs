@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use strata_client::{RawClient, Timestamps};
+use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest};
 use strata_proto::stratapb::WatchRegionsResponse;
 use strata_tests::{Cluster, ClusterOptions, DEADLINE, eventually, eventually_sync, http_get};
 
@@ -257,4 +259,47 @@ async fn idle_nodes_stay_below_100_mb_resident() {
         assert!(kib < 100_000, "node {id} takes {kib} KiB");
     }
     cluster.assert_replicas_equal().await;
+}
+
+/// The Python client keeps a region without a leader in its cache until it is restarted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lookup_names_a_live_peer_while_a_region_has_no_leader() {
+    // No election can start, so the region stays without a leader.
+    let options = ClusterOptions::default().stable();
+    let mut cluster = Cluster::start_with(options.with("STRATA_RAFT_ELECTION_TICKS", 1000)).await;
+    let client = cluster.client().await;
+    let scheduler = client.admin().status().await.unwrap().scheduler_store_id;
+    let (dead, follower) = (scheduler % 3 + 1, (scheduler + 1) % 3 + 1);
+    let region = cluster.region_of(&client, b"key").await.region;
+    let admin = client.admin();
+    admin.transfer_leader(region.id, dead).await.unwrap();
+    cluster.kill(dead);
+    eventually("a region without a leader", || async {
+        let found = client.scheduler().region(b"key").await?;
+        anyhow::ensure!(found.leader.is_none(), "{found:?}");
+        Ok(())
+    })
+    .await;
+
+    for node in [scheduler, follower] {
+        let url = format!("http://{}", cluster.address(node));
+        let pd = PdClient::connect(url).await.unwrap();
+        let by_key = GetRegionRequest {
+            region_key: "key".into(),
+            ..Default::default()
+        };
+        let by_id = GetRegionByIdRequest {
+            region_id: region.id,
+            ..Default::default()
+        };
+        let responses = eventually("both lookups", || async {
+            let by_key = pd.clone().get_region(by_key.clone()).await?;
+            let by_id = pd.clone().get_region_by_id(by_id.clone()).await?;
+            anyhow::Ok([by_key, by_id])
+        });
+        for response in responses.await {
+            let leader = response.into_inner().leader;
+            assert_eq!(leader.map(|peer| peer.store_id), Some(node));
+        }
+    }
 }

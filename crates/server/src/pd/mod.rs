@@ -18,6 +18,7 @@ mod etcd;
 mod keyspace;
 mod leadership;
 mod locate;
+mod lookup;
 mod query_region;
 mod reporter;
 mod safe_points;

@@ -10,11 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slog::Logger;
-use strata_proto::metapb::Region;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::pd_server::Pd;
 use strata_proto::pdpb::*;
-use strata_scheduler::Directory;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
@@ -22,8 +20,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::answer;
 use super::batch_scan::{self, FoundRegions};
-use super::leadership::{Found, Leadership};
+use super::leadership::Leadership;
 use super::locate::{Locator, confirm, forwarding, is_forwarded, marked, not_leading};
+use super::lookup::{Substitution, region_answer};
 use super::query_region::{self, QueryRegionStream};
 use super::timestamps::{self, TsoStream};
 use super::{safe_points, scatter, split};
@@ -143,32 +142,6 @@ impl PdService {
         let logger = self.logger.clone();
         Ok(timestamps::pass_on(&self.locator, answers, ends_at, logger))
     }
-}
-
-/// Looks one region up.
-async fn look_up_one(
-    leadership: &Leadership,
-    deadline: Instant,
-    find: impl Fn(&Directory) -> Option<Region>,
-) -> Option<Found> {
-    let found = leadership
-        .look_up(deadline, |directory| find(directory).into_iter().collect())
-        .await;
-    found.into_iter().next()
-}
-
-/// Looks one region up and makes the answer of all three calls that do so.
-async fn region_answer(
-    cluster_id: u64,
-    leadership: &Leadership,
-    deadline: Instant,
-    find: impl Fn(&Directory) -> Option<Region>,
-) -> Result<GetRegionResponse, Status> {
-    let found = look_up_one(leadership, deadline, find).await;
-    let report = found
-        .as_ref()
-        .and_then(|(region, _)| leadership.region_report(region.id));
-    Ok(answer::region(cluster_id, found, report))
 }
 
 #[tonic::async_trait]
@@ -302,6 +275,7 @@ impl Pd for PdService {
         request: Request<GetRegionRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
         let cluster_id = self.cluster_id();
+        let substitution = Substitution::of(request.metadata(), self.locator.cluster.store_id);
         self.at_leader(
             self.locator.config.forward_time,
             request,
@@ -315,6 +289,7 @@ impl Pd for PdService {
             |mut client, request| async move { client.get_region(request).await },
         )
         .await
+        .map(|response| response.map(|found| substitution.apply(found)))
     }
 
     async fn get_prev_region(
@@ -322,6 +297,7 @@ impl Pd for PdService {
         request: Request<GetRegionRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
         let cluster_id = self.cluster_id();
+        let substitution = Substitution::of(request.metadata(), self.locator.cluster.store_id);
         self.at_leader(
             self.locator.config.forward_time,
             request,
@@ -335,6 +311,7 @@ impl Pd for PdService {
             |mut client, request| async move { client.get_prev_region(request).await },
         )
         .await
+        .map(|response| response.map(|found| substitution.apply(found)))
     }
 
     async fn get_region_by_id(
@@ -342,6 +319,7 @@ impl Pd for PdService {
         request: Request<GetRegionByIdRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
         let cluster_id = self.cluster_id();
+        let substitution = Substitution::of(request.metadata(), self.locator.cluster.store_id);
         self.at_leader(
             self.locator.config.forward_time,
             request,
@@ -355,6 +333,7 @@ impl Pd for PdService {
             |mut client, request| async move { client.get_region_by_id(request).await },
         )
         .await
+        .map(|response| response.map(|found| substitution.apply(found)))
     }
 
     async fn scan_regions(

@@ -10,11 +10,13 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
+use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse};
 use strata_raftstore::{RegionState, WriteSample};
 use strata_scheduler::SYSTEM_REGION_ID;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
 use super::{answer, frame, ms, note};
@@ -133,7 +135,10 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
                 region_id: id,
                 ..Default::default()
             };
-            match asked(state.pd.get_region_by_id(Request::new(request))).await {
+            let mut request = Request::new(request);
+            let set = MetadataValue::from_static("1");
+            request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
+            match asked(state.pd.get_region_by_id(request)).await {
                 Ok(GetRegionResponse {
                     region: Some(region),
                     leader,
