@@ -183,6 +183,16 @@ macro_rules! read_view {
                 either_view!(self, engine => engine.scan_cached(cf, start, end, direction, visit), $($view),+)
             }
 
+            fn seek_each(
+                &self,
+                cf: Cf,
+                start: &[u8],
+                end: &[u8],
+                visit: crate::Seeker<'_>,
+            ) -> Result<(), EngineError> {
+                either_view!(self, engine => engine.seek_each(cf, start, end, visit), $($view),+)
+            }
+
             fn scan_once(
                 &self,
                 cf: Cf,

@@ -260,6 +260,9 @@ impl EngineError {
 /// Called with each key and value of a scan; `Break` ends the scan.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
+/// Called with a key and its value; returns the key to seek next, or `None` to end.
+pub type Seeker<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Option<Vec<u8>>;
+
 /// Something that can be read: an engine or a snapshot of one.
 pub trait ReadView {
     /// The value under `key`, owned by the caller; `None` if there is none.
@@ -320,6 +323,34 @@ pub trait ReadView {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
         self.scan(cf, start, end, Direction::Forward, visit)
+    }
+
+    /// Visits the first key of `[start, end)`, and then the first one at or after each key that `visit` returns.
+    /// It is cheaper than a scan for each, but may end early at deleted keys: continue with [`ReadView::scan`].
+    ///
+    /// # Errors
+    /// As `scan`.
+    fn seek_each(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+        visit: Seeker<'_>,
+    ) -> Result<(), EngineError> {
+        let mut next = Some(start.to_vec());
+        while let Some(from) = next.take() {
+            self.scan(
+                cf,
+                &from,
+                Some(end),
+                Direction::Forward,
+                &mut |key, value| {
+                    next = visit(key, value);
+                    ControlFlow::Break(())
+                },
+            )?;
+        }
+        Ok(())
     }
 }
 

@@ -51,7 +51,7 @@ pub use batch::{Change, WriteBatch};
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{
     Cached, Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines,
-    ReadView, Visitor,
+    ReadView, Seeker, Visitor,
 };
 pub use error::{Error, IdentFault, RecordFault, StartFault};
 pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};

@@ -23,6 +23,8 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// Bits of the bloom filters for each key; about 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
+/// Size of a memtable's bloom filter, as a share of the memtable's.
+const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 
 /// Bytes of a data block of the kv engine before compression. A get that misses the cache decompresses one.
 const KV_BLOCK_BYTES: usize = 8 * KIB;
@@ -259,6 +261,11 @@ impl EngineOptions {
                 TOMBSTONES_MAX,
                 0.0,
             );
+        }
+        if matches!(cf, Cf::Lock | Cf::Lock2 | Cf::Write | Cf::Write2) {
+            // Most lookups of a lock or of a rollback record find nothing.
+            options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
+            options.set_memtable_whole_key_filtering(true);
         }
         if matches!(cf, Cf::Raw | Cf::Raw2) {
             options.set_compaction_filter_factory(ExpiryFilterFactory::new(cf, clocks.clone()));

@@ -13,7 +13,7 @@ use rocksdb::{ReadOptions, ReadTier, SnapshotWithThreadMode};
 use super::engine::Inner;
 use super::families::Database;
 use super::tombstones::{Epoch, SKIPPED_MAX};
-use crate::engine::{Cf, Direction, EngineError, ReadView, Visitor};
+use crate::engine::{Cf, Direction, EngineError, ReadView, Seeker, Visitor};
 use crate::expiry::SnapshotGuard;
 
 /// The state of a [`RocksEngine`](super::RocksEngine) at one moment.
@@ -115,6 +115,31 @@ impl ReadView for RocksSnapshot {
         {
             // RocksDB reports a cache miss and too many deleted keys with the same status.
             Err(EngineError::TooManyDeleted { .. }) => Err(EngineError::NotCached),
+            result => result,
+        }
+    }
+
+    fn seek_each(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+        visit: Seeker<'_>,
+    ) -> Result<(), EngineError> {
+        let engine = self.engine();
+        let Some(handle) = engine.existing(cf)?.filter(|_| start < end) else {
+            return Ok(());
+        };
+        let mut options = self.read_options();
+        options.set_iterate_upper_bound(end);
+        options.set_max_skippable_internal_keys(SKIPPED_MAX);
+        let mut iterator = engine.db.raw_iterator_cf_opt(handle, options);
+        iterator.seek(start);
+        while let Some(next) = iterator.item().and_then(|(key, value)| visit(key, value)) {
+            iterator.seek(next);
+        }
+        match iterator.status().map_err(|error| engine.read_error(error)) {
+            Err(EngineError::TooManyDeleted { .. }) => Ok(()),
             result => result,
         }
     }

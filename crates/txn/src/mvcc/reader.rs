@@ -143,11 +143,28 @@ impl<'a> Reader<'a> {
         mut visit: impl FnMut(&[u8], Timestamp, &[u8]) -> Result<ControlFlow<()>>,
     ) -> Result<()> {
         self.scan(self.api.writes(), span, direction, |engine_key, stored| {
-            let split = engine_key.split_last_chunk::<TIMESTAMP_BYTES>();
-            let (prefix, inverted) =
-                split.ok_or_else(|| Error::corrupt("engine key", engine_key))?;
-            visit(prefix, Timestamp(!u64::from_be_bytes(*inverted)), stored)
+            let (prefix, ts) = split_timestamp(engine_key)?;
+            visit(prefix, ts, stored)
         })
+    }
+
+    /// As [`Reader::writes`], forward, with [`ReadView::seek_each`]: `visit` returns the engine key to seek next.
+    pub(crate) fn seek_writes(
+        &self,
+        span: &Span,
+        mut visit: impl FnMut(&[u8], Timestamp, &[u8]) -> Result<Option<Vec<u8>>>,
+    ) -> Result<()> {
+        let (family, mut outcome) = (family_cf(self.api.writes()), Ok(()));
+        self.view
+            .seek_each(family, &span.start, &span.end, &mut |engine_key, stored| {
+                let next =
+                    split_timestamp(engine_key).and_then(|(prefix, ts)| visit(prefix, ts, stored));
+                next.unwrap_or_else(|error| {
+                    outcome = Err(error);
+                    None
+                })
+            })?;
+        outcome
     }
 
     /// Visits a key's write records from `from` back to `to`, both inclusive.
@@ -327,6 +344,12 @@ impl<'a> Reader<'a> {
     pub(crate) fn user_key(&self, engine_key: &[u8]) -> Result<Bytes> {
         user_key(engine_key)
     }
+}
+
+fn split_timestamp(engine_key: &[u8]) -> Result<(&[u8], Timestamp)> {
+    let split = engine_key.split_last_chunk::<TIMESTAMP_BYTES>();
+    let (prefix, inverted) = split.ok_or_else(|| Error::corrupt("engine key", engine_key))?;
+    Ok((prefix, Timestamp(!u64::from_be_bytes(*inverted))))
 }
 
 fn user_key(engine_key: &[u8]) -> Result<Bytes> {

@@ -1,12 +1,14 @@
 //! Finds the version of each key in a span that a read sees. Locks are the caller's concern.
 //!
 //! Stepping to the next record is much cheaper than a seek. So the scanner steps through the versions of a key, and
-//! seeks past it only if it has many.
+//! seeks past it only if it has many. While such keys follow each other, a forward scan seeks from key to key without
+//! stepping, for as many keys as the run has had so far.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
 use strata_storage::Direction;
+use strata_storage::keys::mvcc_key;
 
 use super::{Reader, Span, Write, WriteKind};
 use crate::error::{Error, Result};
@@ -14,6 +16,10 @@ use crate::timestamp::Timestamp;
 
 /// Versions of one key that cost about as much as a seek.
 const STEPS_MAX: usize = 16;
+/// Keys in a row with more versions than that, after which the scanner stops stepping.
+const RUN_MIN: usize = 4;
+/// Most keys that it then finds by seeking, before it checks whether stepping has become cheaper.
+const SOUGHT_MAX: usize = 64;
 
 /// The key that the scan has reached.
 #[derive(Default)]
@@ -33,19 +39,21 @@ pub(crate) fn scan_versions(
     ts: Timestamp,
     mut visit: impl FnMut(Bytes, Write) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    let mut finish = |current: &mut Current| match current.found.take() {
-        Some(write) if write.kind == WriteKind::Put => {
-            visit(reader.user_key(&current.prefix)?, write)
-        }
+    let mut finish = |prefix: &[u8], found: Option<Write>| match found {
+        Some(write) if write.kind == WriteKind::Put => visit(reader.user_key(prefix)?, write),
         _ => Ok(Continue(())),
     };
     // A forward scan meets the newest version first, and a backward scan last.
     let is_decided = |current: &Current| direction == Direction::Forward && current.found.is_some();
+    let mut run = 0;
     loop {
         let (mut current, mut flow) = (Current::default(), Continue(()));
         reader.writes(&span, direction, |prefix, commit_ts, stored| {
             if prefix != current.prefix {
-                flow = finish(&mut current)?;
+                if current.steps > 0 {
+                    run = 0;
+                }
+                flow = finish(&current.prefix, current.found.take())?;
                 if flow.is_break() {
                     return Ok(flow);
                 }
@@ -68,15 +76,56 @@ pub(crate) fn scan_versions(
             })
         })?;
         if flow.is_break() || current.steps <= STEPS_MAX {
-            return finish(&mut current).map(drop);
+            return finish(&current.prefix, current.found.take()).map(drop);
         }
         let key = reader.user_key(&current.prefix)?;
         if !is_decided(&current) {
             current.found = reader.last_change(&key, ts)?.map(|(_, write)| write);
         }
-        if finish(&mut current)?.is_break() {
+        if finish(&current.prefix, current.found.take())?.is_break() {
             return Ok(());
         }
         span.skip_past(&key, direction);
+        run += 1;
+        if direction == Direction::Forward && run >= RUN_MIN {
+            let keys = run.min(SOUGHT_MAX);
+            if seek_versions(reader, &mut span, ts, keys, &mut finish)?.is_break() {
+                return Ok(());
+            }
+            run += keys;
+        }
     }
+}
+
+/// Finishes at most this many keys at the start of a span by seeking, and removes them from the span.
+fn seek_versions(
+    reader: &Reader<'_>,
+    span: &mut Span,
+    ts: Timestamp,
+    mut keys: usize,
+    mut finish: impl FnMut(&[u8], Option<Write>) -> Result<ControlFlow<()>>,
+) -> Result<ControlFlow<()>> {
+    let mut flow = Continue(());
+    reader.seek_writes(&span.clone(), |prefix, commit_ts, stored| {
+        if prefix != span.start {
+            // A new key. The one before it is finished, or has no version that the read sees.
+            prefix.clone_into(&mut span.start);
+            let Some(left) = keys.checked_sub(1) else {
+                return Ok(None);
+            };
+            keys = left;
+        }
+        let key = reader.user_key(prefix)?;
+        if commit_ts > ts {
+            return Ok(Some(mvcc_key(&key, Some(ts.0))));
+        }
+        // Stepping deals with any other record.
+        let Some(write) = Write::decode(stored).filter(Write::is_change) else {
+            return Ok(None);
+        };
+        flow = finish(prefix, Some(write))?;
+        span.skip_past(&key, Direction::Forward);
+        Ok((keys > 0 && flow.is_continue()).then(|| span.start.clone()))
+    })?;
+    Ok(flow)
 }

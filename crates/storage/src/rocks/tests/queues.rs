@@ -219,3 +219,29 @@ fn table_that_is_ingested_into_a_deleted_range_is_visible() {
     assert!(engine.ingest(Cf::Raw, &path, true).is_ok());
     assert_eq!(keys(&engine.snapshot(), ALL, Forward, 2), [key(7)]);
 }
+
+#[test]
+fn seeking_from_key_to_key_stays_in_its_range_and_ends_at_a_long_run_of_deleted_keys() {
+    let (_directory, engine) = default_engine();
+    write(&engine, |batch| {
+        (0..2000).for_each(|number| batch.put(Cf::Write, key(number), "v"))
+    });
+    write(&engine, |batch| {
+        (25..1000).for_each(|number| batch.delete(Cf::Write, key(number)))
+    });
+    let snapshot = engine.snapshot();
+    let every_tenth = |start: u64, end| {
+        let (mut found, mut next) = (Vec::new(), start);
+        let mut visit = |visited: &[u8], _: &[u8]| {
+            found.push(Bytes::copy_from_slice(visited));
+            next += 10;
+            Some(key(next).to_vec())
+        };
+        snapshot
+            .seek_each(Cf::Write, &key(start), &key(end), &mut visit)
+            .unwrap();
+        found
+    };
+    assert_eq!(every_tenth(1000, 1020), [1000, 1010].map(key));
+    assert_eq!(every_tenth(0, 2000), [0, 10, 20].map(key));
+}

@@ -25,8 +25,9 @@ fn a_get_visits_one_of_100_000_versions() {
 
 #[test]
 fn a_scan_steps_over_few_versions_and_seeks_past_many() {
+    // A run of seeks may end early, so one more seek confirms the end of the range.
     for (versions, seeks_max, records_max) in
-        [(1, 2, 20), (10, 2, 200), (1000, 2 + 2 * 20, 18 * 20)]
+        [(1, 2, 20), (10, 2, 200), (1000, 3 + 2 * 20, 18 * 20)]
     {
         let cluster = Cluster::new();
         (0..20).for_each(|n| cluster.plant_versions(&format!("k{n:02}"), versions));
@@ -91,4 +92,37 @@ fn a_long_run_of_rollbacks_is_not_read_on_the_calling_thread() {
     assert_eq!(cluster.state().jobs, 0);
     cluster.script("get 1000 a => 1");
     assert_eq!(cluster.state().jobs, 1);
+}
+
+/// The scanner then seeks from key to key, and must hand every unusual key back to stepping.
+#[test]
+fn a_scan_over_many_keys_with_long_histories_agrees_with_gets() {
+    let cluster = Cluster::new();
+    let keys: Vec<_> = (0..60).map(|number| format!("k{number:02}")).collect();
+    for (number, key) in keys.iter().enumerate() {
+        if number % 13 != 12 {
+            cluster.plant_versions(key, 40);
+        }
+        let start_ts = 1000 + 2 * number;
+        let write = |mutation| format!("write {start_ts} {} {mutation}", start_ts + 1);
+        cluster.script(&match number % 11 {
+            5 => write(format!("del:{key}")),
+            7 => write(format!("lock:{key}")),
+            9 => format!("rollback {start_ts} {key}"),
+            _ => write(format!("{key}=new")),
+        });
+    }
+    for ts in [30, 1060, 2000] {
+        let found = cluster
+            .run(&format!("batch_get {ts} {}", keys.join(" ")))
+            .concat();
+        let pairs: Vec<_> = found.split(", ").collect();
+        assert!(pairs.len() > 40, "{pairs:?}");
+        for limit in 1..=pairs.len() {
+            cluster.script(&format!(
+                "scan {ts} --limit={limit} => {}",
+                pairs[..limit].join(", ")
+            ));
+        }
+    }
 }
