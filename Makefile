@@ -34,7 +34,7 @@ WITH_RELEASE := STRATA_BIN=$(STRATA_BIN) scripts/nextest.sh
 
 # The tests of faults that are planted on purpose. Only what they break is compiled once more.
 PLANTED := --features strata-sim/planted-faults --test planted_faults \
-	--test planted_fault_stepped_cluster_harness
+	--test planted_fault_stepped_cluster_harness --test txn
 
 # Seeds of `make sim`.
 SEEDS ?= 0..2000

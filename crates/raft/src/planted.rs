@@ -6,7 +6,7 @@
 //! Find    The checkers that all runs share must report something within a few seeds.
 //!
 //! All of this is there only with the cargo feature `planted-faults`, which nothing turns on
-//! but the tests of `strata-sim`. Without it the macro is the constant `false`, so that what
+//! but the tests of `strata-sim` and `strata-txn`. Without it the macro is the constant `false`, so that what
 //! is released holds neither the faults nor the question.
 //!
 //! The crates have no globals, and this is one: the fault of this thread. The faults lie so
@@ -21,22 +21,27 @@ use std::marker::PhantomData;
 
 /// Declares the faults, with the words in which tests and tables name them.
 macro_rules! faults {
-    ($($(#[doc = $doc:literal])+ $fault:ident = $name:literal,)+) => {
+    ($($(#[doc = $doc:literal])+ $fault:ident = $name:literal,)+
+     ; $($(#[doc = $scripted_doc:literal])+ $scripted:ident = $scripted_name:literal,)+) => {
         /// A rule that is broken.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fault {
             $($(#[doc = $doc])+ $fault,)+
+            $($(#[doc = $scripted_doc])+ $scripted,)+
         }
 
         impl Fault {
-            /// All of them.
+            /// All that the simulator must find.
             pub const ALL: &'static [Fault] = &[$(Fault::$fault),+];
+            /// The others, which the scripted tests of `strata-txn` must find.
+            pub const SCRIPTED: &'static [Fault] = &[$(Fault::$scripted),+];
 
             /// A few words.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
                     $(Fault::$fault => $name,)+
+                    $(Fault::$scripted => $scripted_name,)+
                 }
             }
         }
@@ -148,6 +153,19 @@ faults! {
     ReadBelowSafePoint = "read below the safe point",
     /// The rollback of a missing lock leaves no record.
     RollbackWithoutRecord = "rollback without a record",
+    ;
+    /// Changes are proposed whatever the region's version has become since their snapshot.
+    ChangesInAnotherVersion = "changes proposed in another region version",
+    /// In-flight locks are removed when their changes are proposed, not when they are applied.
+    InFlightRemovedBeforeApply = "in-flight locks removed before apply",
+    /// Status checks, existence checks and pessimistic locks do not raise `max_ts`.
+    ObservedWithoutMaxTs = "timestamp observed without raising max_ts",
+    /// A request that waits for a lock releases its latch first, and enqueues afterwards.
+    EnqueuedAfterLatch = "waiter enqueued after releasing its latch",
+    /// A read is checked against the GC safe point that was known before its snapshot.
+    SafePointBeforeSnapshot = "safe point read before the snapshot",
+    /// A rollback at or below the transaction safe point leaves a record.
+    RollbackBelowSafePoint = "rollback recorded below the safe point",
 }
 
 thread_local! {

@@ -89,7 +89,7 @@ fn record_rollback(
     safe: SafePoints,
 ) -> Result<()> {
     // GC takes no latches, and may be deleting the record at this timestamp: rewriting it would revive it.
-    if start_ts <= safe.txn {
+    if start_ts <= safe.txn && !planted!(RollbackBelowSafePoint) {
         return Ok(());
     }
     let write = match reader.write_at(key, start_ts)? {

@@ -15,6 +15,7 @@ use strata_proto::kvrpcpb::{
     Deadlock, KeyError, LockInfo, PessimisticLockRequest, PessimisticLockResponse,
 };
 use strata_proto::stratapb::coordinate_request::Body;
+use strata_raft::planted;
 
 use super::steps::class_of;
 use super::{Target, TxnService};
@@ -59,7 +60,7 @@ impl TxnService {
         )
         .await?;
         // It may return values and existence as of this timestamp.
-        self.in_flight.raise(Timestamp(request.for_update_ts));
+        self.raise_max_ts(Timestamp(request.for_update_ts));
         let mut reported = None;
         let result = self
             .acquire(target, Arc::new(request), &keys, &mut reported)
@@ -113,6 +114,19 @@ impl TxnService {
                 Err(other) => return Err(other),
             };
             let (since, entry) = (self.host.now(), wait_entry(request.start_version, &lock));
+            let mut latched = Some(latched);
+            if planted!(EnqueuedAfterLatch) {
+                latched = None;
+                let mut has_yielded = false;
+                std::future::poll_fn(|context| {
+                    context.waker().wake_by_ref();
+                    match std::mem::replace(&mut has_yielded, true) {
+                        true => std::task::Poll::Ready(()),
+                        false => std::task::Poll::Pending,
+                    }
+                })
+                .await;
+            }
             let wait =
                 (since < until).then(|| self.waiters.enqueue(target.api, entry.clone(), since));
             let Some(mut wait) = wait.flatten() else {

@@ -61,8 +61,9 @@ impl TxnService {
         keys: KeySet<'_>,
         ts: Timestamp,
     ) -> Result<(Snapshot, ReadAt)> {
+        let early = planted!(SafePointBeforeSnapshot).then(|| self.safe_points());
         let snapshot = self.snapshot_at(target, keys, ts).await?;
-        if ts < snapshot.safe.gc && !planted!(ReadBelowSafePoint) {
+        if ts < early.unwrap_or(snapshot.safe).gc && !planted!(ReadBelowSafePoint) {
             return Err(Error::too_old(ts, snapshot.safe.gc));
         }
         Ok((

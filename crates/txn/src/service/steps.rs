@@ -189,6 +189,7 @@ impl TxnService {
         entered: Option<Entered>,
     ) -> Result<()> {
         let Latched { snapshot, latch } = latched;
+        let entered = entered.filter(|_| !planted!(InFlightRemovedBeforeApply));
         self.replicate(target, snapshot, batch, (entered, latch))
             .await
     }
@@ -221,7 +222,7 @@ impl TxnService {
         } = batch;
         let request = Request {
             header: RequestHeader {
-                epoch,
+                epoch: epoch.filter(|_| !planted!(ChangesInAnotherVersion)),
                 ..target.header.clone()
             },
             body: RequestBody::Changes(Box::new(Changes::new(term, changes, needs_space))),

@@ -89,6 +89,13 @@ impl Synced {
 }
 
 impl TxnService {
+    /// A command is about to report the state as of `ts`, so nothing may be committed at or before it any more.
+    pub(super) fn raise_max_ts(&self, ts: Timestamp) {
+        if !planted!(ObservedWithoutMaxTs) {
+            self.in_flight.raise(ts);
+        }
+    }
+
     /// Synchronizes, unless this store has done so in the snapshot's term. Returns the safe points.
     pub(super) async fn sync_leader(
         &self,

@@ -32,7 +32,7 @@ impl TxnService {
         )
         .await?;
         // Existence checks are reads.
-        self.in_flight.raise(read_ts);
+        self.raise_max_ts(read_ts);
         let stale_max_ts = planted!(MaxTsBeforeInFlight).then(|| self.in_flight.max_ts());
 
         let latched = self
@@ -171,7 +171,7 @@ impl TxnService {
             .fold(lock_ts, u64::max);
         self.check_not_future(Timestamp(highest), target.deadline())
             .await?;
-        self.in_flight.raise(Timestamp(highest));
+        self.raise_max_ts(Timestamp(highest));
         Ok(())
     }
 

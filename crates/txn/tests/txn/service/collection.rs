@@ -45,7 +45,7 @@ fn both_apis_are_collected() {
 }
 
 #[test]
-fn a_read_is_checked_against_the_safe_point_after_its_snapshot() {
+pub(super) fn a_read_is_checked_against_the_safe_point_after_its_snapshot() {
     let cluster = Cluster::new();
     cluster.script("write 10 11 a=1\nwrite 20 21 a=2");
     cluster.hold(Gate::Snapshot);

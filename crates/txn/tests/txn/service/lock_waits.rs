@@ -63,7 +63,7 @@ fn a_woken_waiter_conflicts_only_with_a_newer_commit() {
 }
 
 #[test]
-fn a_release_that_is_queued_behind_the_waiter_is_not_missed() {
+pub(super) fn a_release_that_is_queued_behind_the_waiter_is_not_missed() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a");
     cluster.hold(Gate::Snapshot);

@@ -4,6 +4,8 @@ mod admission;
 mod collection;
 mod lock_waits;
 mod ordering;
+#[cfg(feature = "planted-faults")]
+mod planted;
 mod ranges;
 mod rounds;
 mod timestamps;

@@ -92,7 +92,7 @@ fn a_command_that_gives_up_before_it_proposes_frees_its_place() {
 }
 
 #[test]
-fn changes_are_proposed_only_in_the_term_and_range_version_of_their_snapshot() {
+pub(super) fn changes_are_proposed_only_in_the_term_and_range_version_of_their_snapshot() {
     for (event, expected) in [("elect a 1", "StaleCommand"), ("split m", "EpochNotMatch")] {
         let cluster = Cluster::new();
         cluster.state().is_cold = true;
@@ -121,7 +121,7 @@ fn lost_leadership_releases_latches_and_in_flight_locks() {
 }
 
 #[test]
-fn a_read_waits_for_an_in_flight_commit_and_then_sees_it() {
+pub(super) fn a_read_waits_for_an_in_flight_commit_and_then_sees_it() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let write = cluster.start("prewrite 10 b=1 --1pc");

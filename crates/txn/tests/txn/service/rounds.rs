@@ -246,7 +246,7 @@ fn a_round_waits_for_a_prewrite_that_passed_the_earlier_safe_point() {
 }
 
 #[test]
-fn at_the_transaction_safe_point_no_lock_is_created_and_no_rollback_recorded() {
+pub(super) fn at_the_transaction_safe_point_no_lock_is_created_and_no_rollback_recorded() {
     script(
         "prewrite 18 a=1 --async => ok min_commit=19
          prewrite 19 b=1
@@ -307,8 +307,6 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
     assert_eq!(safe_points(&cluster), (9, 9));
 }
 
-/// After a read slightly ahead of region 1, an async commit that falls back gives its later locks a minimum that the
-/// commit timestamp need not reach.
 #[test]
 fn a_round_commits_an_async_primary_lock_at_the_timestamp_of_a_committed_secondary() {
     let cluster = Cluster::new();
@@ -322,6 +320,8 @@ fn a_round_commits_an_async_primary_lock_at_the_timestamp_of_a_committed_seconda
     cluster.script("batch_get 40 a b --commit-ts => a=1 commit=20, b=1 commit=20");
 }
 
+/// After a read slightly ahead of region 1, an async commit that falls back gives its later locks a minimum that the
+/// commit timestamp need not reach.
 #[test]
 fn a_round_commits_a_secondary_lock_below_its_minimum() {
     let cluster = Cluster::new();

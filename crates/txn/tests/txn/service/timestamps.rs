@@ -3,7 +3,7 @@
 use crate::harness::{CALL_TIME, Cluster, Gate, ms, script};
 
 #[test]
-fn whatever_observes_a_timestamp_raises_max_ts() {
+pub(super) fn whatever_observes_a_timestamp_raises_max_ts() {
     for observer in [
         "get 50 z",
         "batch_get 50 z",

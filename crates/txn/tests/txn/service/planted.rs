@@ -1,0 +1,45 @@
+//! The tests of the ordering rules fail when their rule is broken on purpose.
+
+use strata_raft::planted::{Fault, plant};
+
+use super::*;
+
+#[test]
+fn planted_fault_of_each_scripted_rule_fails_its_test() {
+    let tests: [(Fault, fn()); 6] = [
+        (
+            Fault::ChangesInAnotherVersion,
+            ordering::changes_are_proposed_only_in_the_term_and_range_version_of_their_snapshot,
+        ),
+        (
+            Fault::InFlightRemovedBeforeApply,
+            ordering::a_read_waits_for_an_in_flight_commit_and_then_sees_it,
+        ),
+        (
+            Fault::ObservedWithoutMaxTs,
+            timestamps::whatever_observes_a_timestamp_raises_max_ts,
+        ),
+        (
+            Fault::EnqueuedAfterLatch,
+            lock_waits::a_release_that_is_queued_behind_the_waiter_is_not_missed,
+        ),
+        (
+            Fault::SafePointBeforeSnapshot,
+            collection::a_read_is_checked_against_the_safe_point_after_its_snapshot,
+        ),
+        (
+            Fault::RollbackBelowSafePoint,
+            rounds::at_the_transaction_safe_point_no_lock_is_created_and_no_rollback_recorded,
+        ),
+    ];
+    assert_eq!(tests.map(|(fault, _)| fault), Fault::SCRIPTED);
+    for (fault, test) in tests {
+        test();
+        let _planting = plant(Some(fault));
+        assert!(
+            std::panic::catch_unwind(test).is_err(),
+            "not found: {}",
+            fault.name()
+        );
+    }
+}
