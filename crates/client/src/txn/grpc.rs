@@ -56,6 +56,8 @@ impl Grpc {
         target: Call,
         request: Request,
     ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
+        // The stream outlives this request, and may outlive the caller's runtime.
+        let _runtime = self.runtime.enter();
         let open = |outgoing| {
             let mut client = target.client.clone();
             async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
