@@ -32,6 +32,7 @@ mod shard;
 mod snapshot_transfer;
 mod store;
 mod system;
+mod throttle;
 mod time;
 mod worker;
 
@@ -82,6 +83,7 @@ pub use store::events::{ApplyWork, DataWrite, StoreEffect, StoreEvent};
 pub use store::expiry::{ClockPublisher, RegionClocks};
 pub use store::{LoadError, LoadedStore, StoreFsm};
 pub use system::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
+pub use throttle::WriteRate;
 pub use time::{DueTicks, Now, Ticker, WALL_AHEAD_MAX, WallOffset, wall_offset};
 pub use worker::log_gc::LogGcWorker;
 pub use worker::log_write::{LogWritten, gather_log, write_log};

@@ -55,6 +55,8 @@ pub struct StoreOptions {
     /// Committed entries of a region that are held in memory until they are applied; more
     /// are read from the log again. Beyond it a leader takes no writes.
     pub max_apply_backlog_bytes: usize,
+    /// Applied entries that all regions together keep in memory for followers that lag.
+    pub entry_cache_bytes: u64,
     /// Largest message with entries; one entry always goes.
     pub max_message_bytes: u64,
     /// Messages with entries in flight to one follower.
@@ -150,6 +152,7 @@ impl Default for StoreOptions {
             max_apply_batch_bytes: 64 << 20,
             max_uncommitted_bytes: 16 << 20,
             max_apply_backlog_bytes: 16 << 20,
+            entry_cache_bytes: 256 << 20,
             max_message_bytes: 1 << 20,
             max_inflight_messages: 256,
             inbox_capacity: 16384,

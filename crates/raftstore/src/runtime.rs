@@ -273,6 +273,9 @@ pub trait StoreApi: Send + Sync {
     /// that this store would propose are refused; deletes and reads go on.
     fn set_disk_nearly_full(&self, full: Option<DiskShortage>);
 
+    /// Limits the writes that this store proposes; `None` lifts the limit. See [`WriteRate`](crate::WriteRate).
+    fn set_write_rate(&self, bytes_per_second: Option<u64>);
+
     /// Tells the store how many bytes of its disk are free above the reserve. That limits how much
     /// log it holds for followers that come back by a snapshot.
     fn set_free_space(&self, above_reserve: u64);

@@ -561,6 +561,8 @@ pub struct EnginePressure {
     pub memtable_bytes: u64,
     /// Approximate bytes that compactions have yet to rewrite.
     pub pending_bytes: u64,
+    /// How close the engine is to stalling writers: 0 while it keeps up, 100 when a stall is imminent.
+    pub percent: u64,
 }
 
 /// The two engines of a node.

@@ -20,6 +20,8 @@ pub(crate) struct EntryCache {
     /// Index of the first of `entries`, if there is one: asked for with every entry, it must not
     /// be a look into memory that is long out of the processor's caches.
     first: Option<u64>,
+    /// Index and term of the entry that was evicted last. An append to a follower names it.
+    evicted: Option<(u64, u64)>,
     /// Sum of `entry_bytes` over `entries`.
     bytes: u64,
     /// Beyond it the oldest persisted entries are evicted.
@@ -31,6 +33,7 @@ impl EntryCache {
         Self {
             entries: VecDeque::new(),
             first: None,
+            evicted: None,
             bytes: 0,
             bytes_max,
         }
@@ -51,7 +54,9 @@ impl EntryCache {
     }
 
     pub(crate) fn term(&self, index: u64) -> Option<u64> {
-        self.get(index).map(|entry| entry.term)
+        let evicted = self.evicted.filter(|(evicted, _)| *evicted == index);
+        let cached = self.get(index).map(|entry| entry.term);
+        cached.or(evicted.map(|(_, term)| term))
     }
 
     /// Cached entries in `[low, high)`; `low` must be cached or the result is empty.
@@ -74,6 +79,7 @@ impl EntryCache {
         let Some(first_new) = new.first().map(|entry| entry.index) else {
             return;
         };
+        self.evicted.take_if(|(index, _)| *index >= first_new);
         while self.end().is_some_and(|end| end > first_new) {
             let entry = self.entries.pop_back().expect("entries end behind a first");
             self.bytes -= entry_bytes(&entry);
@@ -93,6 +99,7 @@ impl EntryCache {
     /// Drops everything: a snapshot takes the place of the log.
     pub(crate) fn clear(&mut self) {
         self.entries = VecDeque::new();
+        self.evicted = None;
         self.first = None;
         self.bytes = 0;
     }
@@ -106,9 +113,13 @@ impl EntryCache {
 
     /// Evicts the oldest entries while there are too many bytes, up to `persisted`.
     pub(crate) fn evict_persisted(&mut self, persisted: u64) {
-        while self.bytes > self.bytes_max
-            && self.first_index().is_some_and(|first| first <= persisted)
-        {
+        self.shrink(self.bytes_max, persisted);
+    }
+
+    /// Evicts the oldest entries, up to `persisted`, until at most `bytes_max` remain.
+    pub(crate) fn shrink(&mut self, bytes_max: u64, persisted: u64) {
+        while self.bytes > bytes_max && self.first_index().is_some_and(|first| first <= persisted) {
+            self.evicted = self.entries.front().map(|entry| (entry.index, entry.term));
             self.pop_front();
         }
     }

@@ -61,6 +61,8 @@ pub enum ShardEvent {
     Admitted(bool),
     /// The disk is nearly full, or has room again.
     DiskNearlyFull(Option<DiskShortage>),
+    /// Bytes of writes per second that each shard may propose; `None`: no limit.
+    WriteRate(Option<u64>),
     /// Report every region that is led here.
     ReportAll,
     /// Answer to [`ShardAction::Job`].

@@ -158,6 +158,8 @@ store_metrics! {
     requests_busy,
     /// Writes rejected because the disk is nearly full.
     requests_disk_full,
+    /// Writes accepted at a limited rate, because flushes or compactions lagged.
+    writes_throttled_total,
     /// Requests that exceeded their deadline or were cancelled.
     requests_dropped,
     /// Elections won by peers of this store.

@@ -25,6 +25,7 @@ use crate::options::StoreOptions;
 use crate::region::split::SplitProposal;
 use crate::request::pending::ReadTask;
 use crate::request::{Answer, Reply};
+use crate::throttle::Throttle;
 use crate::time::Now;
 
 /// Everything that a step may use beside its peer.
@@ -34,6 +35,9 @@ pub(crate) struct StepContext<'a> {
     pub shard: usize,
     /// If set, writes that need disk space are refused.
     pub disk_nearly_full: Option<DiskShortage>,
+    pub throttle: &'a mut Throttle,
+    /// Number of peers in the shard, at least one.
+    pub peers: usize,
     pub options: &'a StoreOptions,
     /// Logs of this store that are kept long for followers that recover by a snapshot.
     pub held_logs: &'a HeldLogs,

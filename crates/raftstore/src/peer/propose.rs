@@ -2,7 +2,7 @@
 //!
 //! Queue    Writes that arrive before a flush gather in the region's queue. A write is refused at once if the
 //!          queue is full, if it needs disk space and the disk is nearly full, or if it would wait too long
-//!          behind others (`write_window`). It stays in the queue no longer than `park_time` or
+//!          behind others (`write_window`, `throttle`). It stays in the queue no longer than `park_time` or
 //!          `max_write_wait`, whichever is longer.
 //! Propose  Small writes share one entry, which carries the leader's time and the region's epoch. Writes
 //!          that were cancelled or have passed their deadline are refused: they are not in the log yet.
@@ -57,7 +57,7 @@ pub(crate) struct FreshProposal {
 
 impl<E: Engine> Peer<E> {
     /// Queues a write, or refuses it. The next flush proposes it.
-    pub(crate) fn on_write(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
+    pub(crate) fn on_write(&mut self, context: &mut StepContext<'_>, mut pending: PendingRequest) {
         assert!(
             self.leads(),
             "region {}: peer {} takes a write, peer {} leads",
@@ -87,7 +87,13 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let now = context.now.monotonic;
-        let wait = self.window.wait(now, self.writes.len());
+        // The cluster's own writes are small, and timestamps wait for them.
+        let is_throttled = context.throttle.is_active()
+            && !matches!(pending.request.body, RequestBody::SystemWrite(_));
+        let mut wait = self.window.wait(now, self.writes.len());
+        if is_throttled {
+            wait = wait.max(context.throttle.wait(now));
+        }
         // Half of the time until the deadline: the rest is for the write itself and for a low estimate.
         let left = pending.request.header.deadline.saturating_sub(now) / 2;
         let patience = context.options.max_write_wait.min(left.max(WAIT_ALWAYS));
@@ -102,6 +108,10 @@ impl<E: Engine> Peer<E> {
             };
             context.out.replies.push((pending.reply, Err(error)));
             return;
+        }
+        if is_throttled {
+            context.metrics.writes_throttled_total.increment();
+            pending.ticket = context.throttle.admit(now, pending.bytes);
         }
         self.writes.push_back(pending);
     }
@@ -128,7 +138,9 @@ impl<E: Engine> Peer<E> {
     fn take_group(&mut self, context: &mut StepContext<'_>) -> Vec<PendingRequest> {
         let (mut bytes, mut commands, mut rewrites) = (0, 0, 0);
         let mut group = Vec::new();
-        while let Some(next) = self.writes.front() {
+        while let Some(next) = self.writes.front()
+            && context.throttle.is_due(context.now.monotonic, next.ticket)
+        {
             let (next_commands, next_rewrites) = (command_count(next), rewrite_count(next));
             let fits = bytes + next.bytes <= context.options.shared_entry_bytes
                 && commands + next_commands <= context.options.shared_entry_commands

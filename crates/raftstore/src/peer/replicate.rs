@@ -392,7 +392,10 @@ impl<E: Engine> Peer<E> {
             return;
         }
         self.apply_state = applied.state;
-        self.raft.storage_mut().set_apply_state(self.apply_state);
+        let storage = self.raft.storage_mut();
+        storage.set_apply_state(self.apply_state);
+        let shares = context.options.raft_shards * context.peers;
+        storage.evict_applied(context.options.entry_cache_bytes / shares as u64);
         self.raft.advance_apply_to(self.apply_state.applied_index);
         self.ask_log_gc(context);
         self.resume_apply(context);

@@ -151,6 +151,8 @@ impl<E: Engine> Shard<E> {
                 now,
                 store_id: self.store_id,
                 disk_nearly_full: None,
+                throttle: &mut self.throttle,
+                peers: self.peers.len() + 1,
                 shard: self.index,
                 options: &self.options,
                 held_logs: &self.held_logs,

@@ -132,6 +132,7 @@ impl<E: Engine> Gate<E> {
                     bytes,
                     arrived,
                     taken: arrived,
+                    ticket: 0,
                 };
                 (token, self.place(now, &entry, route, pending))
             }

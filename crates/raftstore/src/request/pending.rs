@@ -28,6 +28,8 @@ pub struct PendingRequest {
     pub arrived: Duration,
     /// When the region's shard took it from the inbox; until then the same as `arrived`.
     pub taken: Duration,
+    /// A write's place in the shard's throttle; 0 if it need not wait.
+    pub ticket: u64,
 }
 
 impl PendingRequest {

@@ -250,6 +250,7 @@ impl<E: SnapshotEngine> Running<E> {
         let metrics = self.metrics.clone();
         let pace = SnapshotPace::new(self.options.snapshot_bytes_per_second);
         self.spawn("region-worker".to_owned(), move || {
+            strata_storage::lower_thread_priority();
             run_region_worker(region, pace, &region_jobs, &inboxes, &metrics, &logger);
         })?;
         let engines = self.engines.clone();
@@ -495,6 +496,10 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
 
     fn set_disk_nearly_full(&self, full: Option<DiskShortage>) {
         self.to_all_shards(|| ShardEvent::DiskNearlyFull(full));
+    }
+
+    fn set_write_rate(&self, bytes_per_second: Option<u64>) {
+        self.to_all_shards(|| ShardEvent::WriteRate(bytes_per_second));
     }
 
     fn set_free_space(&self, above_reserve: u64) {

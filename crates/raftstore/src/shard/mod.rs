@@ -42,6 +42,7 @@ use crate::region::destroy::Destroying;
 use crate::request::Reply;
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::shard::emit::{ApplyQueue, LogQueue};
+use crate::throttle::Throttle;
 use crate::time::Now;
 
 /// Owns the peers of the regions that belong to it.
@@ -54,6 +55,7 @@ pub struct Shard<E: Engine> {
     pub(crate) held_logs: Arc<HeldLogs>,
     pub(crate) admitted: bool,
     disk_nearly_full: Option<DiskShortage>,
+    pub(crate) throttle: Throttle,
     /// Boxed, so that a look-up walks over densely packed keys.
     pub(crate) peers: BTreeMap<u64, Box<Peer<E>>>,
     /// Peers that are being destroyed, by region; none of these is in `peers`.
@@ -88,6 +90,7 @@ impl<E: Engine> Shard<E> {
             // Planted: a store that may have lost its log takes no part (bootstrap).
             admitted: options.admitted || planted!(WipedStoreVotes),
             disk_nearly_full: None,
+            throttle: Throttle::default(),
             options,
             engines,
             metrics,
@@ -161,6 +164,7 @@ impl<E: Engine> Shard<E> {
                 self.admitted = admitted;
             }
             ShardEvent::DiskNearlyFull(full) => self.disk_nearly_full = full,
+            ShardEvent::WriteRate(rate) => self.throttle.set_rate(now.monotonic, rate),
             ShardEvent::ReportAll => self.on_report_all(now),
             ShardEvent::UnknownHandled => self.on_unknown_handled(),
             ShardEvent::Create {
@@ -261,6 +265,7 @@ impl<E: Engine> Shard<E> {
 
     /// Wakes a peer and returns it with the context of a step.
     fn peer_of(&mut self, now: Now, region_id: u64) -> Option<(&mut Peer<E>, StepContext<'_>)> {
+        let peers = self.peers.len();
         let peer = self.peers.get_mut(&region_id)?;
         peer.wake(self.ticks);
         let context = StepContext {
@@ -268,6 +273,8 @@ impl<E: Engine> Shard<E> {
             store_id: self.store_id,
             shard: self.index,
             disk_nearly_full: self.disk_nearly_full,
+            throttle: &mut self.throttle,
+            peers,
             options: &self.options,
             held_logs: &self.held_logs,
             metrics: &self.metrics,
@@ -348,11 +355,14 @@ impl<E: Engine> Shard<E> {
 
     fn on_tick(&mut self, now: Now) {
         self.ticks += 1;
+        let peers = self.peers.len();
         let mut context = StepContext {
             now,
             store_id: self.store_id,
             shard: self.index,
             disk_nearly_full: self.disk_nearly_full,
+            throttle: &mut self.throttle,
+            peers,
             options: &self.options,
             held_logs: &self.held_logs,
             metrics: &self.metrics,

@@ -218,6 +218,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
             StoreEvent::Admitted(admitted) => {
                 self.each_shard(now, || ShardEvent::Admitted(admitted));
             }
+            StoreEvent::WriteRate(rate) => self.each_shard(now, || ShardEvent::WriteRate(rate)),
             StoreEvent::DiskNearlyFull(full) => {
                 self.each_shard(now, || ShardEvent::DiskNearlyFull(full));
             }

@@ -75,6 +75,8 @@ pub enum StoreEvent {
     Admitted(bool),
     /// The disk is nearly full, or has room again.
     DiskNearlyFull(Option<DiskShortage>),
+    /// Bytes of writes per second that each shard may propose; `None`: no limit.
+    WriteRate(Option<u64>),
     /// Report every region that is led here.
     ReportAll,
     /// Answer to [`StoreEffect::Job`].

@@ -10,6 +10,7 @@
 //! by a snapshot.
 
 pub(crate) mod log_sync;
+pub(crate) mod throttle;
 pub(crate) mod volume;
 
 use std::path::{Path, PathBuf};

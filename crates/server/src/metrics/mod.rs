@@ -132,6 +132,12 @@ pub(crate) struct ServerMetrics {
     pub(crate) connections_failed: IntCounter,
     /// Connections closed because too many were open.
     pub(crate) connections_refused: IntCounter,
+    /// Requests that waited for memory before they were read.
+    pub(crate) request_memory_waits: IntCounter,
+    /// Reads that waited for the memory for their responses.
+    pub(crate) response_memory_waits: IntCounter,
+    /// Bytes per second to which writes are throttled; 0: they are not.
+    pub(crate) write_rate_limit: Gauge,
     /// Steps of the wall clock by more than a minute.
     pub(crate) wall_clock_steps: IntCounter,
     /// How far the wall clock is ahead of most other stores', in seconds.
@@ -265,6 +271,21 @@ impl ServerMetrics {
             connections_refused: counter(
                 "strata_connections_refused_total",
                 "Connections closed because too many were open.",
+            ),
+            request_memory_waits: counter(
+                "strata_request_memory_waits_total",
+                "Requests that waited for memory before they were read. If it keeps rising, clients \
+                 send large requests faster than the node executes them.",
+            ),
+            response_memory_waits: counter(
+                "strata_response_memory_waits_total",
+                "Reads that waited for memory for their responses. If it keeps rising, clients \
+                 request large responses faster than they read them.",
+            ),
+            write_rate_limit: gauge(
+                "strata_write_rate_limit_bytes",
+                "Bytes per second to which each Raft shard limits writes because flushes or \
+                 compactions lag; 0 if they do not.",
             ),
             wall_clock_steps: counter(
                 "strata_wall_clock_steps_total",

@@ -46,6 +46,7 @@ use crate::config::file_limit;
 use crate::config::options::{NodeError, NodeOptions};
 use crate::config::settings::store_options;
 use crate::disk::log_sync::watch_log_disk;
+use crate::disk::throttle::throttle_writes;
 use crate::disk::volume;
 use crate::disk::{DiskSpace, Reserve, watch_space};
 use crate::http;
@@ -395,6 +396,11 @@ impl Node {
             tokio::spawn(collecting),
             tokio::spawn(watching),
             tokio::spawn(syncing),
+            tokio::spawn(throttle_writes(
+                self.store.handle(),
+                self.metrics.clone(),
+                self.stop.subscribe(),
+            )),
             tokio::spawn(locator),
             tokio::spawn(reporter),
             tokio::spawn(splitting),

@@ -276,6 +276,12 @@ impl<E: Engine> PeerStorage<E> {
         self.cache.evict_persisted(self.persisted_index());
     }
 
+    /// Evicts applied entries until the cache holds at most `bytes_max`. Only a lagging follower needs them.
+    pub fn evict_applied(&mut self, bytes_max: u64) {
+        let applied = self.apply_state.applied_index.min(self.persisted_index());
+        self.cache.shrink(bytes_max, applied);
+    }
+
     /// Takes over the apply state that apply has written. Truncated entries are freed from memory;
     /// the log worker deletes them from disk.
     ///

@@ -123,9 +123,7 @@ impl RocksEngine {
             folder: folder.to_owned(),
             detail: advised(error),
         };
-        if kind == EngineKind::Raft {
-            options.add_threads().map_err(refused)?;
-        }
+        options.start_threads().map_err(refused)?;
         let database = options.database(kind, with.create);
         let db = Database::open_cf_descriptors(&database, folder, families).map_err(refused)?;
         let flush_number = FlushNumber::in_database(&db).map_err(refused)?;
@@ -239,25 +237,6 @@ impl RocksEngine {
 }
 
 impl Inner {
-    /// As [`Engine::pressure`].
-    pub(crate) fn pressure(&self) -> EnginePressure {
-        // These names are in RocksDB's `db.h`; an unknown one gives zero.
-        let whole = |name: &str| self.db.property_int_value(name).ok().flatten().unwrap_or(0);
-        let of_families = |name: &str| {
-            let handles = self.families.existing();
-            let found = handles.map(|handle| self.db.property_int_value_cf(handle, name));
-            found.map(|value| value.ok().flatten().unwrap_or(0)).sum()
-        };
-        EnginePressure {
-            is_stopped: whole("rocksdb.is-write-stopped") > 0,
-            is_delayed: whole("rocksdb.actual-delayed-write-rate") > 0,
-            flushes: whole("rocksdb.num-running-flushes"),
-            compactions: whole("rocksdb.num-running-compactions"),
-            memtable_bytes: of_families("rocksdb.cur-size-all-mem-tables"),
-            pending_bytes: of_families("rocksdb.estimate-pending-compaction-bytes"),
-        }
-    }
-
     /// Opens a database without writing to its folder; its logs are replayed into memory only.
     /// `logs` is another folder in which to look for these.
     pub(crate) fn open_read_only(

@@ -13,6 +13,7 @@ mod filter;
 mod flush;
 mod opening;
 mod options;
+mod pressure;
 mod read;
 mod reader;
 mod reclaim;

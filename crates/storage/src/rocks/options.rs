@@ -16,8 +16,10 @@ use rocksdb::{
 };
 
 use super::filter::ExpiryFilterFactory;
+use super::pressure::{LEVEL0_FILES, LEVEL0_FILES_MAX, MEMTABLES_MAX, PENDING_BYTES};
 use crate::engine::{Cf, EngineKind};
 use crate::expiry::ExpiryClocks;
+use crate::priority::lower_thread_priority;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -160,15 +162,21 @@ impl EngineOptions {
         Ok(())
     }
 
-    /// Gives a second engine in this process threads of its own for flushes and compactions: RocksDB
-    /// shares the threads that one engine asked for among all, and a long compaction of the kv
-    /// engine would delay the raft engine, for which every write waits.
-    pub(super) fn add_threads(&self) -> Result<(), rocksdb::Error> {
+    /// Starts the threads for flushes and compactions, enough for both engines: RocksDB shares them within a
+    /// process, and a long compaction of the kv engine would delay the raft engine, for which every write waits.
+    pub(super) fn start_threads(&self) -> Result<(), rocksdb::Error> {
         let flushes = (self.background_jobs / 4).max(1);
         let compactions = (self.background_jobs - flushes).max(1);
         let mut env = Env::new()?;
         env.set_high_priority_background_threads(2 * flushes);
-        env.set_background_threads(2 * compactions);
+        // The compaction threads inherit the priority of the thread that starts them. If that one cannot be
+        // started, RocksDB starts them itself.
+        std::thread::scope(|scope| {
+            let _ = std::thread::Builder::new().spawn_scoped(scope, || {
+                lower_thread_priority();
+                env.set_background_threads(2 * compactions);
+            });
+        });
         Ok(())
     }
 
@@ -248,7 +256,10 @@ impl EngineOptions {
             EngineKind::Kv => self.kv_memtable_bytes,
             EngineKind::Raft => self.raft_memtable_bytes,
         });
-        options.set_max_write_buffer_number(3);
+        options.set_max_write_buffer_number(MEMTABLES_MAX as i32);
+        options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES.end as i32);
+        options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_MAX as i32);
+        options.set_soft_pending_compaction_bytes_limit(PENDING_BYTES.end as usize);
         if let Some(disk_bytes) = self.small_disk_bytes {
             let part = disk_bytes / SMALL_DISK_PARTS;
             options.set_max_compaction_bytes(part);

@@ -5,6 +5,7 @@ mod crash;
 mod expiry;
 pub(super) mod families;
 pub(crate) mod image;
+mod pressure;
 mod queues;
 mod reclaim;
 mod same_answers;

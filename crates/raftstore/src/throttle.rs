@@ -1,0 +1,128 @@
+//! Slows writes down gradually before RocksDB would stall them all at once.
+//!
+//! Rate   [`WriteRate`] turns the engines' pressure into a rate. The rate falls as the pressure
+//!        rises, until flushes and compactions keep up.
+//! Pace   Each shard's [`Throttle`] releases writes at that rate, in the order of their arrival, whatever their
+//!        regions. They wait in front of the log, where a refusal is still definite.
+//!
+//! The rate is not divided among the shards, which would starve a single busy region. If many are busy, the
+//! pressure settles higher. Only a store's own proposals are paced. A follower under pressure lags instead.
+
+use std::time::Duration;
+
+/// Bytes per second at the lowest and at the highest pressure.
+const RATE_MAX: f64 = (256 << 20) as f64;
+const RATE_MIN: f64 = (1 << 20) as f64;
+/// Weight of the latest measurement in the smoothed pressure.
+const SMOOTHING: f64 = 0.25;
+/// Smoothed pressure below which writes are not limited.
+const PRESSURE_MIN: f64 = 0.04;
+/// Writes may run this far ahead of the rate, because a waiting one is only looked at with the next tick.
+const BURST: Duration = Duration::from_millis(50);
+
+/// Derives a store's write rate from measurements of its engines.
+#[derive(Debug, Default)]
+pub struct WriteRate {
+    /// From 0 to 1.
+    pressure: f64,
+}
+
+impl WriteRate {
+    /// Time between two measurements.
+    pub const INTERVAL: Duration = Duration::from_millis(250);
+
+    /// Takes the higher [`percent`](strata_storage::EnginePressure::percent) of both engines. Returns the
+    /// bytes per second that each shard may propose; `None`: no limit.
+    pub fn update(&mut self, percent: u64) -> Option<u64> {
+        self.pressure += (percent as f64 / 100.0 - self.pressure) * SMOOTHING;
+        let rate = RATE_MAX * (RATE_MIN / RATE_MAX).powf(self.pressure);
+        (self.pressure >= PRESSURE_MIN).then_some(rate as u64)
+    }
+}
+
+/// Paces the writes of one shard. A write's ticket is the number of bytes that were admitted before it.
+#[derive(Debug, Default)]
+pub(crate) struct Throttle {
+    bytes_per_second: Option<u64>,
+    admitted: u64,
+    /// The admitted bytes that the rate had covered by `covered_at`.
+    covered: u64,
+    covered_at: Duration,
+}
+
+impl Throttle {
+    pub(crate) fn is_active(&self) -> bool {
+        self.bytes_per_second.is_some()
+    }
+
+    /// The new rate also applies to the writes that are waiting.
+    pub(crate) fn set_rate(&mut self, now: Duration, bytes_per_second: Option<u64>) {
+        (self.covered, self.covered_at) = (self.covered_by(now), now);
+        self.bytes_per_second = bytes_per_second.map(|rate| rate.max(1));
+    }
+
+    /// How long a write that arrives now would wait.
+    pub(crate) fn wait(&self, now: Duration) -> Duration {
+        let ahead = self.admitted - self.covered_by(now);
+        self.bytes_per_second.map_or(Duration::ZERO, |rate| {
+            Duration::from_secs_f64(ahead as f64 / rate as f64)
+        })
+    }
+
+    /// Returns the ticket of a new write.
+    pub(crate) fn admit(&mut self, now: Duration, bytes: usize) -> u64 {
+        let ticket = self.admitted;
+        if self.covered_by(now) == ticket {
+            // Idle time earns no credit.
+            (self.covered, self.covered_at) = (ticket, now);
+        }
+        self.admitted += bytes as u64;
+        ticket
+    }
+
+    /// Whether the write with this ticket may be proposed.
+    pub(crate) fn is_due(&self, now: Duration, ticket: u64) -> bool {
+        ticket == 0 || ticket <= self.covered_by(now + BURST)
+    }
+
+    fn covered_by(&self, time: Duration) -> u64 {
+        let Some(rate) = self.bytes_per_second else {
+            return self.admitted;
+        };
+        let earned = time.saturating_sub(self.covered_at).as_secs_f64() * rate as f64;
+        self.covered
+            .saturating_add(earned as u64)
+            .min(self.admitted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A model engine that compacts 8 MiB/s and stalls when 400 MiB wait, under writers that offer ten times that.
+    #[test]
+    fn the_rate_settles_at_what_the_engine_sustains_and_is_lifted_afterwards() {
+        let (mut rate, mut backlog, mut written) = (WriteRate::default(), 0, 0);
+        for _ in 0..2000 {
+            let percent = backlog * 100 / (400 * MIB);
+            assert!(percent < 100, "the engine stalls");
+            written = rate.update(percent).unwrap_or(u64::MAX).min(80 * MIB);
+            backlog = (backlog + written / 4).saturating_sub(2 * MIB);
+        }
+        assert!((7 * MIB..9 * MIB).contains(&written), "{written}");
+        assert!((0..20).any(|_| rate.update(0).is_none()));
+    }
+
+    #[test]
+    fn idle_time_earns_no_credit() {
+        let (mut throttle, now) = (Throttle::default(), Duration::from_secs(60));
+        throttle.set_rate(Duration::ZERO, Some(1000));
+        let tickets = [0; 2].map(|_| throttle.admit(now, 1000));
+        assert_eq!(tickets.map(|one| throttle.is_due(now, one)), [true, false]);
+        assert_eq!(throttle.wait(now), Duration::from_secs(2));
+        assert!(throttle.is_due(now + Duration::from_secs(1), tickets[1]));
+    }
+}

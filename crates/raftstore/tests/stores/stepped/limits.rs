@@ -1,0 +1,97 @@
+//! Limits that the regions of a store share: the write rate and the entry cache.
+
+use super::*;
+
+const KIB: usize = 1 << 10;
+
+fn cluster_with(options: StoreOptions) -> Cluster {
+    let mut cluster = Cluster::new(
+        3,
+        StoreOptions {
+            raft_shards: 1,
+            ..options
+        },
+    );
+    cluster.elect_all();
+    cluster
+}
+
+fn set_rate(cluster: &mut Cluster, bytes_per_second: Option<usize>) {
+    for id in 1..=3 {
+        cluster.event(
+            id,
+            StoreEvent::WriteRate(bytes_per_second.map(|rate| rate as u64)),
+        );
+    }
+}
+
+#[test]
+fn throttled_writes_complete_in_order_at_the_rate_and_the_excess_is_refused() {
+    let mut cluster = cluster_with(StoreOptions::default());
+    let region_id = cluster.region_of(b"a");
+    let leader = cluster.leader(region_id).unwrap();
+    set_rate(&mut cluster, Some(100 * KIB));
+    // Three seconds of writes, of which `max_write_wait` admits two.
+    let value = "v".repeat(KIB - 16);
+    let answers: Vec<_> = (0..300)
+        .map(|number| {
+            let body = write(&[(&format!("a{number:03}"), Some(&value), 0)]);
+            let mut header = cluster.header(region_id);
+            header.deadline += Duration::from_secs(60);
+            cluster.send_with(leader, header, body)
+        })
+        .collect();
+    let stored = |cluster: &Cluster| {
+        let keys = (0..300).map(|number| format!("a{number:03}"));
+        keys.take_while(|key| cluster.stored(leader, key).is_some())
+            .count()
+    };
+    for tenths in 1..=10 {
+        cluster.run(Duration::from_millis(100));
+        let count = stored(&cluster);
+        assert!(
+            (tenths * 10 - 5..=tenths * 10 + 10).contains(&count),
+            "{count} after {tenths}00 ms"
+        );
+    }
+    assert_eq!(cluster.get("a000"), Some(value), "reads are not throttled");
+
+    set_rate(&mut cluster, None);
+    cluster.tick();
+    let accepted = stored(&cluster);
+    assert!((190..=210).contains(&accepted), "{accepted}");
+    for (number, answer) in answers.iter().enumerate() {
+        match cluster.wait(answer) {
+            Ok(_) => assert!(number < accepted, "{number}"),
+            Err(Error::ServerIsBusy { .. }) => {
+                assert!(number >= accepted, "{number}");
+                assert_eq!(cluster.stored(leader, &format!("a{number:03}")), None);
+            }
+            Err(other) => panic!("{number}: {other}"),
+        }
+    }
+}
+
+#[test]
+fn the_regions_share_the_entry_cache_and_a_lagging_follower_still_catches_up() {
+    let entry_cache_bytes = 256 * KIB as u64;
+    let mut cluster = cluster_with(StoreOptions {
+        entry_cache_bytes,
+        ..StoreOptions::default()
+    });
+    let leader = cluster.leader(cluster.region_of(b"a")).unwrap();
+    let follower = (1..=3).find(|id| *id != leader).unwrap();
+    let engines = cluster.power_cut(follower);
+    let value = "v".repeat(20 * KIB);
+    for number in 0..40 {
+        written(cluster.put(&format!("a{number}"), &value));
+    }
+    let peers = cluster.nodes[&leader].core.shards()[0].peers();
+    let cached: u64 = peers.map(|peer| peer.raft().storage().cached_bytes()).sum();
+    assert!((1..=entry_cache_bytes).contains(&cached), "{cached}");
+
+    cluster.start(follower, engines);
+    cluster.until("the follower has caught up", |cluster| {
+        cluster.stored(follower, "a39").is_some()
+    });
+}

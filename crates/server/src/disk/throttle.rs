@@ -1,0 +1,35 @@
+//! Measures the engines' pressure, and passes the resulting write rate to the store.
+
+use std::sync::Arc;
+
+use strata_raftstore::{StoreHandle, WriteRate};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::metrics::ServerMetrics;
+
+/// Runs until the node stops.
+pub(crate) async fn throttle_writes(
+    store: StoreHandle,
+    metrics: Arc<ServerMetrics>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let (mut controller, mut current) = (WriteRate::default(), None);
+    loop {
+        let measured = store.clone();
+        // RocksDB takes its mutex for this.
+        let Ok(engines) = spawn_blocking(move || measured.pressure()).await else {
+            return;
+        };
+        let rate = controller.update(engines.kv.percent.max(engines.raft.percent));
+        if rate != current {
+            current = rate;
+            store.set_write_rate(rate);
+            metrics.write_rate_limit.set(rate.unwrap_or(0) as f64);
+        }
+        tokio::select! {
+            () = tokio::time::sleep(WriteRate::INTERVAL) => {}
+            _ = stopping.changed() => return,
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! What the engine reports while its compactions lag, and their priority.
+
+use super::work::default_engine;
+use super::*;
+use crate::rocks::pressure::LEVEL0_FILES;
+
+#[test]
+fn pressure_rises_with_each_file_in_level_zero_before_rocksdb_delays_a_write() {
+    let (_directory, engine) = default_engine();
+    let family = engine.inner.existing(Cf::Raw).unwrap().unwrap();
+    // Disabling compactions would disable RocksDB's delays as well.
+    let trigger = LEVEL0_FILES.end.to_string();
+    let postponed = [("level0_file_num_compaction_trigger", &trigger[..])];
+    engine.inner.db.set_options_cf(family, &postponed).unwrap();
+    let mut percent = 0;
+    for files in 1..LEVEL0_FILES.end {
+        put(&engine, Cf::Raw, "key", "value", Durability::Unsynced);
+        engine.flush().unwrap();
+        let pressure = engine.pressure();
+        assert!(
+            !pressure.is_delayed && !pressure.is_stopped,
+            "{files}: {pressure:?}"
+        );
+        assert_eq!(
+            pressure.percent > percent,
+            files > LEVEL0_FILES.start,
+            "{files}: {pressure:?}"
+        );
+        percent = pressure.percent;
+    }
+    assert_eq!(percent, 95);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn compactions_have_a_lower_priority_than_flushes() {
+    let (_directory, _engine) = default_engine();
+    let niceness = |name: &str| -> Vec<i32> {
+        let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let stats =
+            threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+        // Field 19 in proc(5), where the name is field 2.
+        let nice = |stat: String| {
+            stat.split_once(name)?
+                .1
+                .split_whitespace()
+                .nth(16)?
+                .parse()
+                .ok()
+        };
+        stats.filter_map(nice).collect()
+    };
+    let (flushes, compactions) = (niceness("(rocksdb:high)"), niceness("(rocksdb:low)"));
+    assert!(!compactions.is_empty());
+    assert_eq!(
+        compactions,
+        vec![(flushes[0] + 10).min(19); compactions.len()]
+    );
+}
