@@ -110,7 +110,7 @@ groups:
           severity: warning
         annotations:
           summary: "the node may be killed for lack of memory"
-          description: "give the node more memory, or lower storage.block-cache-size"
+          description: "give the node more memory, or lower server.memory-limit"
       - alert: StrataFilesShort
         expr: max by (job, kind) (strata_finding{kind="files-short"}) > 0
         for: 1m

@@ -22,6 +22,8 @@ x-node: &node
 # Settings for all nodes (docs/settings.md).
 x-settings: &settings
   STRATA_LOG_LEVEL: info
+  # Otherwise each node would size itself for the whole host.
+  STRATA_SERVER_MEMORY_LIMIT: 1GiB
 
 x-initial-cluster: &initial-cluster --initial-cluster=1=strata1:2379,2=strata2:2380,3=strata3:2381
 

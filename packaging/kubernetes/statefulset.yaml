@@ -117,10 +117,12 @@ spec:
             timeoutSeconds: 5
             # Long enough to ignore a leader election.
             failureThreshold: 3
-          # Caches do not adapt to a memory limit. If you set one, see docs/settings.md.
+          # The node sizes its caches and queues from the memory limit: see docs/settings.md.
           resources:
             requests:
               cpu: "1"
+              memory: 1Gi
+            limits:
               memory: 1Gi
           securityContext:
             allowPrivilegeEscalation: false

@@ -78,19 +78,17 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
         };
         if message.len() > UNCOUNTED_BYTES {
             if is_batch {
-                check_commands(&message)?;
+                Counts::default().add(&message)?;
             } else {
                 check_elements(Fields(&message).count())?;
             }
         }
-        // The status that gRPC asks for.
         let message = match is_batch {
             // Each key and value on its own: one command that waits must not keep all others.
             true => U::decode(&message[..]),
             false => U::decode(message),
         };
-        let message = message.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Some(message))
+        message.map(Some).map_err(malformed)
     }
 }
 
@@ -103,27 +101,90 @@ fn check_elements(elements: usize) -> Result<(), Status> {
     )))
 }
 
-fn check_commands(message: &[u8]) -> Result<(), Status> {
-    let (mut commands, mut ids, mut elements) = (0, 0, 0);
-    for (number, content) in Fields(message) {
-        if number == 1 {
-            commands += 1;
-            // A command is a message that has one field, the call.
-            elements += Fields(content)
-                .map(|(_, call)| 1 + Fields(call).count())
-                .sum::<usize>();
-        } else {
-            // Either one field with all ids, or one for each.
-            ids += content.len().max(1);
+/// What the fields of a `BatchCommands` message hold so far.
+#[derive(Default)]
+struct Counts {
+    commands: usize,
+    id_bytes: usize,
+    elements: usize,
+}
+
+impl Counts {
+    /// Counts the complete fields at the start of `fields`, and returns their length in bytes.
+    fn add(&mut self, fields: &[u8]) -> Result<usize, Status> {
+        let (mut rest, mut complete) = (Fields(fields), 0);
+        while let Some((number, content)) = rest.next() {
+            complete = fields.len() - rest.0.len();
+            if number == 1 {
+                self.commands += 1;
+                // A command is a message that has one field, the call.
+                self.elements += Fields(content)
+                    .map(|(_, call)| 1 + Fields(call).count())
+                    .sum::<usize>();
+            } else {
+                // Either one field with all ids, or one for each.
+                self.id_bytes += content.len().max(1);
+            }
+            // At once: what follows may be as long as the message.
+            if self.commands > COMMANDS_MAX || self.id_bytes > COMMANDS_MAX * ID_BYTES {
+                return Err(Status::resource_exhausted(format!(
+                    "a message came with more than {COMMANDS_MAX} commands; send several"
+                )));
+            }
         }
-        // At once: what follows may be as long as the message.
-        if commands > COMMANDS_MAX || ids > COMMANDS_MAX * ID_BYTES {
-            return Err(Status::resource_exhausted(format!(
-                "a message came with more than {COMMANDS_MAX} commands; send several"
-            )));
+        check_elements(self.elements).map(|()| complete)
+    }
+}
+
+/// Decodes a `BatchCommands` message command by command as it arrives, so that it is never in memory twice.
+#[derive(Default)]
+pub struct BatchDecoder {
+    message: BatchCommandsRequest,
+    counts: Counts,
+    /// The start of a field whose end has not arrived.
+    incomplete: Vec<u8>,
+}
+
+impl BatchDecoder {
+    /// Decodes a message that has arrived in one piece.
+    ///
+    /// # Errors
+    /// The message is malformed, or has too many commands or elements.
+    pub fn decode(message: &[u8]) -> Result<BatchCommandsRequest, Status> {
+        if message.len() > UNCOUNTED_BYTES {
+            Counts::default().add(message)?;
+        }
+        BatchCommandsRequest::decode(message).map_err(malformed)
+    }
+
+    /// Takes the next bytes of a message.
+    ///
+    /// # Errors
+    /// As [`BatchDecoder::decode`].
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        self.incomplete.extend_from_slice(bytes);
+        let complete = self.counts.add(&self.incomplete)?;
+        let fields = &self.incomplete[..complete];
+        self.message.merge(fields).map_err(malformed)?;
+        self.incomplete.drain(..complete);
+        Ok(())
+    }
+
+    /// Returns the message after its last byte.
+    ///
+    /// # Errors
+    /// It ends within a field.
+    pub fn finish(self) -> Result<BatchCommandsRequest, Status> {
+        match self.incomplete.is_empty() {
+            true => Ok(self.message),
+            false => Err(Status::internal("the message ends in a malformed field")),
         }
     }
-    check_elements(elements)
+}
+
+/// The status that gRPC specifies for a message that cannot be decoded.
+fn malformed(error: prost::DecodeError) -> Status {
+    Status::internal(error.to_string())
 }
 
 /// Numbers and contents of a message's fields, until its end or the first that is malformed.
@@ -160,7 +221,7 @@ mod tests {
     use crate::tikvpb::batch_commands_request::{Request, request::Cmd};
 
     fn refusal(message: &[u8]) -> Option<String> {
-        let refused = check_commands(message).err()?;
+        let refused = Counts::default().add(message).err()?;
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         Some(refused.message().to_string())
     }
@@ -205,6 +266,34 @@ mod tests {
         assert_eq!(refusal(&full), None);
         let over = batch(64, put(ELEMENTS_MAX / 64)).encode_to_vec();
         assert!(refusal(&over).unwrap().contains("2097216 elements"));
+    }
+
+    #[test]
+    fn a_message_is_decoded_alike_in_pieces_of_any_size() {
+        let delete = RawDeleteRequest {
+            key: vec![7; 200].into(),
+            ..Default::default()
+        };
+        let message = batch(5, Cmd::RawDelete(delete));
+        let decode = |bytes: &[u8], size| {
+            let mut decoder = BatchDecoder::default();
+            bytes
+                .chunks(size)
+                .try_for_each(|piece| decoder.push(piece))?;
+            decoder.finish()
+        };
+        let bytes = message.encode_to_vec();
+        for size in 1..=bytes.len() {
+            assert_eq!(decode(&bytes, size).unwrap(), message, "pieces of {size}");
+            let prefix = &bytes[..size];
+            assert_eq!(
+                decode(prefix, 3).ok(),
+                BatchDecoder::decode(prefix).ok(),
+                "the first {size}"
+            );
+        }
+        let refused = decode(&[0x0a, 0].repeat(COMMANDS_MAX + 1), 1001).unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
     }
 
     #[test]

@@ -24,10 +24,12 @@ mod transport;
 pub mod node;
 
 pub use config::file_limit::raise as raise_file_limit;
+pub use config::machine::memory_limit;
 pub use config::options::{
     DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions, REGIONS_MAX, REGIONS_MIN,
 };
 pub use config::settings::network_threads;
+pub use config::sizing::MEMORY_MIN;
 pub use rpc::listener::serve_port;
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! `exit::Outcome`, which alone decides the exit code: 0 success, 1 "no", 2 a wrong
 //! command line, 3 an error. Errors are one line on stderr that says what to do.
 
+mod allocator;
 mod args;
 mod bench;
 mod check;
@@ -36,18 +37,6 @@ mod why;
 use args::{Cli, Command};
 use clap::Parser;
 use exit::{Failure, Outcome};
-
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// Settings of the allocator, which reads this symbol before `main`. A thread of the allocator returns free
-/// pages to the system after two seconds instead of ten, which saves 15 MB on a loaded node at no measurable
-/// cost. `_RJEM_MALLOC_CONF` in the environment overrides them.
-#[unsafe(export_name = "_rjem_malloc_conf")]
-static ALLOCATOR_SETTINGS: Option<&'static std::ffi::c_char> = Some(
-    // SAFETY: the literal is static and read-only.
-    unsafe { &*c"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0".as_ptr() },
-);
 
 /// Runs the command line of this process, to its end.
 #[must_use]

@@ -13,6 +13,11 @@ use strata_server::{NodeError, NodeOptions, network_threads};
 pub fn run(global: &Global, args: NodeArgs) -> Outcome {
     let options = options(global, args)?;
     options.check().map_err(failure)?;
+    let limit = options.config.server.memory_limit.0;
+    let limit = (limit > 0)
+        .then_some(limit)
+        .or_else(strata_server::memory_limit);
+    crate::allocator::fit(limit.unwrap_or(u64::MAX));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(network_threads(&options.config))
         .enable_all()

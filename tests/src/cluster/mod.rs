@@ -30,6 +30,8 @@ pub struct Cluster {
 const LOG_FILES_NODE: u64 = 2;
 /// The setting that chooses it.
 pub const RAFT_ENGINE: &str = "STRATA_STORAGE_RAFT_ENGINE";
+/// Set for every node, so that its caches and queues do not depend on the machine.
+const MEMORY_LIMIT: &str = "STRATA_SERVER_MEMORY_LIMIT";
 
 /// Settings with which no region's log is compacted.
 pub const WHOLE_LOGS: [(&str, &str); 3] = [
@@ -106,7 +108,8 @@ impl Cluster {
         let specs: Vec<NodeSpec> = (1..)
             .zip(hosts)
             .map(|(id, host)| {
-                let mut environment = options.environment.clone();
+                let mut environment = vec![(MEMORY_LIMIT.into(), "1GiB".into())];
+                environment.extend(options.environment.clone());
                 environment.extend(host.environment);
                 if id == LOG_FILES_NODE {
                     choose_log_files(&mut environment);

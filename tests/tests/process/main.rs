@@ -14,6 +14,7 @@ mod forget;
 mod import_export;
 mod manual;
 mod membership;
+mod memory_limit;
 mod open_files;
 mod operator;
 mod overload;

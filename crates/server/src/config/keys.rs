@@ -4,6 +4,7 @@
 //! `config/strata.toml`; a test compares that file with the table, so that neither can be
 //! changed alone.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::value::{ApiV1, LogFormat, LogLevel, RaftEngine, ReadMode, Setting, Size, Switch};
@@ -29,6 +30,8 @@ macro_rules! settings {
         #[derive(Debug, Clone, PartialEq)]
         pub struct Config {
             $($(#[doc = $section_doc])+ pub $section: $struct,)+
+            /// The keys that were set. Such a key is not derived from the machine.
+            pub explicit: BTreeSet<&'static str>,
         }
 
         $(
@@ -60,6 +63,7 @@ macro_rules! settings {
                     $($section: $struct {
                         $($field: read_default($key, $default),)+
                     },)+
+                    explicit: BTreeSet::new(),
                 }
             }
         }
@@ -73,6 +77,7 @@ macro_rules! settings {
                 match key {
                     $($($key => {
                         self.$section.$field = read_bounded::<$kind>(text, $least, $most)?;
+                        self.explicit.insert($key);
                         Ok(())
                     })+)+
                     _ => Err(SetError::UnknownKey),
@@ -92,8 +97,8 @@ pub const LATER_KEYS: &[&str] = &[
     "security.cert-path",
     "security.key-path",
     "security.transition",
+    "server.memory-limit",
     "storage.raft-engine",
-    "storage.raft-write-buffer-size",
     "store.region-split-load",
     "scheduler.max-store-down-time",
     "scheduler.balance-delay",
@@ -248,6 +253,10 @@ settings! {
     }
     /// Network server: requests, deadlines and connections.
     server ServerConfig {
+        /// Memory that the node should use at most. Its caches, buffers and queues are sized from this
+        /// value, and clients that send more are slowed down. At least 256MiB. 0B: the limit of the
+        /// node's cgroup, or else the machine's memory.
+        memory_limit: Size = "server.memory-limit", "0B", "0B" ..= "1048576GiB";
         /// Number of network threads, which handle connections, requests, streams between stores,
         /// Raft and inline apply. 0: one per two CPUs, at least one, leaving the rest for the
         /// store's threads.

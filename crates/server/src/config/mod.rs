@@ -5,12 +5,14 @@
 //! `STRATA_SECTION_KEY`; an unknown variable with that beginning is only a warning,
 //! because other programs may set some of their own.
 //!
-//! Elsewhere: the table of keys (`keys`), kinds of values (`value`).
+//! Elsewhere: the table of keys (`keys`), kinds of values (`value`), values derived from the machine (`sizing`).
 
 pub(crate) mod file_limit;
 mod keys;
+pub(crate) mod machine;
 pub(crate) mod options;
 pub(crate) mod settings;
+pub(crate) mod sizing;
 mod value;
 
 use std::path::Path;
@@ -216,6 +218,13 @@ impl Config {
                 self.raft.heartbeat_ticks, self.raft.election_ticks
             ));
         }
+        if (1..sizing::MEMORY_MIN).contains(&self.server.memory_limit.0) {
+            return refuse(format!(
+                "server.memory-limit ({}) must be 0B or at least {}",
+                self.server.memory_limit.render(),
+                Size(sizing::MEMORY_MIN).render()
+            ));
+        }
         if (1..REGION_SPLIT_LEAST).contains(&self.store.region_split_size.0) {
             return refuse(format!(
                 "store.region-split-size ({}) must be 0B or at least {}: regions are never merged",
@@ -333,7 +342,7 @@ impl Config {
             "# StrataKV node settings and their defaults. Write durations as 200ms, 1s or 5m, and\n\
              # sizes as 100B, 512KiB or 8MiB. Environment variables override this file: for example,\n\
              # STRATA_RAFT_TICK_INTERVAL sets raft.tick-interval. Settings that are commented out\n\
-             # are not supported by version 0.1.0, or not with these defaults.\n",
+             # are derived, or not supported by version 0.1.0 with these defaults.\n",
         );
         for (section, doc) in SECTIONS {
             text.push_str("\n#");
@@ -350,7 +359,11 @@ impl Config {
                 let quote = if key.bare { "" } else { "\"" };
                 text.push('#');
                 text.push_str(&key.doc.join("\n#"));
-                let comment = if LATER_KEYS.contains(&key.name) {
+                let is_derived = sizing::DERIVED_KEYS.contains(&key.name);
+                if is_derived {
+                    text.push_str("\n# Derived from the memory limit and the CPUs unless it is set, for example:");
+                }
+                let comment = if is_derived || LATER_KEYS.contains(&key.name) {
                     "# "
                 } else {
                     ""

@@ -7,6 +7,8 @@ use strata_raftstore::{ClusterLevel, StoreOptions, TransferOptions};
 use strata_storage::{EngineOptions, RaftEngineKind};
 
 use crate::config::file_limit::held_log_bytes;
+use crate::config::machine::processors;
+use crate::config::sizing::Budgets;
 use crate::config::{Config, RaftEngine, ReadMode, SnapshotConfig, Switch};
 
 /// Processors for each raft shard, where the setting leaves it open: it runs on the network's
@@ -20,11 +22,6 @@ const PROCESSORS_PER_NETWORK_THREAD: usize = 2;
 pub fn network_threads(config: &Config) -> usize {
     let asked = config.server.threads;
     threads(asked, PROCESSORS_PER_NETWORK_THREAD, processors())
-}
-
-/// Processors that this process may use; one where the system does not tell.
-fn processors() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// As many threads as were asked for; where it was left open (0), one for every so many
@@ -78,6 +75,7 @@ pub(crate) fn store_options(
         max_apply_batch_bytes: store.apply_batch_size.bytes(),
         max_uncommitted_bytes: raft.max_uncommitted_size.0,
         max_apply_backlog_bytes: store.max_apply_backlog_size.bytes(),
+        entry_cache_bytes: Budgets::of(config).entry_cache,
         max_message_bytes: raft.max_message_size.0,
         max_inflight_messages: raft.max_inflight_messages as usize,
         inbox_capacity: store.inbox_messages as usize,
@@ -171,6 +169,7 @@ mod tests {
             // The machine decides.
             raft_shards: ours.raft_shards,
             held_log_bytes_max: ours.held_log_bytes_max,
+            entry_cache_bytes: ours.entry_cache_bytes,
             ..StoreOptions::default()
         };
         ours.check().unwrap();

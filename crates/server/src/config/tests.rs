@@ -16,6 +16,7 @@ fn defaults_are_consistent_and_inside_their_bounds() {
     for key in KEYS {
         config.set(key.name, key.default).unwrap();
     }
+    config.explicit.clear();
     assert_eq!(config, Config::default());
     assert_eq!(config.server.park_time, Duration::from_millis(300));
 }
@@ -31,7 +32,16 @@ fn the_documented_file_holds_every_key_and_its_default() {
         Config::documented(),
         "config/strata.toml differs from the table of keys"
     );
-    assert_eq!(read(&text).unwrap(), Config::default());
+    let mut config = read(&text).unwrap();
+    let explicit = std::mem::take(&mut config.explicit);
+    assert_eq!(config, Config::default());
+    for key in sizing::DERIVED_KEYS {
+        assert!(KEYS.iter().any(|known| known.name == *key), "{key}");
+        assert!(
+            !explicit.contains(key),
+            "a copy of the file would fix {key}"
+        );
+    }
 }
 
 #[test]
@@ -107,6 +117,15 @@ fn regions_are_not_split_at_the_size_of_a_mistyped_unit() {
         matches!(refused, ConfigError::Contradiction(_)),
         "{refused}"
     );
+}
+
+#[test]
+fn a_memory_limit_below_the_minimum_is_refused() {
+    let check = |size: &str| read(&format!("[server]\nmemory-limit = '{size}'"))?.check();
+    check("0B").unwrap();
+    check("256MiB").unwrap();
+    let refused = check("255MiB").unwrap_err().to_string();
+    assert!(refused.contains("at least 256MiB"), "{refused}");
 }
 
 #[test]

@@ -143,7 +143,7 @@ impl Kind {
             ),
             Kind::MemoryShort => (
                 "the node may be killed for lack of memory",
-                "give the node more memory, or lower storage.block-cache-size",
+                "give the node more memory, or lower server.memory-limit",
             ),
             Kind::FilesShort => (
                 "connections may be refused",

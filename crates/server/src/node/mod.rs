@@ -45,6 +45,7 @@ use crate::config::Config;
 use crate::config::file_limit;
 use crate::config::options::{NodeError, NodeOptions};
 use crate::config::settings::store_options;
+use crate::config::sizing::{self, Machine};
 use crate::disk::log_sync::watch_log_disk;
 use crate::disk::throttle::throttle_writes;
 use crate::disk::volume;
@@ -103,6 +104,8 @@ async fn open_and_serve(
     let small_disk = DiskSpace::new(&options.data_dir)
         .smallest()
         .filter(|disk_bytes| volume::fit(&mut options.config, *disk_bytes));
+    let machine = Machine::detect();
+    sizing::fit(&mut options.config, machine, small_disk.is_some());
     let security = security::open(&options.config.security, options.advertised(), &logger)?;
     let listener = listener::bind(&options.addr).await?;
     let shutdown = shutdown.shared();
@@ -125,6 +128,7 @@ async fn open_and_serve(
     .map_err(|error| NodeError::Refused(format!("failed to open the data directory: {error}")))?;
     let opened = opened?;
     store_id.store(opened.ident.store_id, Ordering::Relaxed);
+    sizing::log(&options.config, machine, &logger);
     if let Some(disk_bytes) = small_disk {
         let reserve_bytes = options.config.store.reserve_space.0;
         info!(logger, "the disk is small: using smaller buffers, logs and reserve";

@@ -17,15 +17,17 @@ use tonic_health::pb::health_server::HealthServer;
 
 use super::Node;
 use crate::cluster::health::HealthService;
+use crate::config::sizing::Budgets;
 use crate::http::{self, HttpState};
 use crate::pd::{EtcdService, KeyspaceService, PdService};
 use crate::rpc::forwarded_host::ForwardedHosts;
 use crate::rpc::listener::PortServices;
-use crate::rpc::response_memory::AnswerRoom;
+use crate::rpc::request_memory::RequestMemory;
+use crate::rpc::response_memory::ResponseMemory;
 use crate::security::Access;
 use crate::services::clerk::ClerkService;
 use crate::services::strata::{ToolService, TransportService};
-use crate::tikv::{BATCH_BYTES_MAX, TikvService};
+use crate::tikv::{TikvService, serve_batch};
 use crate::transport::{ExchangeServer, Greeter, SnapshotServer};
 
 impl Node {
@@ -34,6 +36,8 @@ impl Node {
         let store: StoreHandle = self.store.handle();
         let limit = self.config.server.max_message_size.bytes();
         let splitter = self.splitter.clone();
+        let waits = self.metrics.request_memory_waits.clone();
+        let memory = Arc::new(RequestMemory::new(&self.config, waits));
         let tikv = TikvService {
             store: store.clone(),
             store_id: self.cluster.store_id,
@@ -43,7 +47,11 @@ impl Node {
             metrics: self.metrics.clone(),
             splitter: splitter.clone(),
             txn: self.txn.clone(),
-            room: AnswerRoom::new(self.config.store.max_answer_size.bytes()),
+            memory: memory.clone(),
+            responses: ResponseMemory::new(
+                Budgets::of(&self.config).responses,
+                self.metrics.response_memory_waits.clone(),
+            ),
             stopping: self.stop.subscribe(),
         };
         let clerk = ClerkService {
@@ -142,9 +150,10 @@ impl Node {
             .into_axum_router()
             .fallback(http::unknown)
             .merge(http::routes(plain));
+        let batch = Arc::new(tikv.clone());
         PortServices {
-            batch: service!(TikvServer::new(tikv.clone()))
-                .max_decoding_message_size(BATCH_BYTES_MAX.max(limit)),
+            batch: Some(Arc::new(move |request| serve_batch(batch.clone(), request))),
+            memory,
             tikv: service!(TikvServer::new(tikv)),
             router,
             forwarded_hosts: Some(ForwardedHosts::new(self.cluster.clone())),

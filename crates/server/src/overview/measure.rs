@@ -11,8 +11,12 @@ use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
 use strata_raftstore::StoreHandle;
 
+use crate::config::machine::memory_limit;
 use crate::disk::DiskSpace;
 use crate::metrics::ServerMetrics;
+
+/// Pressure from which the store's throttle counts as a stall: it then allows at most 16 MiB/s.
+const THROTTLED_PERCENT: u64 = 50;
 
 /// The answers of the system.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +92,7 @@ impl Measurer {
         let measured = Measured {
             cpu_seconds: cpu as f64 / 1e6,
             memory_bytes: of_process("process_resident_memory_bytes"),
-            memory_limit_bytes: memory_limit(),
+            memory_limit_bytes: memory_limit().unwrap_or(0),
             open_files: of_process("process_open_fds"),
             open_files_max: of_process("process_max_fds"),
             stalled_seconds: before.stalled_seconds + stalled.as_secs_f64(),
@@ -114,7 +118,7 @@ impl Measurer {
             let seconds = if is_stalled { since.as_secs_f64() } else { 0.0 };
             let stalled = &self.metrics.engine_stalled;
             stalled.with_label_values(&[name]).inc_by(seconds);
-            is_any |= is_stalled;
+            is_any |= is_stalled || pressure.percent >= THROTTLED_PERCENT;
         }
         is_any
     }
@@ -124,19 +128,6 @@ impl Measurer {
 fn written_bytes() -> u64 {
     let page = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
     number_behind(&page, "write_bytes:").unwrap_or(0)
-}
-
-/// Memory of the machine, or of the group that the process is in.
-fn memory_limit() -> u64 {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let machine = number_behind(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib << 10);
-    let groups = read("/proc/self/cgroup");
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::"));
-    let own = group.map(|group| format!("/sys/fs/cgroup{group}/memory.max"));
-    let limits = [own.as_deref(), Some("/sys/fs/cgroup/memory.max")];
-    let limits = limits.into_iter().flatten();
-    let limits = limits.filter_map(|path| read(path).trim().parse().ok());
-    limits.chain(machine).min().unwrap_or(0)
 }
 
 /// The number behind a word at the beginning of a line.
@@ -150,8 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_tells_memory_and_written_bytes() {
-        assert!(memory_limit() > 1 << 20);
+    fn a_number_is_found_by_its_name() {
         let page = "rchar: 1\nwrite_bytes: 4096\ncancelled_write_bytes: 5\n";
         assert_eq!(number_behind(page, "write_bytes:"), Some(4096));
         assert_eq!(number_behind("MemTotal:  16 kB", "MemTotal:"), Some(16));

@@ -24,7 +24,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body as RouterBody;
 use bytes::Bytes;
-use futures::future::{BoxFuture, Either, FutureExt, MapOk, TryFutureExt};
+use futures::future::{BoxFuture, FutureExt};
 use http_body_util::Either as EitherBody;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -43,13 +43,13 @@ use crate::config::options::NodeError;
 use crate::config::{Config, ServerConfig, TransportConfig};
 use crate::metrics::ServerMetrics;
 use crate::rpc::forwarded_host::{ForwardedHosts, Place, pass_on};
+use crate::rpc::request_body::RequestBody;
+use crate::rpc::request_memory::{NotAdmitted, RequestMemory};
 use crate::rpc::response_memory::keep_until_sent;
+use crate::rpc::wire;
 use crate::security::{Access, Admitted, HandshakeLog, admit};
 use crate::transport::{ExchangeServer, PREFACE};
 
-/// Receive windows of a stream and of a connection: an entry or a large batch fits in.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Largest frame of HTTP/2 that is taken: a chunk of a snapshot travels in a few of them.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// What a connection of HTTP/2 begins with (RFC 9113, section 3.4).
@@ -86,9 +86,12 @@ pub async fn serve_port<T: Tikv>(
     shutdown: impl Future<Output = ()>,
 ) {
     let (stop, stopping) = watch::channel(false);
+    let metrics = Arc::new(ServerMetrics::new());
+    let waits = metrics.request_memory_waits.clone();
     let server = PortServer {
         services: PortServices {
-            batch: tikv.clone(),
+            batch: None,
+            memory: Arc::new(RequestMemory::new(config, waits)),
             tikv,
             router: routes.into_axum_router(),
             forwarded_hosts: None,
@@ -98,7 +101,7 @@ pub async fn serve_port<T: Tikv>(
         security: None,
         server: config.server.clone(),
         transport: config.transport.clone(),
-        metrics: Arc::new(ServerMetrics::new()),
+        metrics,
         logger: Logger::root(slog::Discard, o!()),
         stopping,
     };
@@ -113,15 +116,22 @@ pub async fn serve_port<T: Tikv>(
 const TIKV_PATH: &str = "/tikvpb.Tikv/";
 /// The one of its calls whose messages hold many others.
 const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
+/// The only other call that carries values.
+const CLERK_PATH: &str = "/stratapb.Clerk/Execute";
 /// How a request is compressed, and how its answer may be.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
 
+/// Responds to a `BatchCommands` call.
+pub(crate) type BatchService =
+    Arc<dyn Fn(http::Request<CallBody>) -> http::Response<CallBody> + Send + Sync>;
+
 /// All that a port serves.
 pub(crate) struct PortServices<T> {
     pub(crate) tikv: TikvServer<T>,
-    /// The same service for `BatchCommands`, with a message limit of its own.
-    pub(crate) batch: TikvServer<T>,
+    /// Serves `BatchCommands` instead of `tikv`.
+    pub(crate) batch: Option<BatchService>,
+    pub(crate) memory: Arc<RequestMemory>,
     pub(crate) router: Router,
     /// Finds the store that a call of TiKV's service is for, where there are others.
     pub(crate) forwarded_hosts: Option<ForwardedHosts>,
@@ -136,6 +146,7 @@ impl<T> Clone for PortServices<T> {
         PortServices {
             tikv: self.tikv.clone(),
             batch: self.batch.clone(),
+            memory: self.memory.clone(),
             router: self.router.clone(),
             forwarded_hosts: self.forwarded_hosts.clone(),
             exchange: self.exchange.clone(),
@@ -146,51 +157,87 @@ impl<T> Clone for PortServices<T> {
 
 /// The body of an answer.
 type PortBody = EitherBody<CallBody, RouterBody>;
-/// An answer that is under way, whose body becomes one of two.
-type Answering<B> = MapOk<
-    BoxFuture<'static, Result<http::Response<B>, Infallible>>,
-    fn(http::Response<B>) -> http::Response<PortBody>,
->;
+type Responding = BoxFuture<'static, Result<http::Response<PortBody>, Infallible>>;
 
 impl<T, B> Service<http::Request<B>> for PortServices<T>
 where
     T: Tikv,
-    B: Body<Data = Bytes> + Send + 'static,
+    B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<StdError> + Send + 'static,
 {
     type Response = http::Response<PortBody>;
     type Error = Infallible;
-    type Future = Either<Answering<CallBody>, Answering<RouterBody>>;
+    type Future = Responding;
 
     // Both are always ready.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<B>) -> Responding {
+        let of_call = |response: http::Response<_>| response.map(EitherBody::Left);
+        let of_router = |response: http::Response<_>| response.map(EitherBody::Right);
+        let ready = |response| std::future::ready(Ok(of_call(response))).boxed();
         if let Some(refusal) = self.access.refuse(&request) {
-            let answer: BoxFuture<'static, _> = std::future::ready(Ok(refusal)).boxed();
-            return Either::Left(answer.map_ok(|answer| answer.map(EitherBody::Left)));
+            return ready(refusal);
         }
         let headers = request.headers_mut();
         if headers.contains_key(&ACCEPT_ENCODING) && !headers.contains_key(&ENCODING) {
             headers.remove(&ACCEPT_ENCODING);
         }
+        if request.uri().path() == CLERK_PATH {
+            return self.unary(self.router.clone(), request, of_router);
+        }
         if !request.uri().path().starts_with(TIKV_PATH) {
-            let answer: BoxFuture<'static, _> = self.router.call(request).boxed();
-            return Either::Right(answer.map_ok(|answer| answer.map(EitherBody::Right)));
+            let response = self.router.call(request);
+            return async move { response.await.map(of_router) }.boxed();
         }
         let place = match &self.forwarded_hosts {
             Some(hosts) => hosts.place(request.headers_mut()),
             None => Place::Here,
         };
-        let answer: BoxFuture<'static, _> = match place {
-            Place::Here if request.uri().path() == BATCH_PATH => self.batch.call(request),
-            Place::Here => self.tikv.call(request),
-            Place::At(channel) => pass_on(channel, request.map(CallBody::new)).map(Ok).boxed(),
-            Place::Nowhere(refusal) => std::future::ready(Ok(refusal.into_http())).boxed(),
-        };
-        Either::Left(answer.map_ok(|answer| keep_until_sent(answer).map(EitherBody::Left)))
+        match (place, &self.batch) {
+            (Place::Here, Some(batch)) if request.uri().path() == BATCH_PATH => {
+                ready(batch(request.map(CallBody::new)))
+            }
+            (Place::Here, _) => self.unary(self.tikv.clone(), request, move |response| {
+                of_call(keep_until_sent(response))
+            }),
+            (Place::At(channel), _) => {
+                let response = pass_on(channel, request.map(CallBody::new));
+                async move { Ok(of_call(response.await)) }.boxed()
+            }
+            (Place::Nowhere(refusal), _) => ready(refusal.into_http()),
+        }
+    }
+}
+
+impl<T> PortServices<T> {
+    /// Passes a unary call to its service once there is memory for its message.
+    fn unary<S, B>(
+        &self,
+        mut service: S,
+        request: http::Request<B>,
+        respond: impl FnOnce(S::Response) -> http::Response<PortBody> + Send + 'static,
+    ) -> Responding
+    where
+        S: Service<http::Request<RequestBody<B>>, Error = Infallible> + Send + 'static,
+        S::Future: Send,
+        B: Body<Data = Bytes> + Unpin + Send + 'static,
+        B::Error: Into<StdError>,
+    {
+        let (memory, mut request) = (self.memory.clone(), request.map(RequestBody::new));
+        Box::pin(async move {
+            let refusal = match memory.admit(&mut request).await {
+                Ok(_reservation) => return service.call(request).await.map(respond),
+                Err(NotAdmitted::Failed(status)) => status.into_http(),
+                Err(NotAdmitted::Busy) => {
+                    Box::pin(request.into_body().discard()).await;
+                    wire::busy("the memory limit for requests is reached")
+                }
+            };
+            Ok(refusal.map(EitherBody::Left))
+        })
     }
 }
 
@@ -244,6 +291,7 @@ impl<T: Tikv> PortServer<T> {
         let _ = stream.set_nodelay(true);
         let mut services = self.services.clone();
         let security = self.security.clone();
+        let (stream_window, connection_window) = services.memory.windows();
         let mut builder = Builder::new(TokioExecutor::new());
         builder
             .http2()
@@ -252,8 +300,8 @@ impl<T: Tikv> PortServer<T> {
             // Calls that were given up before they were looked at, as they are while a node stands
             // still. A few are taken for an attack by default, and cost the connection.
             .max_pending_accept_reset_streams(self.server.max_connection_streams as usize)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_stream_window_size(stream_window)
+            .initial_connection_window_size(connection_window)
             .max_frame_size(FRAME_BYTES_MAX)
             .max_header_list_size(HEADER_BYTES_MAX)
             .keep_alive_interval(self.transport.keepalive * 5)

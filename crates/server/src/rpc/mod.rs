@@ -1,7 +1,10 @@
-//! What all services share: the node's port, deadlines, response memory, forwarding and calls of the store.
+//! What all services share: the node's port, deadlines, request and response memory, forwarding and calls of the store.
 
 pub(crate) mod deadline;
 pub(crate) mod forwarded_host;
 pub(crate) mod listener;
+pub(crate) mod request_body;
+pub(crate) mod request_memory;
 pub(crate) mod response_memory;
 pub(crate) mod store_call;
+pub(crate) mod wire;

@@ -1,138 +1,106 @@
-//! Limits the memory of answers that clients have not read yet. All answers of a node share it as permits
-//! of a semaphore; the unused part is called room.
+//! Limits the memory of responses that clients have not read yet.
 //!
-//! Wait   A scan or batch get starts when some room is free.
-//! Hold   The store's answer takes permits for its bytes, and waits for them until its deadline. An answer
-//!        above [`WAITING_BYTES_MAX`] does not wait: it is refused as busy, and its memory is freed at
-//!        once.
-//! Free   The permits are returned when the last byte is written to the socket, or the client disconnects.
+//! Hold     A read's result takes memory for its bytes. If there is not enough, the result is dropped: the read waits
+//!          for that much memory, until its deadline, and is then executed again. A waiting read thus holds
+//!          nothing, and no result is shortened. A very large one counts as three quarters of the budget: only one
+//!          such result is held at a time, and a client that leaves a little unread does not block it.
+//! Release  When the last byte is written to the socket, or the client disconnects.
 //!
-//! Single values and answers below [`COUNTED_BYTES_MIN`] are not counted: the number of calls under way
-//! bounds them.
+//! Responses below [`COUNTED_BYTES_MIN`] are not counted: the number of calls in flight bounds them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use strata_raftstore::{Answer, Error, ReadCommand, RequestBody};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use prometheus::IntCounter;
+use strata_raftstore::Error;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
 
-/// Smallest answer that counts.
+use super::wire::BUSY_MS;
+
+/// Smallest response that counts.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
-/// Largest answer that waits for room.
-const WAITING_BYTES_MAX: usize = 32 << 20;
-/// How many answers of the largest size (`store.max-answer-size`) fit into the room.
-const LARGEST_ANSWERS: usize = 2;
 /// Bytes of one permit.
 const UNIT_BYTES: usize = 1 << 10;
-/// Back-off for a client whose answer finds no room.
-const BUSY_MS: u64 = 500;
 
-// Each answer that counts takes a permit at least.
-const _: () = assert!(UNIT_BYTES <= COUNTED_BYTES_MIN);
-
-/// The room that all answers of a node share.
+/// The budget that the responses of a node share.
 #[derive(Clone, Debug)]
-pub(crate) struct AnswerRoom {
+pub(crate) struct ResponseMemory {
     free: Arc<Semaphore>,
-    /// All permits.
-    units: u32,
+    /// Most permits that one response takes.
+    units_max: u32,
+    waits: IntCounter,
 }
 
-/// Room that is taken until this is dropped.
+/// Memory that is taken until this is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
-    _room: Arc<OwnedSemaphorePermit>,
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
-impl AnswerRoom {
-    pub(crate) fn new(answer_bytes_max: usize) -> Self {
-        let bytes = answer_bytes_max.max(COUNTED_BYTES_MIN) * LARGEST_ANSWERS;
-        let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX);
-        AnswerRoom {
+impl From<OwnedSemaphorePermit> for Held {
+    fn from(permit: OwnedSemaphorePermit) -> Self {
+        Held {
+            _permit: Arc::new(permit),
+        }
+    }
+}
+
+impl ResponseMemory {
+    pub(crate) fn new(bytes: u64, waits: IntCounter) -> Self {
+        let units = u32::try_from(bytes / UNIT_BYTES as u64).unwrap_or(u32::MAX);
+        ResponseMemory {
             free: Arc::new(Semaphore::new(units as usize)),
-            units,
+            units_max: units / 4 * 3,
+            waits,
         }
     }
 
-    /// Waits until there is some room, if a request may have a large answer; for `time` at most.
-    pub(crate) async fn wait(&self, body: &RequestBody, time: Duration) {
-        let is_large = matches!(
-            body,
-            RequestBody::Read(
-                ReadCommand::Scan { .. }
-                    | ReadCommand::BatchScan { .. }
-                    | ReadCommand::BatchGet { .. }
-            )
-        );
-        if is_large {
-            self.wait_for_some(time).await;
-        }
-    }
-
-    /// Waits until there is some room, for `time` at most.
-    pub(crate) async fn wait_for_some(&self, time: Duration) {
-        if self.free.available_permits() == 0 {
-            // Behind its time the store refuses the request.
-            let _ = timeout(time, self.free.acquire()).await;
-        }
-    }
-
-    /// Takes the room for an answer, for which it may wait for `time`; `None`: it does not count.
-    ///
-    /// # Errors
-    /// `ServerIsBusy` where there is not enough.
-    pub(crate) async fn hold(
-        &self,
-        answer: &Answer,
-        time: Duration,
-    ) -> Result<Option<Held>, Error> {
-        let bytes: usize = match answer {
-            Answer::Pairs(pairs) => pairs
-                .iter()
-                .map(|(key, value)| key.len() + value.len())
-                .sum(),
-            _ => 0,
-        };
-        self.hold_bytes(bytes, time).await
-    }
-
-    /// As [`AnswerRoom::hold`], for a response of this size.
-    pub(crate) async fn hold_bytes(
-        &self,
-        bytes: usize,
-        time: Duration,
-    ) -> Result<Option<Held>, Error> {
+    /// Takes the memory for a response if it is free; `None`: the response does not count.
+    pub(crate) fn try_hold(&self, bytes: usize) -> Result<Option<Held>, TryAcquireError> {
         if bytes < COUNTED_BYTES_MIN {
             return Ok(None);
         }
-        // A single pair may exceed the whole room; it takes all of it.
-        let units = u32::try_from(bytes / UNIT_BYTES).map_or(self.units, |own| own.min(self.units));
-        let time = match bytes > WAITING_BYTES_MAX {
-            true => Duration::ZERO,
-            false => time,
-        };
-        // The timeout polls at least once, so free permits are taken even without any time left.
-        match timeout(time, self.free.clone().acquire_many_owned(units)).await {
-            Ok(Ok(room)) => Ok(Some(Held {
-                _room: Arc::new(room),
-            })),
+        let permit = self
+            .free
+            .clone()
+            .try_acquire_many_owned(self.units_of(bytes))?;
+        Ok(Some(permit.into()))
+    }
+
+    /// Waits for the memory for a response.
+    ///
+    /// # Errors
+    /// `ServerIsBusy` after `time`.
+    pub(crate) async fn hold(&self, bytes: usize, time: Duration) -> Result<Held, Error> {
+        self.waits.inc();
+        match timeout(
+            time,
+            self.free.clone().acquire_many_owned(self.units_of(bytes)),
+        )
+        .await
+        {
+            Ok(Ok(permit)) => Ok(permit.into()),
             _ => Err(Error::ServerIsBusy {
                 reason: "memory limit for unread responses reached",
                 backoff_ms: BUSY_MS,
             }),
         }
     }
+
+    fn units_of(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes / UNIT_BYTES).map_or(self.units_max, |own| own.min(self.units_max))
+    }
 }
 
-/// Bytes of an answer on their way to the client.
+/// Bytes of a response on their way to the client.
 struct HeldBytes {
     bytes: Bytes,
-    _held: Held,
+    _held: Vec<Held>,
 }
 
 impl AsRef<[u8]> for HeldBytes {
@@ -141,16 +109,23 @@ impl AsRef<[u8]> for HeldBytes {
     }
 }
 
-/// Holds the permits in the response's extensions until the connection has dropped the last byte of the
-/// body.
+/// Keeps `held` until the connection has dropped the last of these bytes.
+pub(crate) fn holding(bytes: impl Into<Bytes>, held: Vec<Held>) -> Bytes {
+    let bytes = bytes.into();
+    match held.is_empty() {
+        true => bytes,
+        false => Bytes::from_owner(HeldBytes { bytes, _held: held }),
+    }
+}
+
+/// Keeps the memory in the response's extensions until the connection has dropped the last byte of the body.
 pub(crate) fn keep_until_sent(response: Response<Body>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     let body = match parts.extensions.remove::<Held>() {
         None => body,
-        Some(held) => Body::new(body.map_frame(move |frame| {
-            let held = held.clone();
-            frame.map_data(|bytes| Bytes::from_owner(HeldBytes { bytes, _held: held }))
-        })),
+        Some(held) => Body::new(
+            body.map_frame(move |frame| frame.map_data(|bytes| holding(bytes, vec![held.clone()]))),
+        ),
     };
     Response::from_parts(parts, body)
 }
@@ -159,19 +134,15 @@ pub(crate) fn keep_until_sent(response: Response<Body>) -> Response<Body> {
 mod tests {
     use super::*;
 
-    fn pairs(bytes: usize) -> Answer {
-        Answer::Pairs(vec![(Bytes::new(), vec![0; bytes].into())])
+    fn two_mebibytes() -> ResponseMemory {
+        ResponseMemory::new(2 << 20, IntCounter::new("waits", "waits").unwrap())
     }
 
     #[tokio::test]
-    async fn room_is_free_again_when_the_last_byte_is_gone() {
-        let room = AnswerRoom::new(1 << 20);
-        let all = room.free.available_permits();
-        let held = room
-            .hold(&pairs(1 << 20), Duration::ZERO)
-            .await
-            .unwrap()
-            .expect("it counts");
+    async fn memory_is_free_again_when_the_last_byte_is_gone() {
+        let memory = two_mebibytes();
+        let all = memory.free.available_permits();
+        let held = memory.try_hold(1 << 20).unwrap().expect("it counts");
         let mut response = Response::new(Body::new(http_body_util::Full::new(Bytes::from("body"))));
         response.extensions_mut().insert(held);
         let mut body = keep_until_sent(response).into_body();
@@ -179,37 +150,30 @@ mod tests {
         drop(body);
         let bytes = frame.into_data().unwrap();
         assert_eq!(
-            (&bytes[..], room.free.available_permits()),
+            (&bytes[..], memory.free.available_permits()),
             (&b"body"[..], all / 2)
         );
         let rest = bytes.slice(2..);
         drop(bytes);
-        assert_eq!(room.free.available_permits(), all / 2);
+        assert_eq!(memory.free.available_permits(), all / 2);
         drop(rest);
-        assert_eq!(room.free.available_permits(), all);
+        assert_eq!(memory.free.available_permits(), all);
     }
 
     #[tokio::test]
-    async fn answers_beyond_the_room_are_refused_and_small_ones_never() {
-        let room = AnswerRoom::new(1 << 20);
-        let hold = async |bytes| room.hold(&pairs(bytes), Duration::from_millis(1)).await;
-        let held = (hold(1 << 20).await.unwrap(), hold(1 << 20).await.unwrap());
-        let refusal = hold(COUNTED_BYTES_MIN).await.unwrap_err();
+    async fn responses_beyond_the_budget_are_refused_and_small_ones_never() {
+        let memory = two_mebibytes();
+        let held = [0; 2].map(|_| memory.try_hold(1 << 20).unwrap());
+        assert!(memory.try_hold(COUNTED_BYTES_MIN).is_err());
+        let refusal = memory
+            .hold(COUNTED_BYTES_MIN, Duration::from_millis(1))
+            .await
+            .unwrap_err();
         assert!(matches!(refusal, Error::ServerIsBusy { .. }), "{refusal}");
-        assert!(hold(COUNTED_BYTES_MIN - 1).await.unwrap().is_none());
-        let value = Answer::Value(Some(vec![0; 1 << 20].into()));
-        assert!(room.hold(&value, Duration::ZERO).await.unwrap().is_none());
-        // What may be large waits for its time, and then until there is room.
-        let scan = RequestBody::Read(ReadCommand::BatchGet {
-            space: strata_proto::stratapb::RawSpace::RawV1,
-            keys: Vec::new(),
-        });
-        room.wait(&scan, Duration::from_millis(1)).await;
+        assert!(memory.try_hold(COUNTED_BYTES_MIN - 1).unwrap().is_none());
         drop(held);
-        room.wait(&scan, Duration::MAX).await;
-        assert!(
-            hold(9 << 20).await.unwrap().is_some(),
-            "one pair always goes"
-        );
+        let _unread = memory.try_hold(COUNTED_BYTES_MIN).unwrap();
+        let oversized = memory.try_hold(9 << 20).unwrap();
+        assert!(oversized.is_some() && memory.try_hold(9 << 20).is_err());
     }
 }

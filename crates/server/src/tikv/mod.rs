@@ -22,7 +22,7 @@ use std::time::Duration;
 use strata_proto::kvrpcpb::*;
 use strata_proto::tikvpb::tikv_server::Tikv;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
-use strata_raftstore::{Answer, Error, Request as StoreRequest, StoreHandle};
+use strata_raftstore::{Answer, Error, Request as StoreRequest, RequestBody, StoreHandle};
 use strata_txn::TxnService;
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
@@ -32,11 +32,11 @@ use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
 use crate::pd::splitter::Splitter;
 use crate::rpc::deadline::request_time;
-use crate::rpc::response_memory::{AnswerRoom, Held};
+use crate::rpc::request_memory::RequestMemory;
+use crate::rpc::response_memory::{Held, ResponseMemory};
 use crate::rpc::store_call::call;
 
-use batch::CommandStream;
-pub(crate) use batch::MESSAGE_BYTES_MAX as BATCH_BYTES_MAX;
+pub(crate) use batch::serve as serve_batch;
 use raw_calls::RawCall;
 use refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 pub(crate) use txn_host::txn_service;
@@ -52,8 +52,10 @@ pub(crate) struct TikvService {
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) splitter: Arc<Splitter>,
     pub(crate) txn: Arc<TxnService>,
+    /// Memory for requests.
+    pub(crate) memory: Arc<RequestMemory>,
     /// Memory for answers that their clients have not read yet.
-    pub(crate) room: AnswerRoom,
+    pub(crate) responses: ResponseMemory,
     /// True when streams have to end.
     pub(crate) stopping: watch::Receiver<bool>,
 }
@@ -105,10 +107,25 @@ impl TikvService {
     ) -> Result<Answer, Error> {
         let deadline = request.header.deadline;
         let left = || deadline.saturating_sub(self.store.now());
-        self.room.wait(&request.body, left()).await;
-        let answer = call(&self.store, request).await?;
-        *held = self.room.hold(&answer, left()).await?;
-        Ok(answer)
+        if !matches!(request.body, RequestBody::Read(_)) {
+            return call(&self.store, request).await;
+        }
+        let answer = call(&self.store, request.clone()).await?;
+        let bytes = match &answer {
+            Answer::Pairs(pairs) => pairs
+                .iter()
+                .map(|(key, value)| key.len() + value.len())
+                .sum(),
+            Answer::Value(Some(value)) => value.len(),
+            _ => 0,
+        };
+        if let Ok(free) = self.responses.try_hold(bytes) {
+            *held = free;
+            return Ok(answer);
+        }
+        drop(answer);
+        *held = Some(Box::pin(self.responses.hold(bytes, left())).await?);
+        call(&self.store, request).await
     }
 }
 
@@ -341,9 +358,10 @@ impl Tikv for TikvService {
 
     async fn batch_commands(
         &self,
-        request: Request<Streaming<BatchCommandsRequest>>,
+        _: Request<Streaming<BatchCommandsRequest>>,
     ) -> Answered<BoxStream<BatchCommandsResponse>> {
-        let stream = CommandStream::new(Arc::new(self.clone()), request.into_inner());
-        Ok(Response::new(Box::pin(stream)))
+        Err(Status::internal(
+            "the port passes this call to `serve_batch`",
+        ))
     }
 }

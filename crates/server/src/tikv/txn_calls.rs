@@ -23,6 +23,14 @@ use crate::rpc::response_memory::Held;
 /// after a transport error. After a region error they may give up, report a failure, and roll back.
 pub(super) type Executed = (Option<Output>, Outcome, Option<Held>);
 
+/// Whether a command may have a large response, and can be repeated without effect.
+fn is_read(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Get(_) | Command::Scan(_) | Command::BatchGet(_) | Command::ScanLock(_)
+    )
+}
+
 /// The unary form of each command.
 macro_rules! unary_commands {
     ($($call:ident($request:ident) -> $response:ident as $command:ident;)*) => {$(
@@ -80,30 +88,25 @@ impl TikvService {
         in_stream: bool,
     ) -> Executed {
         let (deadline, refused) = (self.store.now() + time, Refused::later(&command));
-        let left = || deadline.saturating_sub(self.store.now());
-        let may_be_large = matches!(
-            command,
-            Command::Scan(_) | Command::BatchGet(_) | Command::ScanLock(_)
-        );
         let decides = match &command {
             Command::Prewrite(prewrite) => prewrite.use_async_commit || prewrite.try_one_pc,
             other => matches!(other, Command::Commit(_)),
         };
-        let refused = match self.check_cluster(context_of(&command)) {
-            Err(refusal) => refused(refusal),
-            Ok(()) => {
-                if may_be_large {
-                    self.room.wait_for_some(left()).await;
-                }
-                match self.txn.execute(command, deadline).await {
-                    Err(refused) => refused,
-                    Ok(output) if !may_be_large => return (Some(output), Outcome::Served, None),
-                    Ok(output) => match self.room.hold_bytes(output.encoded_len(), left()).await {
-                        Ok(held) => return (Some(output), Outcome::Served, held),
-                        Err(busy) => refused(TxnRefusal::Store(Box::new(busy))),
-                    },
-                }
-            }
+        let result = match self.check_cluster(context_of(&command)) {
+            Err(refusal) => Err(refused(refusal)),
+            Ok(()) if is_read(&command) => match self.read(command, deadline).await {
+                Ok(result) => result,
+                Err(busy) => Err(refused(TxnRefusal::Store(Box::new(busy)))),
+            },
+            Ok(()) => self
+                .txn
+                .execute(command, deadline)
+                .await
+                .map(|output| (output, None)),
+        };
+        let refused = match result {
+            Ok((output, held)) => return (Some(output), Outcome::Served, held),
+            Err(refused) => refused,
         };
         if decides
             && matches!(&refused.refusal, TxnRefusal::Store(error) if matches!(**error, Error::Undetermined { .. }))
@@ -124,6 +127,25 @@ impl TikvService {
             region_error.ok_or(text)
         });
         (Some(output), outcome, None)
+    }
+
+    /// Executes a read within the memory for responses. The outer error: there was none until the deadline.
+    async fn read(
+        &self,
+        command: Command,
+        deadline: Duration,
+    ) -> Result<Result<(Output, Option<Held>), Refused>, Error> {
+        let left = || deadline.saturating_sub(self.store.now());
+        let bytes = match self.txn.execute(command.clone(), deadline).await {
+            Err(refused) => return Ok(Err(refused)),
+            Ok(output) => match self.responses.try_hold(output.encoded_len()) {
+                Ok(held) => return Ok(Ok((output, held))),
+                Err(_) => output.encoded_len(),
+            },
+        };
+        let held = Box::pin(self.responses.hold(bytes, left())).await?;
+        let result = self.txn.execute(command, deadline).await;
+        Ok(result.map(|output| (output, Some(held))))
     }
 
     /// Serves a call that is not a command of `BatchCommands`, and whose response has a text for errors. Returns its

@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use strata_client::CertificateFiles;
+use strata_server::MEMORY_MIN;
+
+const MEMORY_VARIABLE: &str = "STRATA_SERVER_MEMORY_LIMIT";
 
 /// One node process.
 pub struct Node {
@@ -44,8 +47,9 @@ impl Children {
         certificates: Option<&CertificateFiles>,
     ) -> Result<Self, Failure> {
         let mut children = Self { nodes: Vec::new() };
+        let memory = memory_share(addresses.len() as u64);
         for (id, address) in (1..).zip(addresses) {
-            match start_node(folder, id, address, addresses, certificates) {
+            match start_node(folder, id, address, addresses, certificates, memory) {
                 Ok(node) => children.nodes.push(node),
                 Err(error) => {
                     children.signal(Signal::SIGKILL);
@@ -134,12 +138,29 @@ impl Children {
     }
 }
 
+/// Each node's share of the memory, in bytes; `None` if the user has set the limit, or the system reports none.
+fn memory_share(nodes: u64) -> Option<u64> {
+    if std::env::var(MEMORY_VARIABLE).is_ok_and(|text| !text.trim().is_empty()) {
+        return None;
+    }
+    let share = strata_server::memory_limit()? / nodes;
+    if share < MEMORY_MIN {
+        eprintln!(
+            "warning: each node has {} MiB of memory, and may need {} MiB under load: lower --nodes",
+            share >> 20,
+            MEMORY_MIN >> 20
+        );
+    }
+    Some(share.max(MEMORY_MIN))
+}
+
 fn start_node(
     folder: &Folder,
     id: u64,
     address: &str,
     addresses: &[String],
     certificates: Option<&CertificateFiles>,
+    memory: Option<u64>,
 ) -> Result<Node, Failure> {
     let executable = std::env::current_exe().map_err(|error| {
         Failure::error(format!(
@@ -176,7 +197,8 @@ fn start_node(
         .args(["--replicas", &folder.cluster.replicas.to_string()])
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
-        .stderr(output);
+        .stderr(output)
+        .envs(memory.map(|bytes| (MEMORY_VARIABLE, format!("{bytes}B"))));
     if let Some(files) = certificates {
         command
             .arg("--ca-path")

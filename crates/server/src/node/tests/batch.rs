@@ -11,6 +11,7 @@ use strata_proto::tikvpb::{
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status, Streaming};
 
@@ -20,16 +21,20 @@ use super::*;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The client's end of a stream.
-struct Batch {
+pub(super) struct Batch {
     messages: mpsc::Sender<BatchCommandsRequest>,
     answers: Streaming<BatchCommandsResponse>,
 }
 
 impl Batch {
-    async fn open(channel: Channel) -> Batch {
+    pub(super) async fn open(channel: Channel) -> Batch {
+        Batch::open_with(TikvClient::new(channel)).await
+    }
+
+    async fn open_with(client: TikvClient<Channel>) -> Batch {
         let (messages, receiver) = mpsc::channel(16);
         let stream = ReceiverStream::new(receiver);
-        let answers = TikvClient::new(channel)
+        let answers = client
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
             .batch_commands(stream)
@@ -41,7 +46,7 @@ impl Batch {
         }
     }
 
-    async fn send(&self, commands: impl IntoIterator<Item = (u64, Asked)>) {
+    pub(super) async fn send(&self, commands: impl IntoIterator<Item = (u64, Asked)>) {
         let mut message = BatchCommandsRequest::default();
         for (id, command) in commands {
             message.request_ids.push(id);
@@ -51,7 +56,7 @@ impl Batch {
     }
 
     /// The next so many answers, by their ids.
-    async fn answers(&mut self, count: usize) -> BTreeMap<u64, Option<Told>> {
+    pub(super) async fn answers(&mut self, count: usize) -> BTreeMap<u64, Option<Told>> {
         let mut found = BTreeMap::new();
         while found.len() < count {
             let message = timeout(PATIENCE, self.answers.message()).await;
@@ -340,6 +345,31 @@ async fn bad_input_batch_with_commands_that_cannot_be_served_goes_on() {
     let answer = answer.unwrap().unwrap().expect("an answer");
     // A response without a field, and the id.
     assert_eq!(answer[..], [0x0a, 0x00, 0x12, 0x01, 0x05]);
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batch_is_compressed_in_both_directions_and_limited_after_decompression() {
+    let served = Served::start().await;
+    let channel = served.channel().await;
+    let context = context(&mut PdClient::new(channel.clone()), b"k").await;
+    let client = TikvClient::new(channel).send_compressed(Gzip);
+    let mut batch = Batch::open_with(client.accept_compressed(Gzip)).await;
+    let stored: Bytes = (0..200_000_u32).flat_map(u32::to_le_bytes).collect();
+    let large = RawPutRequest {
+        context: Some(context.clone()),
+        key: "k".into(),
+        value: stored.clone(),
+        ..Default::default()
+    };
+    batch.send([(1, Asked::RawPut(large))]).await;
+    batch.answers(1).await;
+    batch.send([(2, get(&context, "k"))]).await;
+    assert_eq!(value(&batch.answers(1).await[&2]), stored);
+
+    let empty = || Asked::Empty(BatchCommandsEmptyRequest::default());
+    batch.send((0..65_537).map(|id| (id, empty()))).await;
+    assert_eq!(batch.end().await.code(), Code::ResourceExhausted);
     served.stop().await;
 }
 

@@ -35,6 +35,7 @@ mod fuzz;
 mod fuzz_txn;
 mod health;
 mod lookup;
+mod memory;
 mod metrics;
 mod published_clients;
 mod reset;

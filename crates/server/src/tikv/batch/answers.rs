@@ -35,7 +35,7 @@ pub(super) struct Answer {
     /// When the command came in.
     pub(super) begun: Instant,
     /// Memory that it holds until it is sent.
-    pub(super) _held: Option<Held>,
+    pub(super) held: Option<Held>,
 }
 
 impl Answer {
@@ -130,7 +130,7 @@ mod tests {
             outcome: Outcome::Served,
             region_id: 0,
             begun: Instant::now(),
-            _held: None,
+            held: None,
         }
     }
 

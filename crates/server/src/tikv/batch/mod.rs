@@ -1,7 +1,8 @@
 //! `BatchCommands`: many calls in one stream. Go clients send nearly everything this way.
 //!
 //! Take    The commands of a message are started in order: a raw write goes to its region's shard, any other
-//!         command gets a task of its own. None waits for another.
+//!         command gets a task of its own. None waits for another, unless the message exceeds the memory for
+//!         requests: the regions would refuse most of its writes as busy.
 //! Answer  All answers that are ready when the stream is polled go out in one message.
 //! End     The end of the stream cancels commands that are not proposed yet, as a unary call ends with its
 //!         client: the client repeats its puts on the next stream, and an old put must not overwrite a
@@ -9,19 +10,20 @@
 //!
 //! Invariants
 //! * Each command has exactly one answer, unless the stream ends with an error.
-//! * Either all commands of a message are started, or none.
+//! * No command of an invalid message is started.
 //!
 //! Bounds  The stream is polled only when there is room to send, so the server stops reading from a client
 //!         that does not read its answers. Commands under way are bounded by [`COMMANDS_MAX`] and
 //!         [`BYTES_MAX`], a message by the same before it is decoded.
 //!
 //! Elsewhere: what each call asks and answers (`tikv::raw_calls`, `tikv::txn_calls`), answers that wait (`answers`),
-//! commands that are not served (`tikv::unserved`).
+//! messages on the wire (`framing`), commands that are not served (`tikv::unserved`).
 
 mod answers;
+mod framing;
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -44,14 +46,18 @@ use super::raw_calls::RawCall;
 use super::refusal::{deadline_as_busy, outcome_of};
 use super::{TikvService, to_response, unserved};
 use crate::metrics::Outcome;
+use crate::rpc::request_memory::Reservation;
+use crate::rpc::response_memory::Held;
 
 use answers::{Answer, Answers};
+use framing::Received;
+pub(crate) use framing::serve;
 use late::LateWrites;
 
 mod late;
 
 /// Largest message of a stream. Clients limit its commands, to 128 by default, but not its bytes.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
+const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Most bytes of commands under way on a stream.
 const BYTES_MAX: usize = 512 << 20;
 /// Bytes of answers from which on a message takes no further one.
@@ -60,6 +66,9 @@ const ANSWER_BYTES: usize = 1 << 20;
 /// How long a write without a timeout may wait to be proposed. If a connection breaks unnoticed, a put and
 /// its repetition may both be pending for this long.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A command that has waited this long for memory is refused as busy. Its client might otherwise give it up, or notice
+/// a broken connection, and have later writes overwritten by it.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Timeout of a command that states none: Go clients wait for 30 s.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest timeout that a client can request.
@@ -67,8 +76,10 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= BYTES_MAX);
 
+type Outgoing = (BatchCommandsResponse, Vec<Held>);
+
 /// One stream. Polling it takes commands in and yields messages of answers.
-pub(crate) struct CommandStream<M> {
+struct CommandStream<M> {
     service: Arc<TikvService>,
     messages: M,
     /// `Some`: no further message is taken.
@@ -77,6 +88,10 @@ pub(crate) struct CommandStream<M> {
     commands: HashMap<u64, Command>,
     /// Sum over `commands`.
     bytes: usize,
+    /// Those of `commands` that are not started, with their ids, in order.
+    unstarted: VecDeque<(u64, Option<Request>)>,
+    /// The part of `bytes` that is started.
+    started_bytes: usize,
     /// Commands taken so far. It numbers them, as clients use ids again.
     taken: u64,
     late: LateWrites,
@@ -99,6 +114,8 @@ struct Command {
     order: u64,
     begun: Instant,
     bytes: usize,
+    /// That of its message.
+    memory: Option<Arc<Reservation>>,
     work: Work,
 }
 
@@ -109,6 +126,25 @@ enum Work {
     Task {
         _task: Task,
     },
+}
+
+/// When a command came in, and when it is started.
+#[derive(Clone, Copy)]
+struct Start {
+    begun: Instant,
+    now: Instant,
+}
+
+impl Start {
+    /// What remains of the command's timeout.
+    fn time_left(self, context: Option<&kvrpcpb::Context>) -> Duration {
+        match self.now - self.begun {
+            waited if waited >= MEMORY_WAIT_MAX => Duration::ZERO,
+            waited => requested_timeout(context)
+                .unwrap_or(DEFAULT_TIMEOUT)
+                .saturating_sub(waited),
+        }
+    }
 }
 
 /// Aborts the task when it is dropped.
@@ -128,13 +164,14 @@ impl<M> Drop for CommandStream<M> {
 
 impl<M> CommandStream<M> {
     fn cancel_all(&mut self) {
+        self.unstarted.clear();
         for (_, command) in self.commands.drain() {
             let metrics = &self.service.metrics;
             metrics.ended("batch_commands", 0, Outcome::GivenUp, command.begun);
         }
     }
 
-    pub(super) fn new(service: Arc<TikvService>, messages: M) -> Self {
+    fn new(service: Arc<TikvService>, messages: M) -> Self {
         CommandStream {
             stopping: WatchStream::new(service.stopping.clone()),
             service,
@@ -142,6 +179,8 @@ impl<M> CommandStream<M> {
             closing: None,
             commands: HashMap::new(),
             bytes: 0,
+            unstarted: VecDeque::new(),
+            started_bytes: 0,
             taken: 0,
             late: LateWrites::new(),
             answers: Arc::default(),
@@ -149,12 +188,12 @@ impl<M> CommandStream<M> {
         }
     }
 
-    /// Starts all commands of a message.
-    fn take(&mut self, message: BatchCommandsRequest) -> Result<(), Status> {
+    /// Registers all commands of a message.
+    fn take(&mut self, received: Received) -> Result<(), Status> {
         let BatchCommandsRequest {
             requests,
             request_ids,
-        } = message;
+        } = received.message;
         if requests.len() != request_ids.len() {
             return Err(Status::invalid_argument(format!(
                 "received {} commands with {} IDs; send one ID per command",
@@ -162,21 +201,49 @@ impl<M> CommandStream<M> {
                 request_ids.len()
             )));
         }
-        let (first, begun) = (self.taken, Instant::now());
+        let (memory, begun) = (received.memory.map(Arc::new), received.arrived);
         for (id, request) in request_ids.iter().zip(&requests) {
-            self.register(*id, request.encoded_len(), begun)?;
+            self.register(*id, request.encoded_len(), memory.clone(), begun)?;
         }
-        for ((id, request), order) in request_ids.into_iter().zip(requests).zip(first..) {
-            let work = self.begin(id, order, request.cmd, begun);
-            if let Some(command) = self.commands.get_mut(&id) {
-                command.work = work;
-            }
+        let commands = requests.into_iter().map(|request| request.cmd);
+        let commands = request_ids.into_iter().zip(commands);
+        if self.bytes <= self.service.memory.bytes() {
+            let now = Instant::now();
+            commands.for_each(|(id, request)| self.start_one(id, request, now));
+        } else {
+            self.unstarted.extend(commands);
         }
         Ok(())
     }
 
+    /// Starts waiting commands while the started ones fit the memory for requests.
+    fn start(&mut self) {
+        while self.started_bytes < self.service.memory.bytes()
+            && let Some((id, request)) = self.unstarted.pop_front()
+        {
+            self.start_one(id, request, Instant::now());
+        }
+        if self.unstarted.is_empty() {
+            self.unstarted.shrink_to_fit();
+        }
+    }
+
+    fn start_one(&mut self, id: u64, request: Option<Request>, now: Instant) {
+        let Command { order, begun, .. } = self.commands[&id];
+        let work = self.begin(id, order, request, Start { begun, now });
+        let command = self.commands.get_mut(&id).expect("it is registered");
+        self.started_bytes += command.bytes;
+        command.work = work;
+    }
+
     /// Registers a command under its id, within the limits of the stream.
-    fn register(&mut self, id: u64, bytes: usize, begun: Instant) -> Result<(), Status> {
+    fn register(
+        &mut self,
+        id: u64,
+        bytes: usize,
+        memory: Option<Arc<Reservation>>,
+        begun: Instant,
+    ) -> Result<(), Status> {
         if self.commands.len() >= COMMANDS_MAX || self.bytes + bytes > BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
                 "more than {COMMANDS_MAX} commands or {BYTES_MAX} bytes are in flight on this \
@@ -192,6 +259,7 @@ impl<M> CommandStream<M> {
             order: self.taken,
             begun,
             bytes,
+            memory,
             work: Work::None,
         });
         self.bytes += bytes;
@@ -199,27 +267,27 @@ impl<M> CommandStream<M> {
         Ok(())
     }
 
-    fn begin(&mut self, id: u64, order: u64, request: Option<Request>, begun: Instant) -> Work {
+    fn begin(&mut self, id: u64, order: u64, request: Option<Request>, start: Start) -> Work {
         match request {
-            Some(Request::RawGet(call)) => self.read(id, call, Response::RawGet, begun),
-            Some(Request::RawBatchGet(call)) => self.read(id, call, Response::RawBatchGet, begun),
-            Some(Request::RawScan(call)) => self.read(id, call, Response::RawScan, begun),
-            Some(Request::RawBatchScan(call)) => self.read(id, call, Response::RawBatchScan, begun),
-            Some(Request::RawPut(call)) => self.write(id, order, call, Response::RawPut, begun),
+            Some(Request::RawGet(call)) => self.read(id, call, Response::RawGet, start),
+            Some(Request::RawBatchGet(call)) => self.read(id, call, Response::RawBatchGet, start),
+            Some(Request::RawScan(call)) => self.read(id, call, Response::RawScan, start),
+            Some(Request::RawBatchScan(call)) => self.read(id, call, Response::RawBatchScan, start),
+            Some(Request::RawPut(call)) => self.write(id, order, call, Response::RawPut, start),
             Some(Request::RawBatchPut(call)) => {
-                self.write(id, order, call, Response::RawBatchPut, begun)
+                self.write(id, order, call, Response::RawBatchPut, start)
             }
             Some(Request::RawDelete(call)) => {
-                self.write(id, order, call, Response::RawDelete, begun)
+                self.write(id, order, call, Response::RawDelete, start)
             }
             Some(Request::RawBatchDelete(call)) => {
-                self.write(id, order, call, Response::RawBatchDelete, begun)
+                self.write(id, order, call, Response::RawBatchDelete, start)
             }
             Some(Request::RawDeleteRange(call)) => {
-                self.write(id, order, call, Response::RawDeleteRange, begun)
+                self.write(id, order, call, Response::RawDeleteRange, start)
             }
             Some(command) if call_name(&command).is_some() => {
-                self.transactional(id, command, begun)
+                self.transactional(id, command, start)
             }
             other => {
                 self.answers.add(Answer {
@@ -228,8 +296,8 @@ impl<M> CommandStream<M> {
                     name: "not_served",
                     outcome: Outcome::Failed,
                     region_id: 0,
-                    begun,
-                    _held: None,
+                    begun: start.begun,
+                    held: None,
                 });
                 Work::None
             }
@@ -242,12 +310,12 @@ impl<M> CommandStream<M> {
         id: u64,
         message: C,
         wrap: fn(C::Response) -> Response,
-        begun: Instant,
+        start: Start,
     ) -> Work {
         let (service, answers) = (self.service.clone(), self.answers.clone());
         let region_id = region_of(message.context());
         let task = tokio::spawn(async move {
-            let time = requested_timeout(message.context()).unwrap_or(DEFAULT_TIMEOUT);
+            let time = start.time_left(message.context());
             let mut held = None;
             let result = match service.request(message, time) {
                 Err(refusal) => Err(refusal),
@@ -265,8 +333,8 @@ impl<M> CommandStream<M> {
                 outcome: outcome_of(&result),
                 response: Some(wrap(result.unwrap_or_else(C::error_response))),
                 name: C::NAME,
-                begun,
-                _held: held,
+                begun: start.begun,
+                held,
             });
         });
         Work::Task {
@@ -274,16 +342,13 @@ impl<M> CommandStream<M> {
         }
     }
 
-    fn transactional(&mut self, id: u64, command: Request, begun: Instant) -> Work {
+    fn transactional(&mut self, id: u64, command: Request, start: Start) -> Work {
         let (service, answers) = (self.service.clone(), self.answers.clone());
         let (name, context) = (
             call_name(&command).unwrap_or_default(),
             context_of(&command),
         );
-        let (region_id, time) = (
-            region_of(context),
-            requested_timeout(context).unwrap_or(DEFAULT_TIMEOUT),
-        );
+        let (region_id, time) = (region_of(context), start.time_left(context));
         let task = tokio::spawn(async move {
             let (response, outcome, held) = service.execute_command(command, time, true).await;
             answers.add(Answer {
@@ -292,8 +357,8 @@ impl<M> CommandStream<M> {
                 outcome,
                 response,
                 name,
-                begun,
-                _held: held,
+                begun: start.begun,
+                held,
             });
         });
         Work::Task {
@@ -308,7 +373,7 @@ impl<M> CommandStream<M> {
         order: u64,
         message: C,
         wrap: fn(C::Response) -> Response,
-        begun: Instant,
+        start: Start,
     ) -> Work {
         let region_id = region_of(message.context());
         let answer = move |result: Result<C::Response, _>| Answer {
@@ -317,14 +382,12 @@ impl<M> CommandStream<M> {
             outcome: outcome_of(&result),
             response: Some(wrap(result.unwrap_or_else(C::error_response))),
             name: C::NAME,
-            begun,
-            _held: None,
+            begun: start.begun,
+            held: None,
         };
         let requested = requested_timeout(message.context());
-        let request = match self
-            .service
-            .request(message, requested.unwrap_or(DEFAULT_TIMEOUT))
-        {
+        let time = start.time_left(message.context());
+        let request = match self.service.request(message, time) {
             Ok(Some(request)) => request,
             Ok(None) => {
                 self.answers.add(answer(Ok(C::Response::default())));
@@ -336,7 +399,7 @@ impl<M> CommandStream<M> {
             }
         };
         if requested.is_none() {
-            self.late.add(id, order, begun + QUEUE_TIMEOUT);
+            self.late.add(id, order, start.now + QUEUE_TIMEOUT);
         }
         let (region_id, store_id) = (request.header.region_id, self.service.store_id);
         let answers = self.answers.clone();
@@ -367,11 +430,8 @@ impl<M> CommandStream<M> {
         }
     }
 
-    /// The next message of answers, if there are any.
-    fn answer(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Result<Option<BatchCommandsResponse>, Status> {
+    /// The next message of answers, if there are any, with the memory that it holds until it is sent.
+    fn answer(&mut self, context: &mut Context<'_>) -> Result<Option<Outgoing>, Status> {
         if self.unsent.is_empty() {
             self.answers
                 .take(context.waker(), &mut self.unsent)
@@ -388,13 +448,17 @@ impl<M> CommandStream<M> {
             responses: Vec::with_capacity(self.unsent.len()),
             request_ids: Vec::with_capacity(self.unsent.len()),
         };
-        let mut bytes = 0;
+        let (mut bytes, mut held) = (0, Vec::new());
         while bytes < ANSWER_BYTES
             && let Some(answer) = self.unsent.pop()
         {
             let command = self.commands.remove(&answer.id);
             let command = command.expect("a command is under way until its answer is taken");
             self.bytes -= command.bytes;
+            self.started_bytes -= command.bytes;
+            if let Some(memory) = &command.memory {
+                memory.release(command.bytes);
+            }
             assert!(
                 self.bytes == 0 || !self.commands.is_empty(),
                 "{} bytes are under way without a command",
@@ -406,16 +470,17 @@ impl<M> CommandStream<M> {
             let metrics = &self.service.metrics;
             metrics.ended(answer.name, answer.region_id, answer.outcome, answer.begun);
             bytes += answer.bytes();
+            held.extend(answer.held);
             message.request_ids.push(answer.id);
             message.responses.push(batch_commands_response::Response {
                 cmd: answer.response,
             });
         }
-        Ok(Some(message))
+        Ok(Some((message, held)))
     }
 
     /// Cancels all commands that are not proposed, and ends the stream with an error.
-    fn end(&mut self, status: Status) -> Poll<Option<Result<BatchCommandsResponse, Status>>> {
+    fn end(&mut self, status: Status) -> Poll<Option<Result<Outgoing, Status>>> {
         self.cancel_all();
         Poll::Ready(Some(Err(status)))
     }
@@ -436,9 +501,9 @@ fn requested_timeout(context: Option<&kvrpcpb::Context>) -> Option<Duration> {
 
 impl<M> Stream for CommandStream<M>
 where
-    M: Stream<Item = Result<BatchCommandsRequest, Status>> + Unpin,
+    M: Stream<Item = Result<Received, Status>> + Unpin,
 {
-    type Item = Result<BatchCommandsResponse, Status>;
+    type Item = Result<Outgoing, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -449,8 +514,8 @@ where
         }
         loop {
             // One message at a time: answers go out between them.
-            let mut taken = false;
-            if this.closing.is_none() {
+            let (mut taken, was_paced) = (false, !this.unstarted.is_empty());
+            if this.closing.is_none() && this.unstarted.is_empty() {
                 match Pin::new(&mut this.messages).poll_next(context) {
                     Poll::Pending => {}
                     Poll::Ready(None) => this.closing = Some(Closing::ClientDone),
@@ -463,6 +528,7 @@ where
                     }
                 }
             }
+            this.start();
             this.cancel_late(context);
             match this.answer(context) {
                 Err(status) => return this.end(status),
@@ -474,9 +540,32 @@ where
                 Some(Closing::Stopping) if this.commands.is_empty() => {
                     return this.end(Status::unavailable("the node is stopping"));
                 }
-                _ if taken => {}
+                _ if taken || (was_paced && this.unstarted.is_empty()) => {}
                 _ => return Poll::Pending,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_memory_counts_against_the_timeout_and_is_limited() {
+        let seconds_left = |waited, timeout: u64| {
+            let begun = Instant::now();
+            let context = kvrpcpb::Context {
+                max_execution_duration_ms: timeout * 1000,
+                ..Default::default()
+            };
+            let now = begun + Duration::from_secs(waited);
+            Start { begun, now }.time_left(Some(&context)).as_secs()
+        };
+        assert_eq!(
+            [seconds_left(0, 0), seconds_left(9, 0), seconds_left(10, 0)],
+            [25, 16, 0]
+        );
+        assert_eq!([seconds_left(3, 20), seconds_left(3, 2)], [17, 0]);
     }
 }

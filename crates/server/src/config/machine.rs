@@ -1,0 +1,86 @@
+//! Detects the memory and the CPUs that this process may use.
+
+use std::path::Path;
+
+/// CPUs, within the affinity mask and the cgroup's quota; one if the system does not report them.
+pub(crate) fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The machine's memory in bytes, or the lowest limit of the process's cgroup and its ancestors.
+#[must_use]
+pub fn memory_limit() -> Option<u64> {
+    memory_limit_in(|path| std::fs::read_to_string(path).ok())
+}
+
+fn memory_limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let machine = read(Path::new("/proc/meminfo")).and_then(|page| {
+        let line = page
+            .lines()
+            .find_map(|line| line.strip_prefix("MemTotal:"))?;
+        let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+        Some(kib.saturating_mul(1024))
+    });
+    let mut limits = Vec::from_iter(machine);
+    for line in read(Path::new("/proc/self/cgroup"))
+        .unwrap_or_default()
+        .lines()
+    {
+        let [_, controllers, group] = line.splitn(3, ':').collect::<Vec<_>>()[..] else {
+            continue;
+        };
+        let (root, file) = match controllers {
+            "" => ("/sys/fs/cgroup", "memory.max"),
+            v1 if v1.split(',').any(|name| name == "memory") => {
+                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            }
+            _ => continue,
+        };
+        // In a container, the root may be the process's own group, whatever its name is on the host.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let limit = read(&Path::new(root).join(group).join(file));
+            limits.extend(limit.and_then(|text| text.trim().parse::<u64>().ok()));
+        }
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit(groups: &str, limits: &[(&str, &str)]) -> Option<u64> {
+        memory_limit_in(|path| match path.to_str()? {
+            "/proc/meminfo" => Some("MemTotal:  16 kB\nMemFree:  1 kB\n".to_owned()),
+            "/proc/self/cgroup" => Some(groups.to_owned()),
+            path => {
+                let path = path.strip_prefix("/sys/fs/cgroup/")?;
+                let found = limits.iter().find(|(name, _)| *name == path)?;
+                Some(format!("{}\n", found.1))
+            }
+        })
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_machine_and_both_cgroup_versions_applies() {
+        assert_eq!(limit("", &[]), Some(16384));
+        let nested = [("a/b/memory.max", "max"), ("a/memory.max", "500")];
+        assert_eq!(limit("0::/a/b", &nested), Some(500));
+        assert_eq!(limit("0::/", &[("memory.max", "600")]), Some(600));
+        let v1 = "5:cpu:/x\n4:blkio,memory:/docker/1\n0::/";
+        let container = [("memory/memory.limit_in_bytes", "700")];
+        assert_eq!(limit(v1, &container), Some(700));
+        let unlimited = [(
+            "memory/docker/1/memory.limit_in_bytes",
+            "9223372036854771712",
+        )];
+        assert_eq!(limit(v1, &unlimited), Some(16384));
+        assert_eq!(memory_limit_in(|_| None), None);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn this_system_reports_its_memory() {
+        assert!(memory_limit() > Some(1 << 20));
+    }
+}

@@ -1,0 +1,309 @@
+//! Sizes caches, buffers, queues and thread pools from `server.memory-limit` and the number of CPUs.
+//!
+//! The caches and the budgets for clients add up to less than three quarters of the limit. The rest is for the
+//! program, the allocator, and the queues that carry a write to the log and to the followers.
+//! `docs/settings.md` has the table.
+
+use slog::{Logger, info, warn};
+
+use super::{Config, Setting, Size, machine};
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+
+/// The lowest memory limit that a node can keep to under load, in bytes.
+pub const MEMORY_MIN: u64 = 256 * MIB;
+/// The limit if it is neither set nor detected.
+const MEMORY_UNKNOWN: u64 = 4 * GIB;
+/// The part of the limit that does not count towards the block cache: other uses need it first.
+const MEMORY_BASE: u64 = 192 * MIB;
+
+/// The settings that [`fit`] derives unless they are set.
+pub(super) const DERIVED_KEYS: &[&str] = &[
+    "raft.max-inflight-messages",
+    "storage.background-threads",
+    "storage.block-cache-size",
+    "storage.raft-write-buffer-size",
+    "storage.write-buffer-size",
+    "storage.write-buffers-size-max",
+    "store.apply-batch-size",
+    "store.apply-shards",
+    "store.max-apply-backlog-size",
+    "store.read-threads",
+    "transport.queue-size",
+];
+
+/// What the process may use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Machine {
+    memory_bytes: Option<u64>,
+    processors: u64,
+}
+
+impl Machine {
+    pub(crate) fn detect() -> Self {
+        Machine {
+            memory_bytes: machine::memory_limit(),
+            processors: machine::processors() as u64,
+        }
+    }
+}
+
+/// The shares of the memory limit that have no setting, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budgets {
+    /// Large client requests that are being read or executed.
+    pub(crate) requests: u64,
+    /// What clients may send of unary requests that wait for that budget.
+    pub(crate) waiting_requests: u64,
+    /// What a client may send on one HTTP/2 stream before the node reads it.
+    pub(crate) stream_window: u64,
+    /// Large responses that their clients have not read yet.
+    pub(crate) responses: u64,
+    /// Applied Raft entries of all regions.
+    pub(crate) entry_cache: u64,
+}
+
+impl Budgets {
+    pub(crate) fn of(config: &Config) -> Self {
+        let limit = match config.server.memory_limit.0 {
+            0 => MEMORY_UNKNOWN,
+            limit => limit,
+        };
+        Budgets {
+            requests: (limit / 16).min(4 * GIB),
+            // The connection window exceeds it, and HTTP/2 allows less than 2 GiB for that.
+            waiting_requests: (limit / 8).min(GIB),
+            stream_window: (limit / 2048).clamp(256 * KIB, 4 * MIB),
+            responses: (limit / 8).min(2 * config.store.max_answer_size.0),
+            entry_cache: limit / 32,
+        }
+    }
+}
+
+/// Resolves `server.memory-limit`, and derives the settings that are not set.
+/// `is_disk_small`: the memtables were shrunk for the disk, and must not grow.
+pub(crate) fn fit(config: &mut Config, machine: Machine, is_disk_small: bool) {
+    if config.server.memory_limit.0 == 0 {
+        let detected = machine.memory_bytes.unwrap_or(MEMORY_UNKNOWN);
+        config.server.memory_limit.0 = detected.max(MEMORY_MIN) / MIB * MIB;
+    }
+    derive(config, machine.processors, is_disk_small);
+}
+
+/// Logs the result of [`fit`].
+pub(crate) fn log(config: &Config, machine: Machine, logger: &Logger) {
+    let limit = config.server.memory_limit;
+    if let Some(allowed) = machine.memory_bytes.filter(|bytes| *bytes < limit.0) {
+        warn!(logger, "the system allows less memory than the node is sized for, so it may be killed under \
+                       load; provide more memory, or lower server.memory-limit";
+            "allowed" => Size(allowed / MIB * MIB).render(), "memory_limit" => limit.render(),
+            "minimum" => Size(MEMORY_MIN).render());
+    }
+    let (budgets, storage) = (Budgets::of(config), &config.storage);
+    info!(logger, "sized for the memory limit and the CPUs";
+        "compaction_threads" => storage.background_threads,
+        "read_threads" => config.store.read_threads,
+        "apply_threads" => config.store.apply_shards,
+        "responses_mib" => budgets.responses / MIB,
+        "requests_mib" => budgets.requests / MIB,
+        "entry_cache_mib" => budgets.entry_cache / MIB,
+        "raft_memtable_mib" => storage.raft_write_buffer_size.0 / MIB,
+        "memtables_mib" => storage.write_buffers_size_max.0 / MIB,
+        "block_cache_mib" => storage.block_cache_size.0 / MIB,
+        "cpus" => machine.processors,
+        "memory_limit_mib" => config.server.memory_limit.0 / MIB);
+}
+
+fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
+    let Config {
+        raft,
+        store,
+        transport,
+        storage,
+        explicit,
+        server,
+        ..
+    } = config;
+    let limit = server.memory_limit.0;
+    let share = |parts: u64, most: u64| (limit / parts).min(most) / MIB * MIB;
+    // Each thread may hold a large response, batch or compaction buffer.
+    let threads = |wanted: u64| wanted.min(limit / (128 * MIB));
+    let set = |key: &str, setting: &mut u64, value: u64| {
+        assert!(DERIVED_KEYS.contains(&key), "{key} is not listed");
+        if !explicit.contains(key) {
+            *setting = value;
+        }
+    };
+    // If only one of the two sizes is set, the other follows it.
+    let memtables = if explicit.contains("storage.write-buffers-size-max") {
+        storage.write_buffers_size_max.0
+    } else if explicit.contains("storage.write-buffer-size") {
+        share(8, 256 * MIB).max(2 * storage.write_buffer_size.0)
+    } else {
+        share(8, 256 * MIB)
+    };
+    for (key, setting, value) in [
+        (
+            "storage.write-buffers-size-max",
+            &mut storage.write_buffers_size_max.0,
+            memtables,
+        ),
+        (
+            "storage.write-buffer-size",
+            &mut storage.write_buffer_size.0,
+            (memtables * 3 / 16 / MIB).max(1) * MIB,
+        ),
+        (
+            "storage.raft-write-buffer-size",
+            &mut storage.raft_write_buffer_size.0,
+            share(64, 32 * MIB),
+        ),
+    ] {
+        let most = if is_disk_small { *setting } else { u64::MAX };
+        set(key, setting, value.min(most));
+    }
+    for (key, setting, value) in [
+        (
+            "storage.block-cache-size",
+            &mut storage.block_cache_size.0,
+            (limit - MEMORY_BASE) / 4 / MIB * MIB,
+        ),
+        (
+            "store.apply-batch-size",
+            &mut store.apply_batch_size.0,
+            share(32, 64 * MIB),
+        ),
+        (
+            "store.max-apply-backlog-size",
+            &mut store.max_apply_backlog_size.0,
+            share(64, 16 * MIB),
+        ),
+        (
+            "transport.queue-size",
+            &mut transport.queue_size.0,
+            share(8, 64 * MIB),
+        ),
+        // Bounds what a leader reads from its log for a follower that catches up, and what that one buffers.
+        (
+            "raft.max-inflight-messages",
+            &mut raft.max_inflight_messages,
+            (limit / (32 * MIB)).min(256),
+        ),
+        (
+            "store.apply-shards",
+            &mut store.apply_shards,
+            threads((processors / 8).clamp(1, 8)),
+        ),
+        (
+            "store.read-threads",
+            &mut store.read_threads,
+            threads((processors / 2).clamp(4, 32)),
+        ),
+        (
+            "storage.background-threads",
+            &mut storage.background_threads,
+            threads((processors / 2).clamp(2, 16)),
+        ),
+    ] {
+        set(key, setting, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::volume;
+
+    fn sized(mut config: Config, memory: Option<u64>, processors: u64, disk: u64) -> Config {
+        let machine = Machine {
+            memory_bytes: memory,
+            processors,
+        };
+        let is_disk_small = volume::fit(&mut config, disk);
+        fit(&mut config, machine, is_disk_small);
+        config.check().unwrap();
+        config
+    }
+
+    fn default_on(memory: u64, processors: u64) -> Config {
+        sized(Config::default(), Some(memory), processors, u64::MAX)
+    }
+
+    #[test]
+    fn the_shares_leave_a_quarter_of_any_limit() {
+        for limit in [MEMORY_MIN, 300 * MIB + 1, GIB, 7 * GIB, 256 * GIB] {
+            let config = default_on(limit, 64);
+            let (budgets, storage) = (Budgets::of(&config), &config.storage);
+            let total = storage.block_cache_size.0
+                + storage.write_buffers_size_max.0
+                + 3 * storage.raft_write_buffer_size.0
+                + budgets.requests
+                + budgets.waiting_requests
+                + budgets.responses
+                + budgets.entry_cache;
+            assert!(
+                (limit / 4..limit / 4 * 3).contains(&total),
+                "{total} of {limit}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_large_server_gets_a_large_cache_and_more_threads() {
+        let threads = |config: Config| {
+            (
+                config.store.apply_shards,
+                config.store.read_threads,
+                config.storage.background_threads,
+            )
+        };
+        let large = default_on(256 * GIB, 64);
+        assert!(large.storage.block_cache_size.0 > 60 * GIB);
+        assert_eq!(threads(large), (8, 32, 16));
+        assert_eq!(threads(default_on(8 * GIB, 2)), (1, 4, 2));
+        assert_eq!(threads(default_on(MEMORY_MIN, 64)), (2, 2, 2));
+    }
+
+    #[test]
+    fn a_setting_wins_even_if_it_has_the_value_of_the_documented_file() {
+        let mut config = Config::default();
+        for key in crate::config::KEYS {
+            config.set(key.name, key.default).unwrap();
+        }
+        config.set("server.memory-limit", "256MiB").unwrap();
+        assert_eq!(sized(config.clone(), Some(256 * GIB), 64, u64::MAX), config);
+    }
+
+    #[test]
+    fn one_memtable_size_that_is_set_carries_the_other() {
+        let sizes = |key| {
+            let mut config = Config::default();
+            config.set(key, "64MiB").unwrap();
+            let storage = sized(config, Some(MEMORY_MIN), 2, u64::MAX).storage;
+            [storage.write_buffer_size, storage.write_buffers_size_max].map(|size| size.0 / MIB)
+        };
+        assert_eq!(sizes("storage.write-buffer-size"), [64, 128]);
+        assert_eq!(sizes("storage.write-buffers-size-max"), [12, 64]);
+    }
+
+    #[test]
+    fn too_little_or_unknown_memory_still_gives_a_valid_configuration() {
+        assert_eq!(default_on(64 * MIB, 1), default_on(MEMORY_MIN, 1));
+        let unknown = sized(Config::default(), None, 1, u64::MAX);
+        assert_eq!(unknown, default_on(MEMORY_UNKNOWN, 1));
+    }
+
+    #[test]
+    fn the_disk_reserve_covers_the_memtables_whatever_the_memory() {
+        for disk in [64 * MIB, GIB, 4 * GIB] {
+            let config = sized(Config::default(), Some(256 * GIB), 2, disk);
+            let memtables = config.storage.write_buffers_size_max;
+            assert!(
+                memtables <= config.store.reserve_space,
+                "{disk}: {memtables:?}"
+            );
+        }
+    }
+}

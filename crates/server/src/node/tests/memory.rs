@@ -1,0 +1,199 @@
+//! A node with the lowest memory limit, under more requests and responses than fit.
+
+use std::convert::Infallible;
+
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use strata_proto::tikvpb::batch_commands_request::request::Cmd as Asked;
+use strata_proto::tikvpb::batch_commands_response::response::Cmd as Told;
+use tonic::codegen::http;
+use tonic::{Code, Status};
+
+use super::batch::Batch;
+use super::*;
+use crate::rpc::forwarded_host::pass_on;
+
+const MIB: usize = 1 << 20;
+
+/// It has 16 MiB for requests and 32 MiB for responses.
+async fn small_node() -> (Served, Context) {
+    let mut config = long_timeouts();
+    config.set("server.memory-limit", "256MiB").unwrap();
+    config.set("store.max-write-wait", "1m").unwrap();
+    let served = Served::start_with(config).await;
+    let mut context = context(&mut PdClient::new(served.channel().await), b"k").await;
+    context.max_execution_duration_ms = 60_000;
+    (served, context)
+}
+
+fn put(context: &Context, number: u64, value: &Bytes) -> RawPutRequest {
+    RawPutRequest {
+        context: Some(context.clone()),
+        key: format!("k{number:03}").into(),
+        value: value.clone(),
+        ..Default::default()
+    }
+}
+
+/// Starts a call whose body begins with these pieces. It ends when the returned sender is dropped.
+fn send_bytes(
+    channel: Channel,
+    call: &str,
+    pieces: &[&[u8]],
+) -> (
+    impl Future<Output = http::Response<tonic::body::Body>> + use<>,
+    oneshot::Sender<Bytes>,
+) {
+    let (sender, end) = oneshot::channel();
+    let pieces: Vec<_> = pieces
+        .iter()
+        .map(|piece| Bytes::copy_from_slice(piece))
+        .collect();
+    let pieces = stream::iter(pieces).chain(stream::once(end).filter_map(async |last| last.ok()));
+    let body = StreamBody::new(pieces.map(|piece| Ok::<_, Infallible>(Frame::data(piece))));
+    let request = http::Request::post(format!("/tikvpb.Tikv/{call}"))
+        .header("content-type", "application/grpc");
+    (
+        pass_on(channel, request.body(tonic::body::Body::new(body)).unwrap()),
+        sender,
+    )
+}
+
+async fn wait_for_count(served: &Served, counter: &str, least: u64) {
+    until(async || {
+        let page = served.get_page("/metrics").await;
+        let count = page
+            .lines()
+            .find_map(|line| line.strip_prefix(counter)?.trim().parse().ok());
+        if count >= Some(least) {
+            Ok(())
+        } else {
+            Err((counter, count))
+        }
+    })
+    .await;
+}
+
+async fn code_of(response: http::Response<tonic::body::Body>) -> Code {
+    let (parts, body) = response.into_parts();
+    let body = body.collect().await.unwrap();
+    Status::from_header_map(body.trailers().unwrap_or(&parts.headers))
+        .unwrap()
+        .code()
+}
+
+/// Without flow control, the region's queue would refuse most of these as busy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
+    let (served, context) = small_node().await;
+    let (channel, value) = (served.channel().await, Bytes::from(vec![b'v'; MIB]));
+    let mut batch = Batch::open(channel.clone()).await;
+    let puts = (0..80).map(|number| (number, Asked::RawPut(put(&context, number % 8, &value))));
+    batch.send(puts).await;
+    for (id, answer) in batch.answers(80).await {
+        assert_eq!(
+            answer,
+            Some(Told::RawPut(RawPutResponse::default())),
+            "{id}"
+        );
+    }
+
+    // On one connection, whose window the waiting calls must not use up.
+    let calls = (0..100).map(async |number| {
+        let mut client = TikvClient::new(channel.clone());
+        client.raw_put(put(&context, number % 8, &value)).await
+    });
+    for response in join_all(calls).await {
+        assert_eq!(response.unwrap().into_inner(), RawPutResponse::default());
+    }
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_input_client_that_stops_within_a_message_holds_up_only_large_requests() {
+    let (served, context) = small_node().await;
+    let channel = served.channel().await;
+    // Each announces 16 MiB, and holds its reservation until it lapses: a minute in all.
+    let announce = async || {
+        let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
+        (response.await, sender)
+    };
+    let stalled = join_all((0..13).map(|_| announce())).await;
+    wait_for_count(&served, "strata_request_memory_waits_total", 12).await;
+
+    let mut client = TikvClient::new(channel.clone());
+    let small = client.raw_put(put(&context, 0, &"v".into())).await;
+    assert_eq!(small.unwrap().into_inner(), RawPutResponse::default());
+    timestamp(&served).await;
+    // More than may wait: the first response is a refusal, and the others come once there is memory.
+    let value = Bytes::from(vec![b'v'; MIB / 4]);
+    let calls =
+        (1..=129).map(async |number| client.clone().raw_put(put(&context, number, &value)).await);
+    let mut calls: stream::FuturesUnordered<_> = calls.collect();
+    let refused = calls.next().await.unwrap().unwrap().into_inner();
+    assert!(refused.region_error.unwrap().server_is_busy.is_some());
+    drop(stalled);
+    while let Some(response) = calls.next().await {
+        assert_eq!(response.unwrap().into_inner(), RawPutResponse::default());
+    }
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scans_beyond_the_memory_for_responses_are_complete() {
+    let (served, context) = small_node().await;
+    let (channel, value) = (served.channel().await, Bytes::from(vec![b'v'; MIB]));
+    let mut client = TikvClient::new(channel.clone());
+    for number in 0..40 {
+        client.raw_put(put(&context, number, &value)).await.unwrap();
+    }
+    let limits = [12, 12, 12, 40, 12, 12];
+    let scan = |limit| RawScanRequest {
+        context: Some(context.clone()),
+        start_key: "k".into(),
+        limit,
+        ..Default::default()
+    };
+    let mut batch = Batch::open(channel).await;
+    batch
+        .send((0..).zip(limits.map(|limit| Asked::RawScan(scan(limit)))))
+        .await;
+    // The client reads nothing so far.
+    wait_for_count(&served, "strata_response_memory_waits_total", 4).await;
+    for (answer, limit) in batch.answers(limits.len()).await.into_values().zip(limits) {
+        let Some(Told::RawScan(answer)) = answer else {
+            panic!("not the response to a scan");
+        };
+        assert_eq!(
+            (answer.region_error, answer.kvs.len()),
+            (None, limit as usize)
+        );
+        assert!(answer.kvs.iter().all(|pair| pair.value == value));
+    }
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_input_broken_message_framing_ends_the_call() {
+    let served = Served::start().await;
+    let channel = served.channel().await;
+    let cases: [(&[&[u8]], Code); 6] = [
+        // An unknown field, with the prefix in pieces.
+        (&[&[0, 0], &[], &[0, 0, 2, 0x78], &[1]], Code::Ok),
+        (&[&[0, 0]], Code::Internal),
+        (&[&[0, 0, 0, 0, 9, 0x78]], Code::Internal),
+        (&[&[0, 0, 0, 0, 2, 0x0a], &[9]], Code::Internal),
+        (&[&[1, 0, 0, 0, 0]], Code::Internal),
+        (&[&[0, 0xff, 0xff, 0xff, 0xff]], Code::OutOfRange),
+    ];
+    for call in ["BatchCommands", "RawGet"] {
+        for (pieces, code) in cases {
+            let response = send_bytes(channel.clone(), call, pieces).0;
+            let response = response.await;
+            assert_eq!(code_of(response).await, code, "{call}: {pieces:?}");
+        }
+    }
+    served.stop().await;
+}

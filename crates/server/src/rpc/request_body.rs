@@ -1,0 +1,105 @@
+//! The body of a gRPC request, in which the length of a message can be seen before the message is read.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::{Buf, Bytes};
+use hyper::body::Frame;
+use tonic::Status;
+use tonic::codegen::{Body, StdError};
+
+/// Bytes in front of each message: a compression flag and the length.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// What precedes a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prefix {
+    /// 0: plain. 1: compressed.
+    pub(crate) flag: u8,
+    pub(crate) length: usize,
+}
+
+/// A body that can be read by the byte. The client may send more only as it is read.
+pub(crate) struct RequestBody<B> {
+    body: B,
+    /// Received and not read yet.
+    received: Bytes,
+}
+
+impl<B> RequestBody<B>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Into<StdError>,
+{
+    pub(crate) fn new(body: B) -> Self {
+        RequestBody {
+            body,
+            received: Bytes::new(),
+        }
+    }
+
+    /// The prefix of the next message, which remains to be read; `None` at the end of the body.
+    pub(crate) async fn peek(&mut self) -> Result<Option<Prefix>, Status> {
+        loop {
+            if let Some([flag, length @ ..]) = self.received.first_chunk::<PREFIX_BYTES>() {
+                let length = u32::from_be_bytes(*length) as usize;
+                return Ok(Some(Prefix {
+                    flag: *flag,
+                    length,
+                }));
+            }
+            self.received = match (self.receive().await?, self.received.is_empty()) {
+                (None, true) => return Ok(None),
+                (None, false) => return Err(truncated()),
+                (Some(data), true) => data,
+                (Some(data), false) => [&self.received[..], &data].concat().into(),
+            };
+        }
+    }
+
+    /// Reads the prefix that [`RequestBody::peek`] has returned.
+    pub(crate) fn skip_prefix(&mut self) {
+        self.received.advance(PREFIX_BYTES);
+    }
+
+    /// The next bytes of a message, of which `missing` remain. Some, unless none remain.
+    pub(crate) async fn read(&mut self, missing: usize) -> Result<Bytes, Status> {
+        while self.received.is_empty() && missing > 0 {
+            self.received = self.receive().await?.ok_or_else(truncated)?;
+        }
+        Ok(self.received.split_to(missing.min(self.received.len())))
+    }
+
+    /// Discards the rest of the body, so that the client receives the response rather than a reset.
+    pub(crate) async fn discard(mut self) {
+        while let Ok(Some(_)) = self.receive().await {}
+    }
+
+    async fn receive(&mut self) -> Result<Option<Bytes>, Status> {
+        match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
+            None => Ok(None),
+            Some(Ok(frame)) => Ok(frame.into_data().ok()),
+            Some(Err(error)) => Err(Status::from_error(error.into())),
+        }
+    }
+}
+
+fn truncated() -> Status {
+    Status::internal("the request ends within a message")
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for RequestBody<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        match self.received.is_empty() {
+            true => Pin::new(&mut self.body).poll_frame(context),
+            false => Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.received))))),
+        }
+    }
+}

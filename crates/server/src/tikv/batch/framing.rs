@@ -1,0 +1,186 @@
+//! Reads and writes the messages of a `BatchCommands` stream.
+//!
+//! tonic would read a message before its memory is reserved, hold it twice while decoding it, and keep buffers of
+//! the size of the largest request and response for as long as the stream lasts.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Instant;
+
+use flate2::Compression;
+use flate2::write::{GzDecoder, GzEncoder};
+use futures::{StreamExt, TryStreamExt, stream};
+use strata_proto::codec::BatchDecoder;
+use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderValue, Request, Response};
+
+use super::{CommandStream, MESSAGE_BYTES_MAX};
+use crate::rpc::request_body::{PREFIX_BYTES, RequestBody};
+use crate::rpc::request_memory::Reservation;
+use crate::rpc::response_memory::holding;
+use crate::rpc::wire;
+use crate::tikv::TikvService;
+
+const ENCODING: &str = "grpc-encoding";
+const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
+const GZIP: &str = "gzip";
+
+pub(super) struct Received {
+    pub(super) message: BatchCommandsRequest,
+    pub(super) memory: Option<Reservation>,
+    /// When its first bytes were seen.
+    pub(super) arrived: Instant,
+}
+
+/// Serves one stream.
+pub(crate) fn serve(service: Arc<TikvService>, request: Request<Body>) -> Response<Body> {
+    let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
+    let is_gzip = match header(ENCODING) {
+        None | Some(b"identity") => false,
+        Some(b"gzip") => true,
+        Some(_) => {
+            let mut refusal =
+                Status::unimplemented("the only supported compression is gzip").into_http();
+            refusal
+                .headers_mut()
+                .insert(ACCEPT_ENCODING, HeaderValue::from_static(GZIP));
+            return refusal;
+        }
+    };
+    let mut accepted = header(ACCEPT_ENCODING)
+        .unwrap_or_default()
+        .split(|byte| *byte == b',');
+    let compresses = accepted.any(|name| name.trim_ascii() == GZIP.as_bytes());
+    let reader = Reader {
+        body: RequestBody::new(request.into_body()),
+        service: service.clone(),
+        is_gzip,
+    };
+    let messages = stream::try_unfold(reader, async |mut reader| {
+        Ok(reader.next().await?.map(|received| (received, reader)))
+    });
+    let responses = CommandStream::new(service, messages.boxed())
+        .map_ok(move |(message, held)| holding(encode(&message, compresses), held));
+    let mut response = wire::response(responses);
+    if compresses {
+        response
+            .headers_mut()
+            .insert(ENCODING, HeaderValue::from_static(GZIP));
+    }
+    response
+}
+
+fn encode(message: &BatchCommandsResponse, compresses: bool) -> Vec<u8> {
+    let plain = wire::encode(message);
+    if !compresses {
+        return plain;
+    }
+    let mut encoder = GzEncoder::new(vec![0; PREFIX_BYTES], Compression::default());
+    let written = encoder.write_all(&plain[PREFIX_BYTES..]);
+    let mut bytes = written
+        .and_then(|()| encoder.finish())
+        .expect("a vector grows as needed");
+    wire::set_prefix(&mut bytes, true);
+    bytes
+}
+
+struct Reader {
+    body: RequestBody<Body>,
+    service: Arc<TikvService>,
+    is_gzip: bool,
+}
+
+impl Reader {
+    async fn next(&mut self) -> Result<Option<Received>, Status> {
+        let Some(prefix) = self.body.peek().await? else {
+            return Ok(None);
+        };
+        let bytes_max = MESSAGE_BYTES_MAX.max(self.service.config.max_message_size.bytes());
+        if prefix.length > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        if prefix.flag > self.is_gzip.into() {
+            return Err(Status::internal(format!(
+                "the compression flag {} does not match the {ENCODING} header",
+                prefix.flag
+            )));
+        }
+        self.body.skip_prefix();
+        let arrived = Instant::now();
+        let memory = self.service.memory.reserve(prefix.length).await;
+        let message = match prefix.flag {
+            0 => self.read_plain(prefix.length).await?,
+            _ => Box::pin(self.read_gzip(prefix.length, bytes_max)).await?,
+        };
+        Ok(Some(Received {
+            message,
+            memory,
+            arrived,
+        }))
+    }
+
+    async fn read_plain(&mut self, length: usize) -> Result<BatchCommandsRequest, Status> {
+        let (mut decoder, mut missing) = (BatchDecoder::default(), length);
+        while missing > 0 {
+            let piece = self.body.read(missing).await?;
+            if piece.len() == length {
+                return BatchDecoder::decode(&piece);
+            }
+            missing -= piece.len();
+            decoder.push(&piece)?;
+        }
+        decoder.finish()
+    }
+
+    async fn read_gzip(
+        &mut self,
+        mut missing: usize,
+        bytes_max: usize,
+    ) -> Result<BatchCommandsRequest, Status> {
+        let mut gzip = GzDecoder::new(Decompressed {
+            decoder: BatchDecoder::default(),
+            bytes: 0,
+            bytes_max,
+        });
+        let failed = |error: io::Error| {
+            let other = |error| Status::internal(format!("cannot decompress the message: {error}"));
+            error.downcast().unwrap_or_else(other)
+        };
+        while missing > 0 {
+            let piece = self.body.read(missing).await?;
+            missing -= piece.len();
+            gzip.write_all(&piece).map_err(failed)?;
+        }
+        gzip.finish().map_err(failed)?.decoder.finish()
+    }
+}
+
+/// Decodes what is written to it, up to a limit.
+struct Decompressed {
+    decoder: BatchDecoder,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Write for Decompressed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len();
+        if self.bytes > self.bytes_max {
+            return Err(io::Error::other(too_large(self.bytes_max)));
+        }
+        self.decoder.push(bytes).map_err(io::Error::other)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn too_large(bytes_max: usize) -> Status {
+    Status::out_of_range(format!(
+        "the message is too large: the limit is {bytes_max} bytes"
+    ))
+}
