@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures large data sets, slow disks, queues, expiring values, scheduling and transactions.
+"""Measures large data sets, slow disks, queues, expiring values, limits, scheduling and transactions.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
 
@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+import bench_limits
 import bench_plots
 import bench_scheduling
 import bench_txn
@@ -42,6 +43,7 @@ from bench_table import mib, table
 
 PAGE = TOP / "docs" / "benchmarks-data.md"
 SMALL_VALUE_BYTES = 64
+SMALL_CACHE = {"STRATA_STORAGE_BLOCK_CACHE_SIZE": "64MiB"}
 VOLUME_BYTES = 300 << 20
 EXPIRING_VALUE_BYTES = 1_000_000
 TTL_SECONDS = 5
@@ -83,7 +85,7 @@ def sizes(run: Run) -> Table:
     counts = run.pick((100_000, 3_000_000, 30_000_000), (100_000, 1_000_000))
     rows, rates = [], []
     for keys in counts:
-        with run.strata(environment=ONE_REGION) as cluster:
+        with run.strata(environment=ONE_REGION | SMALL_CACHE) as cluster:
             load(cluster, keys)
             row = gets(run, cluster, keys)
             on_disk = sum(file.stat().st_size for file in cluster.folder.glob("strata-1/kv/*.sst"))
@@ -128,7 +130,7 @@ def slow_disk(run: Run) -> Table:
                    check=True)
     shim = {"LD_PRELOAD": str(library), "STRATA_READ_DELAY": str(delay)}
     keys = run.pick(3_000_000, 1_000_000)
-    with run.strata(environment=ONE_REGION | shim) as cluster:
+    with run.strata(environment=ONE_REGION | SMALL_CACHE | shim) as cluster:
         cluster.bench("get", 1, 1, keys=keys)
         cluster.wait_until_quiet()
         rows = [["none", "unlimited", *writer_beside_readers(run, cluster, keys)]]
@@ -207,6 +209,7 @@ def expiry(run: Run) -> Table:
 
 PARTS: dict[str, Callable[[Run], Table]] = {
     "sizes": sizes, "etcd": etcd, "slow-disk": slow_disk, "queues": queues, "expiry": expiry,
+    "memory": bench_limits.memory, "sustained": bench_limits.sustained,
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
     "restart": bench_scheduling.restart, "policies": bench_scheduling.policies,
     "txn-rates": bench_txn.rates, "txn-versions": bench_txn.versions, "txn-large": bench_txn.large,
