@@ -173,7 +173,10 @@ impl EngineOptions {
         // started, RocksDB starts them itself.
         std::thread::scope(|scope| {
             let _ = std::thread::Builder::new().spawn_scoped(scope, || {
-                lower_thread_priority();
+                // On a small disk, late compactions grow larger than the space that is reserved for them.
+                if self.small_disk_bytes.is_none() {
+                    lower_thread_priority();
+                }
                 env.set_background_threads(2 * compactions);
             });
         });
@@ -257,8 +260,11 @@ impl EngineOptions {
             EngineKind::Raft => self.raft_memtable_bytes,
         });
         options.set_max_write_buffer_number(MEMTABLES_MAX as i32);
-        options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES.end as i32);
-        options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_MAX as i32);
+        // A small disk keeps RocksDB's lower limits: a compaction of level 0 needs space for all its files.
+        if self.small_disk_bytes.is_none() {
+            options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES.end as i32);
+            options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_MAX as i32);
+        }
         options.set_soft_pending_compaction_bytes_limit(PENDING_BYTES.end as usize);
         if let Some(disk_bytes) = self.small_disk_bytes {
             let part = disk_bytes / SMALL_DISK_PARTS;
