@@ -209,7 +209,7 @@ def expiry(run: Run) -> Table:
 
 PARTS: dict[str, Callable[[Run], Table]] = {
     "sizes": sizes, "etcd": etcd, "slow-disk": slow_disk, "queues": queues, "expiry": expiry,
-    "memory": bench_limits.memory, "sustained": bench_limits.sustained,
+    "memory": bench_limits.memory, "sustained": bench_limits.sustained, "ycsb": bench_limits.ycsb,
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
     "restart": bench_scheduling.restart, "policies": bench_scheduling.policies,
     "txn-rates": bench_txn.rates, "txn-versions": bench_txn.versions, "txn-large": bench_txn.large,

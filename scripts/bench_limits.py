@@ -1,4 +1,4 @@
-"""The parts of `make bench-data` that measure nodes at their limits of memory and of write rate."""
+"""The parts of `make bench-data` that measure nodes at their limits of memory, write rate and data size."""
 import os
 import re
 import subprocess
@@ -6,6 +6,7 @@ import sys
 import tempfile
 import time
 
+import bench_ycsb
 from bench_clusters import (
     NODES,
     TARGET,
@@ -26,6 +27,7 @@ VALUE_BYTES = 1024
 RECOVERY_SECONDS_MAX = 300
 # What a region without writes may apply after a node has stopped.
 IDLE_ENTRIES_MAX = 5
+YCSB_LOAD_BATCH = 25
 
 Table = list[str]
 
@@ -107,3 +109,25 @@ def sustained(run: Run) -> Table:
                  [[f"{sustainable:,.0f}", f"{rate:,}",
                    *(f"{row[name] / 1000:.0f}" for name in ("p50_us", "p99_us", "longest_gap_us")),
                    row["failures"], f"{stalled:.0f}", f"{recovery:.0f}"]])
+
+
+def ycsb(run: Run) -> Table:
+    count, operations = run.pick((10_000_000, 200_000), (100_000, 10_000))
+    built = bench_ycsb.program_and_folder()
+    if built is None:
+        sys.exit("go-ycsb needs Go")
+    rows = []
+    with run.strata() as cluster:
+        for workload in ("load", *bench_ycsb.WORKLOADS):
+            batch = YCSB_LOAD_BATCH if workload == "load" else 1
+            # An operation of E reads 50 rows on average.
+            share = 10 if workload == "e" else 1
+            row = bench_ycsb.measure(*built, cluster, workload, f"recordcount={count}",
+                                     f"operationcount={operations // share}", f"batch.size={batch}")
+            if row["errors"]:
+                sys.exit(f"workload {workload} had errors")
+            rows.append([workload.upper() if batch == 1 else workload,
+                         f"{row['ops_per_second'] * batch:,.0f}", f"{row['p99_us'] / 1000:.0f}",
+                         row["errors"], len(cluster.regions()),
+                         mib(max(resident_bytes(pid, "VmHWM") for pid in cluster.pids()))])
+    return table(["workload", "operations/s", "p99 ms", "errors", "regions", "peak resident MiB"], rows)
