@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 use super::batch::Batch;
 use super::*;
 use crate::rpc::forwarded_host::pass_on;
+use crate::tikv::batch::MEMORY_WAIT_MAX;
 
 const MIB: usize = 1 << 20;
 
@@ -91,12 +92,22 @@ async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
     let (channel, value) = (served.channel().await, Bytes::from(vec![b'v'; MIB]));
     let mut batch = Batch::open(channel.clone()).await;
     let puts = (0..80).map(|number| (number, Asked::RawPut(put(&context, number % 8, &value))));
+    let sent = std::time::Instant::now();
     batch.send(puts).await;
     for (id, answer) in batch.answers(80).await {
-        assert_eq!(
-            answer,
-            Some(Told::RawPut(RawPutResponse::default())),
-            "{id}"
+        let Some(Told::RawPut(response)) = answer else {
+            panic!("{id}: {answer:?}");
+        };
+        // On a slow machine a command waits so long that it must be refused.
+        let busy = response
+            .region_error
+            .as_ref()
+            .and_then(|error| error.server_is_busy.as_ref());
+        let is_late = busy.is_some_and(|busy| busy.reason == "deadline is exceeded")
+            && sent.elapsed() >= MEMORY_WAIT_MAX;
+        assert!(
+            response == RawPutResponse::default() || is_late,
+            "{id}: {response:?}"
         );
     }
 

@@ -68,7 +68,7 @@ const ANSWER_BYTES: usize = 1 << 20;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command that has waited this long for memory is refused as busy. Its client might otherwise give it up, or notice
 /// a broken connection, and have later writes overwritten by it.
-const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Timeout of a command that states none: Go clients wait for 30 s.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest timeout that a client can request.
