@@ -42,6 +42,8 @@ const FORMAT_WORD: &str = "strata";
 const TEXT_BYTES_MAX: u64 = 64;
 /// Longest `IDENT` that is read: the ids of some 100,000 stores.
 const IDENT_BYTES_MAX: u64 = 1 << 20;
+/// The mode of a new data directory.
+const MODE_PRIVATE: u32 = 0o700;
 /// Write permission of owner, group and others.
 const MODE_WRITE_ANY: u32 = 0o222;
 
@@ -196,7 +198,7 @@ pub(super) fn write_ident(path: &Path, ident: &StoreIdent) -> Result<(), FolderE
     write_small(path, IDENT_FILE, &stored)
 }
 
-/// Makes the folder if there is none, and refuses one that cannot be written.
+/// Creates the directory if there is none, makes an empty one private, and refuses one that cannot be written.
 pub(super) fn prepare(path: &Path) -> Result<(), FolderError> {
     let existing = path.ancestors().find(|part| part.exists());
     let mut parts = vec![existing.unwrap_or(Path::new(".")).to_owned()];
@@ -207,7 +209,14 @@ pub(super) fn prepare(path: &Path) -> Result<(), FolderError> {
     for part in parts {
         check_writable(&part)?;
     }
-    make_durably(path).map_err(|error| file_error(path, "create the directory", &error))
+    make_durably(path).map_err(|error| file_error(path, "create the directory", &error))?;
+    // One with other files is not the node's alone. A mounted volume may belong to another user, who chooses its mode.
+    if fs::read_dir(path).is_ok_and(|mut entries| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+    }) {
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(MODE_PRIVATE));
+    }
+    Ok(())
 }
 
 /// Makes a folder and the parents it lacks, and syncs each new entry: a power cut must
