@@ -214,5 +214,6 @@ fuzz_messages! {
             OpenSessionRequest, OpenSessionResponse, ExecuteRequest, ExecuteResponse,
             RegionReports, WatchRegionsRequest, WatchRegionsResponse, TransferLeaderRequest,
             TransferLeaderResponse, StatusRequest, StatusResponse, MovePeerRequest,
+            DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,
         };
 }

@@ -5,7 +5,7 @@ use crate::{DEADLINE, strata_binary};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::Write;
-use std::process::{Child, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
 /// How a command ended.
 #[derive(Debug, Clone)]
@@ -70,7 +70,27 @@ impl Running {
             .expect("it has an exit code")
     }
 
-    fn wait(self) -> Finished {
+    /// Its standard input.
+    ///
+    /// # Panics
+    /// If that was taken before.
+    pub fn take_stdin(&mut self) -> ChildStdin {
+        self.0.stdin.take().expect("stdin is a pipe")
+    }
+
+    /// Its standard output, which [`Self::wait`] then does not return.
+    ///
+    /// # Panics
+    /// If that was taken before.
+    pub fn take_stdout(&mut self) -> ChildStdout {
+        self.0.stdout.take().expect("stdout is a pipe")
+    }
+
+    /// Waits for the end.
+    ///
+    /// # Panics
+    /// If a signal kills the command.
+    pub fn wait(self) -> Finished {
         let output = self.0.wait_with_output().expect("the command ends");
         Finished {
             code: output.status.code().expect("the command ends by itself"),

@@ -356,6 +356,19 @@ impl Admin {
         Ok(Some(self.ask_any(call).await?.waits_for).filter(|text| !text.is_empty()))
     }
 
+    /// Reads or changes the marker of an incomplete restore, and returns the marker in force.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] by an older version, [`Error::Exhausted`] when no node responds in time.
+    pub async fn update_restore(
+        &self,
+        update: stratapb::UpdateRestore,
+    ) -> Result<Option<stratapb::RestoreMarker>> {
+        let call =
+            |mut client: Client, time| async move { client.restore(timed(update, time)).await };
+        Ok(self.ask_any(call).await?.marker)
+    }
+
     /// Makes a call that can be repeated, on one node after the other.
     async fn ask_any<T, F>(&self, call: impl Fn(Client, Duration) -> F) -> Result<T>
     where

@@ -85,7 +85,9 @@ store_answers!(
     kvrpcpb::RawCompareAndSwapResponse,
     kvrpcpb::RawChecksumResponse,
     stratapb::OpenSessionResponse,
-    stratapb::ExecuteResponse
+    stratapb::ExecuteResponse,
+    stratapb::DumpResponse,
+    stratapb::LoadResponse
 );
 store_answers_without_refusal!(RawBatchGetResponse, RawScanResponse);
 

@@ -20,6 +20,7 @@
 mod admin;
 mod attempt;
 mod budget;
+mod bulk;
 mod cache;
 mod channels;
 pub mod clerk;

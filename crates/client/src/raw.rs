@@ -39,7 +39,7 @@ pub struct RawClient {
     pub(crate) core: Arc<Core>,
 }
 
-type SendPart<I, T> = Arc<
+pub(crate) type SendPart<I, T> = Arc<
     dyn Fn(
             Call,
             Vec<I>,
@@ -321,7 +321,7 @@ impl RawClient {
     }
 
     /// Cuts items by region and size and sends the parts until all are answered.
-    async fn on_batch<I, T>(
+    pub(crate) async fn on_batch<I, T>(
         &self,
         items: Vec<I>,
         key_and_size: fn(&I) -> (&Bytes, usize),

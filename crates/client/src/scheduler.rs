@@ -57,7 +57,7 @@ struct Endpoints {
 }
 
 /// The header that all responses of the PD service have.
-trait Answer {
+pub(crate) trait Answer {
     fn header(&self) -> Option<&pdpb::ResponseHeader>;
 }
 
@@ -77,7 +77,9 @@ answers!(
     ScanRegionsResponse,
     GetStoreResponse,
     GetAllStoresResponse,
-    AllocIdResponse
+    AllocIdResponse,
+    ScatterRegionResponse,
+    UpdateServiceGcSafePointResponse
 );
 
 impl Scheduler {
@@ -388,7 +390,7 @@ impl Scheduler {
     }
 
     /// Calls nodes in turn until one answers or the budget ends.
-    async fn unary<T, F, Fut>(&self, budget: &mut Budget, call: F) -> Result<T>
+    pub(crate) async fn unary<T, F, Fut>(&self, budget: &mut Budget, call: F) -> Result<T>
     where
         T: Answer,
         F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,

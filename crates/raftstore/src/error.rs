@@ -168,6 +168,9 @@ pub enum InvalidRequest {
     /// Some store may not know the command for transactional writes.
     #[error("transactions are available once every node runs this version: see `strata status`")]
     TransactionsNotYet,
+    /// Some store may not know the commands of a restore.
+    #[error("backups and restores are available once every node runs this version")]
+    BackupsNotYet,
     /// The key is longer than the store allows.
     #[error("a key of {bytes} bytes exceeds the limit of {limit_bytes}")]
     KeyTooLarge {

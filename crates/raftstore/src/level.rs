@@ -10,12 +10,13 @@
 //! | 2 | splits of regions; region 1's command for several regions, with its records by key; a limit for the answers that sessions keep |
 //! | 3 | region 1's store list; stores join and leave, and replicas move, those of region 1 included |
 //! | 4 | transactions: `ChangesCommand`, the column families of API v2 in snapshots, region 1's GC state |
+//! | 5 | restores: `LoadCommand`, region 1's restore marker |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this program knows.
-pub const KNOWN_LEVEL: u64 = 4;
+pub const KNOWN_LEVEL: u64 = 5;
 /// From this level on the empty key can be written: earlier stores refuse it when they apply.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// From this level on regions can be split: earlier programs do not know the command.
@@ -24,6 +25,8 @@ pub const SPLIT_LEVEL: u64 = 2;
 pub const MEMBERSHIP_LEVEL: u64 = 3;
 /// From this level on the leader can propose changes that it has computed, which transactions need.
 pub const TRANSACTION_LEVEL: u64 = strata_storage::TRANSACTION_LEVEL;
+/// From this level on backups can be restored: earlier versions cannot write absolute expiry times.
+pub const RESTORE_LEVEL: u64 = 5;
 
 /// The level as this store has heard of it. It is shared, as it rises while the store runs.
 #[derive(Clone, Debug, Default)]

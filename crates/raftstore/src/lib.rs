@@ -44,7 +44,8 @@ pub use directory::{
 pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
-    ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL,
+    ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, RESTORE_LEVEL, SPLIT_LEVEL,
+    TRANSACTION_LEVEL,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,
@@ -62,6 +63,7 @@ pub use peer::Peer;
 pub use region::change_peers::is_joint;
 pub use region::split::{MAX_SPLIT_KEYS, NewPeer, SplitCause, SplitProposal, split_ids};
 pub use request::changes::{Changes, RegionSnapshot, family_cf};
+pub use request::dump::dump;
 pub use request::gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 pub use request::serve::{ReadFault, Served, serve};

@@ -31,6 +31,7 @@ mod machine;
 mod oracle;
 mod records;
 mod reports;
+mod restore;
 mod schedule;
 mod split;
 mod stores;
@@ -49,6 +50,7 @@ pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState};
 pub use reports::{Reports, StoreReport};
+pub use restore::update_restore;
 pub use schedule::{MoveProgress, Settings, spread_leaders};
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
 pub use stores::{

@@ -13,12 +13,12 @@ use strata_proto::stratapb::{
 use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 
 use crate::directory::{Change, ReportVerdict};
-use crate::gc;
 use crate::records::{
     FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, VERSION1_KEY, has_ranges,
     load_directory, load_neighbours, range_key, read_number, read_store_list, read_version1,
     region_key, store_key,
 };
+use crate::{gc, restore};
 
 /// The deterministic part of the scheduler.
 #[derive(Debug, Clone)]
@@ -49,6 +49,7 @@ impl SchedulerMachine {
             Some(Body::ReserveTimestamps(command)) => reserve(view, command.until_ms, writes),
             Some(Body::PutStore(command)) => Ok(put_store(command.store, writes)),
             Some(Body::UpdateGc(update)) => update_gc(view, update, writes),
+            Some(Body::UpdateRestore(update)) => restore::apply(view, update, writes),
             Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),
             Some(Body::ReportRegion(command)) => self.report_region(view, command.region, writes),
             Some(Body::DecideVersion1(command)) => decide_version1(view, command.wish(), writes),

@@ -6,6 +6,7 @@
 //! | `t` | the timestamp mark in milliseconds since 1970, 8 bytes big-endian |
 //! | `v` | what keys of API v1 are, 8 bytes big-endian |
 //! | `g` | the GC state, from level 4 of the cluster on |
+//! | `b` | the marker of an incomplete restore, from level 5 of the cluster on |
 //! | `s` store id | metapb.Store; ignored once `m` exists |
 //! | `m` | the store list, from level 3 of the cluster on |
 //! | `r` region id | metapb.Region as reported; empty: the region is gone |
@@ -23,7 +24,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
-use strata_proto::stratapb::{StoreList, Version1Use};
+use strata_proto::stratapb::{RestoreMarker, StoreList, Version1Use};
 pub use strata_raftstore::SYSTEM_REGION_ID;
 use strata_raftstore::{SystemView, SystemViewError};
 
@@ -37,6 +38,7 @@ pub(crate) const TIMESTAMP_KEY: &[u8] = b"t";
 pub(crate) const VERSION1_KEY: &[u8] = b"v";
 pub(crate) const STORE_LIST_KEY: &[u8] = b"m";
 pub(crate) const GC_KEY: &[u8] = b"g";
+pub(crate) const RESTORE_KEY: &[u8] = b"b";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';
@@ -95,6 +97,8 @@ pub struct SystemState {
     pub directory: Directory,
     /// What keys of API v1 are.
     pub v1: Version1Use,
+    /// The incomplete restore, if any.
+    pub restore: Option<RestoreMarker>,
 }
 
 impl SystemState {
@@ -110,6 +114,7 @@ impl SystemState {
             list: read_store_list(view)?,
             directory: load_directory(view, bootstrap)?,
             v1: read_version1(view)?,
+            restore: read_restore(view)?,
         })
     }
 }
@@ -121,6 +126,16 @@ pub(crate) fn read_version1(view: &dyn SystemView) -> Result<Version1Use, System
         .ok()
         .and_then(|found| Version1Use::try_from(found).ok());
     known.ok_or_else(|| SystemViewError(format!("keys of API v1 are of unknown kind {found}")))
+}
+
+pub(crate) fn read_restore(
+    view: &dyn SystemView,
+) -> Result<Option<RestoreMarker>, SystemViewError> {
+    let marker = view
+        .get(RESTORE_KEY)?
+        .map(RestoreMarker::decode)
+        .transpose();
+    marker.map_err(|error| SystemViewError(format!("the restore marker: {error}")))
 }
 
 pub(crate) fn read_store_list(view: &dyn SystemView) -> Result<Option<StoreList>, SystemViewError> {

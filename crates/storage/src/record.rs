@@ -115,7 +115,7 @@ pub fn put<M: Message>(batch: &mut WriteBatch, cf: Cf, key: impl Into<Bytes>, me
 /// # Errors
 /// Errors of the engine, and `CorruptRecord`.
 pub fn get<M: Message + Default>(
-    view: &impl ReadView,
+    view: &(impl ReadView + ?Sized),
     cf: Cf,
     kind: RecordKind,
     key: &[u8],

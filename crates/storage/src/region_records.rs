@@ -23,7 +23,7 @@ use crate::record::{self, RecordKind};
 /// # Errors
 /// Errors of the engine, `CorruptRecord`.
 pub fn read_raft_state(
-    raft: &impl ReadView,
+    raft: &(impl ReadView + ?Sized),
     region_id: u64,
 ) -> Result<Option<RaftLocalState>, Error> {
     let key = keys::raft_state(region_id);
@@ -40,7 +40,7 @@ pub fn write_raft_state(batch: &mut WriteBatch, region_id: u64, state: &RaftLoca
 /// # Errors
 /// Errors of the engine, `CorruptRecord`.
 pub fn read_apply_state(
-    kv: &impl ReadView,
+    kv: &(impl ReadView + ?Sized),
     region_id: u64,
 ) -> Result<Option<RaftApplyState>, Error> {
     let key = keys::apply_state(region_id);

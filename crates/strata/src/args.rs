@@ -1,5 +1,6 @@
 //! The command line: words, flags, defaults, examples. No logic.
 
+mod backup;
 mod bench;
 mod bulk;
 mod check;
@@ -13,6 +14,7 @@ mod txn;
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
+pub use backup::BackupCommand;
 pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
 pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
 pub use check::CheckArgs;
@@ -163,6 +165,9 @@ pub enum Command {
     /// Inspect or pause the scheduler's moves of replicas and leaders.
     #[command(subcommand)]
     Operator(OperatorCommand),
+    /// Create, verify and restore backups, or salvage the data of stopped nodes.
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Run benchmarks.
     Bench(BenchArgs),
     /// Check that the cluster is linearizable, or its transactions isolated, under concurrent load.

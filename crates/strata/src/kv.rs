@@ -2,7 +2,6 @@
 
 mod export;
 mod import;
-mod progress;
 pub mod rows;
 
 use crate::args::{Format, Global, KvArgs, KvCommand};

@@ -7,6 +7,7 @@
 
 mod allocator;
 mod args;
+mod backup;
 mod bench;
 mod check;
 mod connect;
@@ -21,7 +22,9 @@ mod manual;
 mod node;
 mod nodes;
 mod output;
+mod output_file;
 mod processor;
+mod progress;
 mod region;
 mod scheduling;
 mod signals;
@@ -62,6 +65,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Store(args) => block_on(store::run(&global, args.command)),
         Command::Cluster(command) => block_on(scheduling::cluster(&global, command)),
         Command::Operator(command) => block_on(scheduling::operator(&global, command)),
+        Command::Backup(command) => backup::run(&global, command),
         Command::Bench(args) => bench::run(&global, args.command),
         Command::Check(args) => check::run(&global, args),
         Command::Debug(args) => processor::check().and_then(|()| debug::run(&global, args)),

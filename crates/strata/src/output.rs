@@ -10,11 +10,15 @@ use std::io::Write;
 /// # Errors
 /// When stdout cannot be written; a reader that closed the pipe is no error.
 pub fn print(format: Format, json: &Value, text: impl FnOnce() -> String) -> Outcome {
-    let line = match format {
+    write_out(format!("{}\n", render(format, json, text)).as_bytes())
+}
+
+/// What [`print()`] prints, without the final newline.
+pub fn render(format: Format, json: &Value, text: impl FnOnce() -> String) -> String {
+    match format {
         Format::Json => json.to_string(),
         Format::Text => text(),
-    };
-    write_out(format!("{line}\n").as_bytes())
+    }
 }
 
 /// Writes bytes to stdout.

@@ -3,6 +3,7 @@
 //! SIGHUP has two meanings: the terminal was closed, or a daemon is to read its settings again. `nohup`
 //! starts a program with SIGHUP ignored, and it stays ignored.
 
+use crate::exit::{Failure, Outcome};
 use nix::sys::signal::Signal as SignalNumber;
 use nix::unistd::{Pid, getppid};
 use std::io::IsTerminal;
@@ -65,6 +66,18 @@ impl Stop {
                 }
             }
         }
+    }
+}
+
+/// Runs a command unless a signal stops it first. It is then dropped, which removes its temporary files.
+///
+/// # Errors
+/// The command's, or `interrupted` after a signal.
+pub async fn until_stopped(interrupted: &str, command: impl Future<Output = Outcome>) -> Outcome {
+    let mut stop = Stop::new(Hangup::Stops)?;
+    tokio::select! {
+        outcome = command => outcome,
+        () = stop.wait() => Err(Failure::error(interrupted)),
     }
 }
 

@@ -123,12 +123,16 @@ pub async fn run(global: &Global) -> Outcome {
     let api_v1 = status
         .api_v1
         .and_then(|number| Version1Use::try_from(number).ok());
+    let restore = status
+        .restore
+        .map(|marker| format!("{:016x}", marker.archive_id));
     let json = json!({
         "cluster_id": status.cluster_id,
         "level": status.level,
         "api_v1": api_v1.map(scheduling::api_v1_name),
         "scheduler_store_id": status.scheduler_store_id,
-        "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && is_sound,
+        "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && is_sound && restore.is_none(),
+        "incomplete_restore": restore,
         "stores": status.stores.iter().map(store_json).collect::<Vec<_>>(),
         "regions": {
             "count": regions.len(),
@@ -146,7 +150,14 @@ pub async fn run(global: &Global) -> Outcome {
         });
         let moving =
             scheduling::summary(&moves).map_or(String::new(), |line| format!("\n\n{line}"));
+        let restoring = restore.as_ref().map_or(String::new(), |id| {
+            format!(
+                "\n\nthe restore of archive {id} is incomplete: keep clients away. If it is no longer running, \
+                 repeat `strata backup restore` with that archive"
+            )
+        });
         let health = match (leaderless, silent) {
+            (0, 0) if is_sound && restore.is_some() => "a restore is incomplete".to_string(),
             (0, 0) if is_sound && removed.is_empty() => "healthy".to_string(),
             (0, 0) if is_sound => fewer_replicas(&removed),
             (0, 0) => "something is wrong, see below".to_string(),
@@ -156,7 +167,7 @@ pub async fn run(global: &Global) -> Outcome {
             (leaderless, _) => format!("{leaderless} regions have no leader"),
         };
         format!(
-            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{}{moving}{}{}{worst}",
+            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{}{restoring}{moving}{}{}{worst}",
             status.cluster_id,
             regions.len(),
             status.scheduler_store_id,

@@ -9,6 +9,7 @@
 //! | `service` | [`TxnService`] runs commands in the order that makes them safe |
 //! | `gc` | each store's part in garbage collection |
 //! | `coordinator` | the duties of region 1's leader: GC rounds and deadlock detection |
+//! | `salvage` | reads the committed values of stopped stores |
 //!
 //! The crate is deterministic. Its futures reach time, threads, Raft and other stores only through a [`Host`], which
 //! the server and the simulator each implement (`docs/decisions/transactions.md`).
@@ -21,6 +22,7 @@ mod gc;
 mod host;
 mod metrics;
 mod mvcc;
+mod salvage;
 mod service;
 mod timestamp;
 
@@ -29,5 +31,6 @@ pub use error::Refusal;
 pub use gc::GcOptions;
 pub use host::{Host, Request, Response};
 pub use metrics::TxnMetrics;
+pub use salvage::{SalvagedRanges, salvage};
 pub use service::{RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of};
 pub use timestamp::{SafePoints, Timestamp};

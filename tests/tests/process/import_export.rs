@@ -116,3 +116,35 @@ async fn rows_are_imported_where_nothing_can_be_noted() {
         .collect();
     assert_eq!(found, [(&b"a"[..], &b"1"[..]), (b"b", b"2")]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_spreadsheet_formulas_blank_rows_and_gzip() {
+    let cluster = Cluster::start_stable().await;
+    let endpoints = cluster.endpoints_flag();
+    let kv = |words: &[&str], input: &[u8]| {
+        strata(
+            &[&["--endpoints", &endpoints, "--timeout", "60", "kv"], words].concat(),
+            input,
+        )
+    };
+    kv(&["import", "-"], b"key,value\n  \na,=1+2\n,  \n@b,-5\n").expect(0);
+    kv(&["import", "-"], b"\t\t\nc\t-1+2\n\t\n").expect(0);
+    let plain = kv(&["export", "--rows", "csv"], b"").expect(0);
+    assert_eq!(plain.stdout, "key,value,ttl\n@b,-5,\na,=1+2,\nc,-1+2,\n");
+    assert!(
+        plain.stderr.contains("run 3 cells as formulas"),
+        "{plain:?}"
+    );
+    let escaped = kv(&["export", "--rows", "csv", "--escape-formulas"], b"").expect(0);
+    assert_eq!(
+        escaped.stdout,
+        "key,value,ttl\n'@b,-5,\na,'=1+2,\nc,'-1+2,\n"
+    );
+    assert_eq!(escaped.stderr, "3 rows exported\n");
+    kv(&["export", "--escape-formulas"], b"").expect(2);
+    let refused = kv(&["import", "-", "--rows", "tsv"], b"\x1f\x8b\x08\0\0\0\0\0").expect(3);
+    assert!(
+        refused.stderr.contains("compressed with gzip"),
+        "{refused:?}"
+    );
+}

@@ -1,5 +1,6 @@
 //! Tests over real processes. Each starts a cluster of its own.
 
+mod backup;
 mod bad_input;
 mod bad_input_import;
 mod bad_input_requests;

@@ -13,6 +13,8 @@ use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
 const V2_PREFIX: &[u8] = b"x\0\0\0";
 /// The first key after that keyspace.
 const V2_END: &[u8] = b"x\0\0\x01";
+/// The first key after all keyspaces.
+pub(super) const V2_ALL_END: &[u8] = b"x\x01";
 /// Bytes of a key in each group of its encoding.
 const GROUP_BYTES: usize = 8;
 
@@ -36,12 +38,12 @@ impl KeyRange {
 impl ApiVersion {
     fn prefix(self) -> &'static [u8] {
         match self {
-            Self::V1 => b"",
+            Self::V1 | Self::V2AllKeyspaces => b"",
             Self::V2 => V2_PREFIX,
         }
     }
 
-    fn prefixed(self, user_key: &[u8]) -> Bytes {
+    pub(super) fn prefixed(self, user_key: &[u8]) -> Bytes {
         [self.prefix(), user_key].concat().into()
     }
 
@@ -75,9 +77,13 @@ impl ApiVersion {
         let end = match (end, self) {
             ([], Self::V1) => None,
             ([], Self::V2) => Some(Bytes::from_static(V2_END)),
+            ([], Self::V2AllKeyspaces) => Some(Bytes::from_static(V2_ALL_END)),
             _ => Some(self.prefixed(end)),
         };
-        let start = self.prefixed(start);
+        let start = match (start, self) {
+            ([], Self::V2AllKeyspaces) => Bytes::from_static(V2_PREFIX),
+            _ => self.prefixed(start),
+        };
         Ok(KeyRange { start, end })
     }
 
@@ -131,7 +137,7 @@ impl ApiVersion {
 
 /// Groups of eight bytes, each followed by 0xff minus the number of zeros that pad it. The last group
 /// always has padding.
-pub(super) fn encode(key: &[u8]) -> Bytes {
+pub(crate) fn encode(key: &[u8]) -> Bytes {
     let groups = key.len() / GROUP_BYTES + 1;
     let mut encoded = Vec::with_capacity(groups * (GROUP_BYTES + 1));
     for group in 0..groups {

@@ -22,6 +22,7 @@ mod error;
 mod grpc;
 mod heartbeat;
 mod keys;
+mod load;
 mod options;
 mod pessimistic;
 mod resolve;
@@ -34,6 +35,8 @@ mod transaction;
 
 pub use client::TxnClient;
 pub use error::{TxnError, TxnResult};
+pub(crate) use keys::encode as encode_key;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
+pub use scan::Pages;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The key space of a client's transactions. The two do not see each other's keys.
+/// The key space of a client's transactions. API v1 and v2 do not see each other's keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApiVersion {
@@ -12,6 +12,8 @@ pub enum ApiVersion {
     V1,
     /// The `DEFAULT` keyspace of API v2.
     V2,
+    /// All keyspaces of API v2, for tools such as backups. Keys include their four bytes of mode and keyspace.
+    V2AllKeyspaces,
 }
 
 /// The fastest commit protocol that a transaction may use. Each falls back to the one before it.

@@ -5,7 +5,7 @@
 
 use super::attempts::Attempts;
 use super::backend::Position;
-use super::keys::{KeyRange, decode, encode};
+use super::keys::{KeyRange, V2_ALL_END, decode, encode};
 use super::snapshot::take_errors;
 use super::{Snapshot, TxnClient, TxnError, TxnResult};
 use crate::scheduler::first_line;
@@ -19,6 +19,8 @@ const PAGE_ROWS_FIRST: usize = 256;
 const PAGE_ROWS_MAX: usize = 4096;
 /// Bytes that later pages aim at.
 const PAGE_BYTES: usize = 1 << 20;
+/// Most bytes of a page with several rows. Large rows after small ones would otherwise take hundreds of megabytes.
+const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl KeyRange {
     /// Where a walk over this range begins.
@@ -38,8 +40,12 @@ impl KeyRange {
         } else {
             &region.end_key
         };
-        let is_inside = *boundary > encode(&self.start)
-            && self.end.as_ref().is_none_or(|end| *boundary < encode(end));
+        // After the last keyspace, a boundary may be a raw key.
+        let is_before = |end: &Bytes| match end == V2_ALL_END {
+            true => boundary < end,
+            false => *boundary < encode(end),
+        };
+        let is_inside = *boundary > encode(&self.start) && self.end.as_ref().is_none_or(is_before);
         if !is_inside {
             return Ok((self.clone(), None));
         }
@@ -84,21 +90,62 @@ impl Snapshot {
         scan: Scan,
         mut visit: impl FnMut(Bytes, Bytes) + Send,
     ) -> TxnResult<()> {
-        let api = self.client.api;
-        let mut range = api.range(&scan.start, &scan.end)?;
-        let mut left = scan.limit.unwrap_or(usize::MAX);
-        let mut page_rows = PAGE_ROWS_FIRST;
-        let mut attempts = Attempts::new(&self.client);
-        while left > 0 && !range.is_empty() {
-            let route = attempts.locate(range.position(scan.reverse)).await?;
-            let (part, rest) = range.split(&route, scan.reverse)?;
-            let limit = page_rows.min(left);
-            let request = self.page_request(&part, limit, &scan);
-            let mut page = match attempts.send(route, request).await {
+        let mut pages = self.pages(scan)?;
+        while let Some(page) = pages.next().await? {
+            page.into_iter().for_each(|(key, value)| visit(key, value));
+        }
+        Ok(())
+    }
+
+    /// As [`Self::scan`], for a caller that requests each page when it is ready for it.
+    ///
+    /// # Errors
+    /// [`TxnError::InvalidArgument`] for an inverted range.
+    pub fn pages(&self, scan: Scan) -> TxnResult<Pages<'_>> {
+        Ok(Pages {
+            snapshot: self,
+            range: self.client.api.range(&scan.start, &scan.end)?,
+            left: scan.limit.unwrap_or(usize::MAX),
+            page_rows: PAGE_ROWS_FIRST,
+            locks: Vec::new(),
+            scan,
+        })
+    }
+}
+
+/// A scan in progress; see [`Snapshot::pages`].
+pub struct Pages<'a> {
+    snapshot: &'a Snapshot,
+    scan: Scan,
+    /// What remains of the scan's range and limit.
+    range: KeyRange,
+    left: usize,
+    page_rows: usize,
+    /// The locks that the last request met.
+    locks: Vec<kvrpcpb::LockInfo>,
+}
+
+impl Pages<'_> {
+    /// The next pairs, at least one; `None` at the end.
+    ///
+    /// # Errors
+    /// As [`Snapshot::scan`].
+    pub async fn next(&mut self) -> TxnResult<Option<Vec<(Bytes, Bytes)>>> {
+        let (api, reverse) = (self.snapshot.client.api, self.scan.reverse);
+        let mut attempts = Attempts::new(&self.snapshot.client);
+        while self.left > 0 && !self.range.is_empty() {
+            let locks = std::mem::take(&mut self.locks);
+            attempts
+                .wait_for(locks, Some(self.snapshot.version))
+                .await?;
+            let route = attempts.locate(self.range.position(reverse)).await?;
+            let (part, rest) = self.range.split(&route, reverse)?;
+            let limit = self.page_rows.min(self.left);
+            let mut page = match attempts.send(route, self.request(&part, limit)).await {
                 Ok(Some(page)) => page,
                 Ok(None) => continue,
                 Err(TxnError::TooLarge) if limit > 1 => {
-                    page_rows = limit / 2;
+                    self.page_rows = limit / 2;
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -111,42 +158,48 @@ impl Snapshot {
                 readable.count()
             };
             let errors = page.error.into_iter().chain(take_errors(&mut page.pairs));
-            let locks = api.locks(errors)?;
+            self.locks = api.locks(errors)?;
             page.pairs.truncate(rows);
-            check_page(&page.pairs, &part, limit, scan.reverse)?;
+            check_page(&page.pairs, &part, limit, reverse)?;
             if let Some(last) = page.pairs.last() {
-                range.skip_past(&last.key, scan.reverse);
-                left -= rows;
-                page_rows = next_page_rows(page_rows, &page.pairs);
+                self.range.skip_past(&last.key, reverse);
+                self.left -= rows;
+                self.page_rows = next_page_rows(self.page_rows, &page.pairs);
+            }
+            if self.locks.is_empty() && is_last {
+                match rest {
+                    Some(rest) => self.range = rest,
+                    None => self.left = 0,
+                }
                 attempts.restart();
             }
-            for pair in page.pairs {
-                visit(api.user_key(&pair.key), pair.value);
-            }
-            if !locks.is_empty() {
-                attempts.wait_for(locks, Some(self.version)).await?;
-            } else if is_last {
-                let Some(rest) = rest else { break };
-                range = rest;
-                attempts.restart();
+            if rows > 0 {
+                let pairs = page.pairs.into_iter();
+                return Ok(Some(
+                    pairs
+                        .map(|pair| (api.user_key(&pair.key), pair.value))
+                        .collect(),
+                ));
             }
         }
-        Ok(())
+        Ok(None)
     }
 
-    fn page_request(&self, part: &KeyRange, limit: usize, scan: &Scan) -> kvrpcpb::ScanRequest {
+    fn request(&self, part: &KeyRange, limit: usize) -> kvrpcpb::ScanRequest {
         let (mut start_key, mut end_key) =
             (part.start.clone(), part.end.clone().unwrap_or_default());
-        if scan.reverse {
+        if self.scan.reverse {
             std::mem::swap(&mut start_key, &mut end_key);
         }
         kvrpcpb::ScanRequest {
             start_key,
             end_key,
             limit: limit as u32,
-            version: self.version,
-            key_only: scan.keys_only,
-            reverse: scan.reverse,
+            version: self.snapshot.version,
+            key_only: self.scan.keys_only,
+            reverse: self.scan.reverse,
+            // A store counts a lock beside the value that it hides, so even one row could exceed the limit.
+            strata_max_response_bytes: if limit > 1 { PAGE_BYTES_MAX } else { 0 },
             ..Default::default()
         }
     }

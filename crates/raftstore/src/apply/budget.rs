@@ -52,7 +52,7 @@ impl BatchBudget {
 /// Whether a command writes its own data without reading.
 fn writes_only(command: &DataCommand) -> bool {
     let blind = match &command.body {
-        Some(Body::Write(_)) => true,
+        Some(Body::Write(_) | Body::Load(_)) => true,
         Some(Body::Changes(command)) => command.changes.iter().all(|one| one.end_key.is_empty()),
         _ => false,
     };

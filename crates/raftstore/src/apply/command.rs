@@ -8,9 +8,9 @@
 use bytes::{Bytes, BytesMut};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
-    AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, EngineChange, Mutation,
-    OpenSessionCommand, RawSpace, SessionOperation, SystemCommand, WriteCommand,
-    data_command::Body,
+    AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, EngineChange,
+    LoadCommand, Mutation, OpenSessionCommand, RawSpace, SessionOperation, SystemCommand,
+    WriteCommand, data_command::Body,
 };
 use strata_raft::planted;
 use strata_storage::{Engine, keys, raw_value};
@@ -115,6 +115,7 @@ impl<E: Engine> CommandContext<'_, E> {
     fn change_data(&mut self, body: Option<&Body>) -> Result<CommandOutcome, ApplyFault> {
         match body {
             Some(Body::Write(write)) => Ok(self.write(write)),
+            Some(Body::Load(load)) => Ok(self.load(load)),
             Some(Body::DeleteRange(range)) => Ok(self.delete_range(range)),
             Some(Body::CompareAndSwap(cas)) => self.compare_and_swap(cas),
             Some(Body::Append(append)) => self.append(append),
@@ -146,6 +147,23 @@ impl<E: Engine> CommandContext<'_, E> {
                 value.as_deref(),
                 raw_value::expiry_after(self.clock_ms, *ttl_seconds),
             );
+        }
+        CommandOutcome::Done
+    }
+
+    /// All pairs or none.
+    fn load(&mut self, load: &LoadCommand) -> CommandOutcome {
+        let space = load.space();
+        if let Some(refusal) = load
+            .pairs
+            .iter()
+            .find_map(|pair| self.outside(space, &pair.key))
+        {
+            return refusal;
+        }
+        for pair in &load.pairs {
+            let expiry = (pair.expires_at_ms != 0).then_some(pair.expires_at_ms);
+            self.set(space, &pair.key, Some(&pair.value), expiry);
         }
         CommandOutcome::Done
     }

@@ -123,7 +123,7 @@ fn read_keys(command: &ReadCommand) -> usize {
         ReadCommand::Get { .. } | ReadCommand::Ttl { .. } | ReadCommand::Scan { .. } => 1,
         ReadCommand::BatchGet { keys, .. } => keys.len(),
         ReadCommand::BatchScan { ranges, .. } => ranges.len(),
-        ReadCommand::Checksum { .. } => 0,
+        ReadCommand::Checksum { .. } | ReadCommand::Dump { .. } => 0,
     }
 }
 
@@ -133,7 +133,7 @@ fn read_key(command: &ReadCommand, place: usize) -> Option<(RawSpace, &Bytes)> {
         ReadCommand::BatchGet { space, keys } => Some((*space, keys.get(place)?)),
         ReadCommand::Scan { space, start, .. } => Some((*space, start)),
         ReadCommand::BatchScan { space, ranges, .. } => Some((*space, &ranges.get(place)?.0)),
-        ReadCommand::Checksum { .. } => None,
+        ReadCommand::Checksum { .. } | ReadCommand::Dump { .. } => None,
     }
 }
 
@@ -141,7 +141,13 @@ fn written_keys(command: &DataCommand) -> usize {
     match &command.body {
         Some(Body::Write(write)) => write.mutations.len(),
         Some(Body::CompareAndSwap(_) | Body::Append(_)) => 1,
-        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
+        Some(
+            Body::DeleteRange(_)
+            | Body::OpenSession(_)
+            | Body::System(_)
+            | Body::Changes(_)
+            | Body::Load(_),
+        )
         | None => 0,
     }
 }

@@ -372,7 +372,7 @@ fn needs_room(pending: &PendingRequest) -> bool {
     let stores = |command: &DataCommand| match &command.body {
         Some(Body::Write(write)) => write.mutations.iter().any(|one| one.value.is_some()),
         Some(Body::CompareAndSwap(swap)) => swap.value.is_some(),
-        Some(Body::Append(_)) => true,
+        Some(Body::Append(_) | Body::Load(_)) => true,
         Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
         | None => false,
     };

@@ -16,7 +16,7 @@ use strata_storage::{keys, memcomparable, raw_value};
 
 use crate::directory::SYSTEM_REGION_ID;
 use crate::error::{Error, InvalidRequest, SplitFault};
-use crate::level::{EMPTY_KEY_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL};
+use crate::level::{EMPTY_KEY_LEVEL, RESTORE_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL};
 use crate::options::StoreOptions;
 use crate::region::change_peers::check_changes;
 use crate::region::split::check_split_keys;
@@ -162,6 +162,7 @@ fn check_read(options: &StoreOptions, command: &ReadCommand) -> Result<(), Inval
         ReadCommand::Checksum { ranges, .. } => ranges
             .iter()
             .try_for_each(|(start, end)| check_range(start, end, false)),
+        ReadCommand::Dump { start, end, .. } => check_range(start, end, false),
     }
 }
 
@@ -178,8 +179,26 @@ fn check_write(
         check_command(options, command)?;
         bytes += command_bytes(command);
     }
-    check_entry_size(options, region_id, bytes)?;
+    if !is_single_load(options, commands) {
+        check_entry_size(options, region_id, bytes)?;
+    }
     Ok(bytes)
+}
+
+/// Whether the commands load one value that a store could hold. Appends grow a value up to the entry limit, so
+/// restoring it takes an entry that exceeds the limit by its key. Messages may have twice that size.
+fn is_single_load(options: &StoreOptions, commands: &[DataCommand]) -> bool {
+    let [
+        DataCommand {
+            session: None,
+            body: Some(Body::Load(load)),
+        },
+    ] = commands
+    else {
+        return false;
+    };
+    let limit = options.max_entry_bytes;
+    matches!(&load.pairs[..], [pair] if pair.value.len() <= limit && pair.key.len() <= limit / 2)
 }
 
 /// Size of a command within an entry, including the limits that the leader adds.
@@ -216,6 +235,13 @@ fn check_command(options: &StoreOptions, command: &DataCommand) -> Result<(), In
             check_ttl(cas.ttl_seconds)
         }
         Some(Body::Append(append)) => check_key(options, append.space(), &append.key),
+        Some(Body::Load(_)) if options.cluster_level.get() < RESTORE_LEVEL => {
+            Err(InvalidRequest::BackupsNotYet)
+        }
+        Some(Body::Load(load)) => load
+            .pairs
+            .iter()
+            .try_for_each(|pair| check_key(options, load.space(), &pair.key)),
         Some(Body::OpenSession(_)) => Ok(()),
         Some(Body::System(_) | Body::Changes(_)) => Err(InvalidRequest::WrongKindOfRegion),
     }
@@ -386,6 +412,10 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
         }) => ranges
             .iter()
             .try_for_each(|(start, _)| check_scan_start(region, *space, start, *reverse)),
+        RequestBody::Read(ReadCommand::Dump { start, .. }) => {
+            // A boundary is compared as it is, like a key of API v1.
+            check_in_region(region, RawSpace::RawV1, start)
+        }
         RequestBody::Write(commands) => commands
             .iter()
             .try_for_each(|command| check_command_keys(region, command)),
@@ -406,6 +436,10 @@ fn check_command_keys(region: &Region, command: &DataCommand) -> Result<(), Erro
             .mutations
             .iter()
             .try_for_each(|mutation| check_in_region(region, write.space(), &mutation.key)),
+        Some(Body::Load(load)) => load
+            .pairs
+            .iter()
+            .try_for_each(|pair| check_in_region(region, load.space(), &pair.key)),
         Some(Body::CompareAndSwap(cas)) => check_in_region(region, cas.space(), &cas.key),
         Some(Body::Append(append)) => check_in_region(region, append.space(), &append.key),
         Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))

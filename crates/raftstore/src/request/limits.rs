@@ -37,7 +37,8 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
                 | Body::DeleteRange(_)
                 | Body::CompareAndSwap(_)
                 | Body::System(_)
-                | Body::Changes(_),
+                | Body::Changes(_)
+                | Body::Load(_),
             )
             | None => {}
         }
@@ -53,7 +54,8 @@ pub(crate) fn attached_bytes(command: &DataCommand) -> usize {
             | Body::DeleteRange(_)
             | Body::CompareAndSwap(_)
             | Body::System(_)
-            | Body::Changes(_),
+            | Body::Changes(_)
+            | Body::Load(_),
         )
         | None => 0,
     };

@@ -5,6 +5,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod check;
+pub(crate) mod dump;
 pub(crate) mod gate;
 pub(crate) mod limits;
 pub(crate) mod pending;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::metapb;
-use strata_proto::stratapb::{DataCommand, RawSpace};
+use strata_proto::stratapb::{DataCommand, DumpPage, RawSpace};
 
 use crate::error::Error;
 use crate::request::changes::{Changes, RegionSnapshot};
@@ -172,6 +173,15 @@ pub enum ReadCommand {
         /// Half-open ranges `(start, end)`; an empty end is unbounded.
         ranges: Vec<(Bytes, Bytes)>,
     },
+    /// The first pairs of a range, with their expiry times. Answer: [`Answer::Page`].
+    Dump {
+        /// Column family of the keys.
+        space: RawSpace,
+        /// Inclusive lower bound within the region, in the form of a boundary.
+        start: Bytes,
+        /// Exclusive upper bound in that form; empty: unbounded.
+        end: Bytes,
+    },
 }
 
 /// Result of a request that succeeded.
@@ -183,6 +193,8 @@ pub enum Answer {
     Ttl(Option<u64>),
     /// Keys, as clients name them, with their values.
     Pairs(Vec<(Bytes, Bytes)>),
+    /// Pairs with their expiry times, and where their range continues.
+    Page(DumpPage),
     /// Checksum of the visible pairs.
     Checksum {
         /// CRC-64/XZ of each pair's key then value, XORed.
@@ -214,6 +226,7 @@ impl fmt::Debug for Answer {
             Answer::Value(value) => f.debug_tuple("Value").field(value).finish(),
             Answer::Ttl(seconds) => f.debug_tuple("Ttl").field(seconds).finish(),
             Answer::Pairs(pairs) => f.debug_tuple("Pairs").field(pairs).finish(),
+            Answer::Page(page) => page.fmt(f),
             Answer::Checksum {
                 crc64,
                 pairs,

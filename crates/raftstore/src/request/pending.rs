@@ -84,7 +84,8 @@ impl ReadBody {
             }
             ReadCommand::Scan { .. }
             | ReadCommand::BatchScan { .. }
-            | ReadCommand::Checksum { .. } => ReadClass::Scan,
+            | ReadCommand::Checksum { .. }
+            | ReadCommand::Dump { .. } => ReadClass::Scan,
         }
     }
 }

@@ -21,6 +21,7 @@ use strata_storage::{
 };
 
 use crate::request::changes::RegionSnapshot;
+use crate::request::dump::dump;
 use crate::request::pending::{Expiry, ReadBody};
 use crate::request::{Answer, ReadCommand};
 use crate::system::SnapshotSystemView;
@@ -145,14 +146,14 @@ struct Reader<'a, V> {
 /// Copies the keys and values of one answer into shared chunks of memory: they are freed together, and an
 /// allocation for each would cost as much as the look-up.
 #[derive(Default)]
-struct Copies {
+pub(super) struct Copies {
     room: BytesMut,
     /// Bytes of the last chunk.
     chunk_bytes: usize,
 }
 
 impl Copies {
-    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+    pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
         // A large copy that does not fit would leave much of the present chunk unused.
         if bytes.is_empty() || bytes.len() > COPIES_BYTES_MAX / 8 {
             return Bytes::copy_from_slice(bytes);
@@ -209,6 +210,10 @@ impl<V: ReadView> Reader<'_, V> {
             }
             ReadCommand::Checksum { space, ranges } => {
                 return self.checksum(*space, ranges).map(Some);
+            }
+            ReadCommand::Dump { space, start, end } => {
+                let page = dump(self.view, self.region, *space, (start, end))?;
+                return Ok(Some(Answer::Page(page)));
             }
             ReadCommand::BatchGet { space, keys } => self.batch_get(*space, keys, &mut pairs)?,
             ReadCommand::Scan {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::stream::{self, Stream};
 use strata_proto::keyspacepb::keyspace_server;
 use strata_proto::pdpb::pd_server;
-use strata_proto::stratapb::{clerk_server, store_transport_server, strata_server};
+use strata_proto::stratapb::{bulk_server, clerk_server, store_transport_server, strata_server};
 use strata_proto::tikvpb::tikv_server;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
@@ -23,13 +23,14 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use crate::transport::Admission;
 
 /// The services that can be asked for by name; the empty name is the node itself.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 8] = [
     "",
     tikv_server::SERVICE_NAME,
     pd_server::SERVICE_NAME,
     keyspace_server::SERVICE_NAME,
     strata_server::SERVICE_NAME,
     clerk_server::SERVICE_NAME,
+    bulk_server::SERVICE_NAME,
     store_transport_server::SERVICE_NAME,
 ];
 /// Pause between two checks whether the status has changed since a watcher's last answer.

@@ -25,10 +25,13 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::node::open::SNAPSHOT_FOLDER;
-
 /// Folders in the data folder that may be on disks of their own.
-const PARTS: [&str; 4] = ["kv", "raft", "raftdb", SNAPSHOT_FOLDER];
+const PARTS: [&str; 4] = [
+    "kv",
+    "raft",
+    "raftdb",
+    strata_storage::snapshot::SNAPSHOT_FOLDER,
+];
 
 /// Pause between two compactions of deleted values: each also reads the live values beside them.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ use strata_proto::stratapb::{ClusterDecisions, StoreIdent, StoreIncarnation, Ver
 use strata_raftstore::KNOWN_LEVEL;
 use strata_storage::bootstrap::{ClusterSpec, layout_of_ident, token_hash};
 use strata_storage::record::{self, RecordKind};
-use strata_storage::snapshot::{DiskFiles, SnapshotEngine, SnapshotManager};
+use strata_storage::snapshot::{DiskFiles, SNAPSHOT_FOLDER, SnapshotEngine, SnapshotManager};
 use strata_storage::{
     Cf, DataFolder, Direction, DiskEngine, Durability, Engine, Engines, ExpectedIdentity,
     RaftEngineKind, WalDamage, WriteBatch, keys,
@@ -28,9 +28,6 @@ use crate::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
 use crate::config::settings::engine_options;
 use crate::membership::{Joined, superseded};
 use crate::transport::Incarnations;
-
-/// Name of the folder of snapshot files in the data folder.
-pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
 
 /// A store's engines with what the node needs to know and write of its identity.
 pub(crate) struct Opened<E: SnapshotEngine> {

@@ -6,6 +6,7 @@ use strata_proto::etcdserverpb::cluster_server::ClusterServer;
 use strata_proto::etcdserverpb::kv_server::KvServer;
 use strata_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use strata_proto::pdpb::pd_server::PdServer;
+use strata_proto::stratapb::bulk_server::BulkServer;
 use strata_proto::stratapb::clerk_server::ClerkServer;
 use strata_proto::stratapb::store_transport_server::StoreTransportServer;
 use strata_proto::stratapb::strata_server::StrataServer;
@@ -147,6 +148,7 @@ impl Node {
             .add_service(service!(StoreTransportServer::new(transport)))
             .add_service(service!(StrataServer::new(tools)))
             .add_service(service!(ClerkServer::new(clerk)))
+            .add_service(service!(BulkServer::new(tikv.clone())))
             .into_axum_router()
             .fallback(http::unknown)
             .merge(http::routes(plain));

@@ -15,7 +15,9 @@ use parking_lot::Mutex;
 use slog::{Logger, debug, warn};
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::stratapb::{ClusterDecisions, RegionReports, RegionReportsReply, StoreStatus};
+use strata_proto::stratapb::{
+    ClusterDecisions, RegionReports, RegionReportsReply, RestoreMarker, StoreStatus,
+};
 use strata_raftstore::StoreHandle;
 use strata_scheduler::{
     Directory, Lead, Response, SYSTEM_REGION_ID, SystemState, TimestampOracle, Update,
@@ -48,6 +50,7 @@ pub(crate) struct Leadership {
     pub(super) config: SchedulerConfig,
     pub(super) lead: Mutex<Lead>,
     pub(crate) coordinator: Coordinator,
+    pub(super) restore: Mutex<Option<RestoreMarker>>,
     pub(super) oracle: Mutex<TimestampOracle>,
     /// Locked while a timestamp mark is replicated, so that one write serves all waiting requests.
     pub(super) reserving: tokio::sync::Mutex<()>,
@@ -67,6 +70,7 @@ impl Leadership {
     ) -> Self {
         let window_ms = config.timestamp_window.as_millis() as u64;
         let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms);
+        let restore = Mutex::new(system.restore);
         let lead = Lead::new(
             cluster.store_id,
             store.now(),
@@ -80,6 +84,7 @@ impl Leadership {
             logger,
             lead: Mutex::new(lead),
             coordinator: Coordinator::new(gc, store.now()),
+            restore,
             oracle: Mutex::new(oracle),
             reserving: tokio::sync::Mutex::new(()),
             reported: Notify::new(),
@@ -240,19 +245,24 @@ impl Leadership {
             .with_down_peers(self.store.now(), region_id)
     }
 
-    /// All stores: from their replicated records, else from the command line.
+    /// All stores, at the addresses that they report or at which this node looks for them. Their replicated
+    /// addresses may be older than `--initial-cluster`, and lead to the cluster from which this one was copied.
     pub(crate) fn stores(&self) -> Vec<Store> {
         let now = self.store.now();
         let lead = self.lead.lock();
         let mut stores = lead.stores().clone();
-        for (id, address) in self.cluster.addresses() {
-            stores.entry(id).or_insert_with(|| Store {
+        for (id, known) in self.cluster.addresses() {
+            let reported = lead
+                .reports()
+                .store(id)
+                .and_then(|report| report.store.as_ref());
+            let address = reported.map_or(known, |store| store.address.clone());
+            let store = stores.entry(id).or_insert_with(|| Store {
                 id,
-                peer_address: address.clone(),
-                status_address: address.clone(),
-                address,
                 ..Default::default()
             });
+            (store.peer_address, store.status_address) = (address.clone(), address.clone());
+            store.address = address;
         }
         let wall_ms = self.store.wall_ms();
         for store in stores.values_mut() {

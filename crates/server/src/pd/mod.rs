@@ -21,6 +21,7 @@ mod locate;
 mod lookup;
 mod query_region;
 mod reporter;
+mod restore;
 mod safe_points;
 mod scatter;
 mod scheduling;

@@ -116,8 +116,12 @@ pub async fn serve_port<T: Tikv>(
 const TIKV_PATH: &str = "/tikvpb.Tikv/";
 /// The one of its calls whose messages hold many others.
 const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
-/// The only other call that carries values.
-const CLERK_PATH: &str = "/stratapb.Clerk/Execute";
+/// The other calls that carry values.
+const VALUE_PATHS: [&str; 3] = [
+    "/stratapb.Clerk/Execute",
+    "/stratapb.Bulk/Dump",
+    "/stratapb.Bulk/Load",
+];
 /// How a request is compressed, and how its answer may be.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
@@ -185,8 +189,10 @@ where
         if headers.contains_key(&ACCEPT_ENCODING) && !headers.contains_key(&ENCODING) {
             headers.remove(&ACCEPT_ENCODING);
         }
-        if request.uri().path() == CLERK_PATH {
-            return self.unary(self.router.clone(), request, of_router);
+        if VALUE_PATHS.contains(&request.uri().path()) {
+            return self.unary(self.router.clone(), request, move |response| {
+                of_call(keep_until_sent(response.map(CallBody::new)))
+            });
         }
         if !request.uri().path().starts_with(TIKV_PATH) {
             let response = self.router.call(request);

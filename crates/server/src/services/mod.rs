@@ -1,5 +1,6 @@
 //! StrataKV's own gRPC services. TiKV's are in `tikv` and `pd`.
 
 mod api_v1;
+mod bulk;
 pub(crate) mod clerk;
 pub(crate) mod strata;

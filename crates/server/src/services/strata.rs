@@ -162,6 +162,7 @@ impl ToolService {
                         level: decisions.in_use,
                         api_v1: Some(decisions.v1),
                         scheduler_store_id: own_id,
+                        restore: leadership.restore_marker(),
                     })
                 },
                 |_, channel, time| async move {
@@ -463,6 +464,23 @@ impl Strata for ToolService {
         )
         .await?;
         Ok(Response::new(SetApiV1Response {}))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<UpdateRestore>,
+    ) -> Result<Response<UpdateRestoreResponse>, Status> {
+        let (update, deadline) = (
+            *request.get_ref(),
+            self.locator.members_deadline(request.metadata()),
+        );
+        self.at_scheduler(
+            request,
+            deadline,
+            |leadership| async move { leadership.update_restore(update).await },
+            |mut client, request| async move { client.restore(request).await },
+        )
+        .await
     }
 
     async fn status(

@@ -7,7 +7,7 @@
 //! Elsewhere: raw calls (`raw_calls`, `convert`), transactional calls (`txn_calls`, `txn_host`), errors as responses
 //! (`refusal`), many calls in one stream (`batch`), calls that are not implemented (`unserved`).
 
-mod batch;
+pub(crate) mod batch;
 pub(crate) mod convert;
 pub(crate) mod raw_calls;
 pub(crate) mod refusal;
@@ -74,7 +74,7 @@ impl TikvService {
     }
 
     /// Serves a unary call.
-    async fn unary<C: RawCall>(
+    pub(crate) async fn unary<C: RawCall>(
         &self,
         request: Request<C>,
     ) -> Result<Response<C::Response>, Status> {
@@ -115,6 +115,11 @@ impl TikvService {
             Answer::Pairs(pairs) => pairs
                 .iter()
                 .map(|(key, value)| key.len() + value.len())
+                .sum(),
+            Answer::Page(page) => page
+                .pairs
+                .iter()
+                .map(|pair| pair.key.len() + pair.value.len())
                 .sum(),
             Answer::Value(Some(value)) => value.len(),
             _ => 0,

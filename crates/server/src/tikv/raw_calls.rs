@@ -74,6 +74,8 @@ macro_rules! common {
     };
 }
 
+pub(crate) use common;
+
 fn read(command: ReadCommand) -> Result<Option<RequestBody>, Refusal> {
     Ok(Some(RequestBody::Read(command)))
 }
@@ -83,13 +85,13 @@ fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
 }
 
 /// The refusal for an answer of the wrong kind, which the store never gives.
-fn wrong(answer: &Answer) -> Refusal {
+pub(crate) fn wrong(answer: &Answer) -> Refusal {
     // The store's id matters to writes whose outcome is not known.
     refuse(unexpected(answer), 0)
 }
 
 /// The default response for an executed command.
-fn done<R: Default>(answer: Answer) -> Result<R, Refusal> {
+pub(crate) fn done<R: Default>(answer: Answer) -> Result<R, Refusal> {
     match answer {
         Answer::Written(_) => Ok(R::default()),
         other => Err(wrong(&other)),

@@ -66,6 +66,14 @@ impl Plan {
         self.run_with(Trace::whole())
     }
 
+    /// Plays the plan, and leaves the cluster with its clients and faults as they are then.
+    #[must_use]
+    pub fn played(&self) -> Cluster {
+        let mut cluster = Cluster::new(self.cluster_options());
+        self.play(&mut cluster);
+        cluster
+    }
+
     fn run_with(&self, trace: Trace) -> (Result<RunReport, Box<Failure>>, Trace) {
         let mut cluster = Cluster::new(self.cluster_options());
         cluster.trace = trace;

@@ -29,6 +29,7 @@ mod change;
 mod error;
 mod files;
 mod reader;
+mod scratch;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

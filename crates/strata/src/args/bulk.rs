@@ -106,7 +106,7 @@ sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special mean
 A CSV file starts with a header row. The columns `key`, `value` and `ttl` are imported unless
 --columns selects others. Fields are read verbatim and may be quoted.
 
-With --hex, all keys and values are hexadecimal. Empty lines are skipped, and lines may end
+With --hex, all keys and values are hexadecimal. Blank rows are skipped, and lines may end
 with \\r\\n. If a key appears more than once, the last row wins.
 
 An invalid row stops the import with exit code 3 and its line number. All preceding rows are
@@ -141,7 +141,9 @@ pub struct ImportArgs {
 
 Rows are written in key order with their remaining TTL in seconds; see `strata kv import --help`
 for the formats. A key written during the export may appear in its old or new state. The output
-is written to FILE.part and renamed when complete.")]
+is written to a temporary file and renamed when complete.
+
+An export holds only API v1 raw keys, and is not a backup: see `strata backup create`.")]
 pub struct ExportArgs {
     /// Output file, or `-` for stdout.
     #[arg(default_value = "-")]
@@ -159,4 +161,7 @@ pub struct ExportArgs {
     /// Skip TTL lookups; this is faster, but all keys are exported without an expiry.
     #[arg(long)]
     pub without_ttl: bool,
+    /// In CSV, put an apostrophe before cells that a spreadsheet would run as formulas. An import keeps it.
+    #[arg(long)]
+    pub escape_formulas: bool,
 }

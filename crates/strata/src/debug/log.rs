@@ -141,6 +141,10 @@ fn data(command: &DataCommand, hex: bool) -> Value {
             "key": show(&append.key),
             "value_bytes": append.value.len(),
         }),
+        Some(Body::Load(load)) => json!({
+            "does": "load",
+            "puts": load.pairs.iter().map(|pair| show(&pair.key)).collect::<Vec<_>>(),
+        }),
         Some(Body::OpenSession(_)) => json!({ "does": "open session" }),
         Some(Body::Changes(command)) => {
             json!({ "does": "changes", "changes": command.changes.len() })

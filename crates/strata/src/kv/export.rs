@@ -2,22 +2,22 @@
 //!
 //! Scans return no times to live, so these are read key by key, some at a time. Keys that have expired or
 //! were deleted by then are left out. A page is consistent within each region, the export as a whole is not.
-//! A file is written under another name, synced, and renamed when it is complete, so that an interrupted
-//! export is never taken for a whole one. Devices and pipes are written directly.
+//! A file appears only when it is complete (`output_file`).
 
 use super::check_range;
-use super::import::sync_folder_of;
-use super::progress;
 use super::rows::{self, Row};
 use crate::args::{ExportArgs, Format, Global, Rows};
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
-use crate::{output, text};
+use crate::output_file::{Access, OutputFile};
+use crate::signals::until_stopped;
+use crate::{output, progress, text};
 use bytes::Bytes;
 use serde_json::json;
-use std::fs::File;
-use std::io::{BufWriter, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use strata_backup::Space;
 use strata_client::{RawClient, Scan};
 use tokio::task::JoinSet;
 
@@ -32,6 +32,15 @@ const TTL_REQUESTS_MAX: usize = 64;
 
 /// Exports a range.
 pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
+    let export = export(global, args, hex);
+    // A write to a pipe may block this thread, and with it a signal's handler. It leaves no file behind either.
+    match args.file == "-" || std::fs::metadata(&args.file).is_ok_and(|found| !found.is_file()) {
+        true => export.await,
+        false => until_stopped("interrupted", export).await,
+    }
+}
+
+async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
     let start = text::parse(args.start.as_deref().unwrap_or_default(), hex)?;
     let end = text::parse(args.end.as_deref().unwrap_or_default(), hex)?;
     check_range(&start, &end)?;
@@ -47,11 +56,16 @@ pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
         }
         (None, by_name) => by_name.unwrap_or(Rows::Json),
     };
+    if args.escape_formulas && form != Rows::Csv {
+        return Err(Failure::CommandLine(
+            "--escape-formulas applies only to CSV; add --rows csv".into(),
+        ));
+    }
     let client = connect(global).await?;
     let mut target = Target::open(&args.file)?;
     target.write(rows::header(form).as_bytes())?;
     let bar = progress::bar(None);
-    let (mut next, mut count) = (start, 0u64);
+    let (mut next, mut count, mut formulas) = (start, 0u64, 0u64);
     let mut limit = PAGE_ROWS_FIRST;
     loop {
         let scan = Scan {
@@ -74,11 +88,17 @@ pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
         let mut lines = String::new();
         for ((key, value), ttl) in page.into_iter().zip(ttls) {
             let Some(ttl_seconds) = ttl else { continue };
-            let row = Row {
+            let mut row = Row {
                 key,
                 value,
                 ttl_seconds,
             };
+            for cell in [&mut row.key, &mut row.value] {
+                match form == Rows::Csv && !hex && rows::is_formula(cell) {
+                    true if args.escape_formulas => *cell = [b"'", &cell[..]].concat().into(),
+                    is_formula => formulas += u64::from(is_formula),
+                }
+            }
             lines.push_str(&rows::write(&row, form, hex).map_err(Failure::error)?);
             count += 1;
         }
@@ -90,7 +110,15 @@ pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
         }
     }
     bar.finish_and_clear();
-    if target.finish()? {
+    let is_file = target.finish()?;
+    if formulas > 0 {
+        output::note(&format!(
+            "warning: a spreadsheet would run {} as formulas; --escape-formulas prevents that",
+            output::count(formulas, "cell")
+        ));
+    }
+    warn_of_other_data(global, &client).await;
+    if is_file {
         let line = json!({ "rows": count, "file": args.file });
         return output::print(global.format, &line, || {
             format!("{} exported to {}", output::count(count, "row"), args.file)
@@ -101,6 +129,23 @@ pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
         output::note(&format!("{} exported", output::count(count, "row")));
     }
     Ok(())
+}
+
+async fn warn_of_other_data(global: &Global, client: &RawClient) {
+    let others =
+        strata_backup::spaces_with_data(client, &[Space::TxnV1, Space::TxnV2, Space::RawV2]);
+    let found = tokio::time::timeout(Duration::from_secs_f64(global.timeout), others).await;
+    let omitted = match found {
+        Ok(Ok(spaces)) if spaces.is_empty() => return,
+        Ok(Ok(spaces)) => format!(
+            "the cluster's {}",
+            Vec::from_iter(spaces.iter().map(Space::to_string)).join(" and ")
+        ),
+        _ => "any API v2 and transactional".to_owned(),
+    };
+    output::note(&format!(
+        "warning: the export omits {omitted} data; `strata backup create` includes it"
+    ));
 }
 
 /// Rows of the page behind this one.
@@ -140,26 +185,7 @@ async fn times_to_live(
 /// Where the rows go.
 enum Target {
     Stdout,
-    /// A device or a pipe, which is written directly.
-    Device {
-        path: PathBuf,
-        file: BufWriter<File>,
-    },
-    File {
-        path: PathBuf,
-        part: Part,
-        file: BufWriter<File>,
-    },
-}
-
-/// An incomplete file. Dropping it removes it, unless it was renamed.
-struct Part(PathBuf);
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        // After the renaming there is no such file.
-        let _ = std::fs::remove_file(&self.0);
-    }
+    File(PathBuf, OutputFile),
 }
 
 /// Writes a file, which appears under its name only when it is complete; a device or a pipe directly.
@@ -175,52 +201,29 @@ impl Target {
         if path.as_os_str() == "-" {
             return Ok(Target::Stdout);
         }
-        if std::fs::metadata(&path).is_ok_and(|there| !there.is_file()) {
-            // This fails for a folder.
-            let file = File::options().write(true).open(&path);
-            let file = BufWriter::new(file.map_err(|error| cannot_write(&path, &error))?);
-            return Ok(Target::Device { path, file });
-        }
-        let mut part = path.clone().into_os_string();
-        part.push(".part");
-        let part = PathBuf::from(part);
-        let file = File::create(&part).map_err(|error| cannot_write(&part, &error))?;
-        Ok(Target::File {
-            path,
-            part: Part(part),
-            file: BufWriter::new(file),
-        })
+        let file =
+            OutputFile::create(&path, Access::Kept).map_err(|error| cannot_write(&path, &error))?;
+        Ok(Target::File(path, file))
     }
 
     fn write(&mut self, bytes: &[u8]) -> Outcome {
-        let (path, file) = match self {
-            Target::Stdout => return output::write_out(bytes),
-            Target::Device { path, file } => (&*path, file),
-            Target::File { part, file, .. } => (&part.0, file),
-        };
-        let written = file.write_all(bytes);
-        written.map_err(|error| cannot_write(path, &error))
+        match self {
+            Target::Stdout => output::write_out(bytes),
+            Target::File(path, output) => output
+                .file
+                .write_all(bytes)
+                .map_err(|error| cannot_write(path, &error)),
+        }
     }
 
-    /// Completes the target and renames a file. False for stdout.
+    /// Completes the target. False for stdout.
     fn finish(self) -> Result<bool, Failure> {
         match self {
             Target::Stdout => Ok(false),
-            Target::Device { path, mut file } => {
-                let finished = file.flush();
-                finished.map_err(|error| cannot_write(&path, &error))?;
-                Ok(true)
-            }
-            Target::File { path, part, file } => {
-                let finished = file
-                    .into_inner()
-                    .map_err(std::io::IntoInnerError::into_error)
-                    .and_then(|file| file.sync_all())
-                    .and_then(|()| std::fs::rename(&part.0, &path))
-                    .and_then(|()| sync_folder_of(&path));
-                finished.map_err(|error| cannot_write(&path, &error))?;
-                Ok(true)
-            }
+            Target::File(path, output) => output
+                .finish()
+                .map(|()| true)
+                .map_err(|error| cannot_write(&path, &error)),
         }
     }
 }

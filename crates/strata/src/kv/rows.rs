@@ -34,9 +34,9 @@ pub fn form_by_name(file: &str) -> Option<Rows> {
     }
 }
 
-/// True for a line of TSV without a row. A tab makes it a row, even if only spaces surround it.
+/// True for a line of TSV without a row, such as the tabs of a spreadsheet's empty row. Spaces before a tab are a key.
 pub fn is_blank(line: &[u8]) -> bool {
-    line.trim_ascii().is_empty() && !line.contains(&b'\t')
+    line.trim_ascii().is_empty() && (line.starts_with(b"\t") || !line.contains(&b'\t'))
 }
 
 /// A key from a cell. An empty one is refused, as it is nearly always a mistake.
@@ -254,6 +254,17 @@ pub fn write(row: &Row, form: Rows, hex: bool) -> Result<String, String> {
         }
         Rows::Csv => write_csv(row, hex),
     }
+}
+
+/// Whether a spreadsheet would run this CSV cell. It reads a number with a sign as that number.
+pub fn is_formula(cell: &[u8]) -> bool {
+    let is_number = |text: &str| {
+        text.ends_with(|last: char| last.is_ascii_digit()) && text.parse::<f64>().is_ok()
+    };
+    matches!(
+        cell.first(),
+        Some(b'=' | b'+' | b'-' | b'@' | b'\t' | b'\r')
+    ) && !std::str::from_utf8(cell).is_ok_and(is_number)
 }
 
 fn write_csv(row: &Row, hex: bool) -> Result<String, String> {

@@ -171,7 +171,10 @@ impl TxnService {
             limit: request.limit as usize,
             key_only: request.key_only,
         };
-        let bytes_max = self.options.max_response_bytes;
+        let bytes_max = match request.strata_max_response_bytes as usize {
+            0 => self.options.max_response_bytes,
+            requested => requested.min(self.options.max_response_bytes),
+        };
         let pairs = self.compute(
             &snapshot,
             ReadClass::Scan,

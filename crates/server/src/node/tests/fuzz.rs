@@ -11,8 +11,8 @@ use prost::Message;
 use strata_fuzz::Mutator;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{
-    RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, TransferLeaderRequest, Version1Use,
-    snapshot_frame::Frame,
+    LoadCommand, LoadRequest, RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, StoredPair,
+    TransferLeaderRequest, Version1Use, snapshot_frame::Frame,
 };
 use strata_proto::tikvpb::BatchCommandsRequest;
 use strata_proto::tikvpb::batch_commands_request::{Request as Command, request::Cmd};
@@ -165,6 +165,17 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         region_id: 2,
         to_store_id: 1,
     };
+    let load = LoadRequest {
+        context: open.context.clone(),
+        command: Some(LoadCommand {
+            space: 0,
+            pairs: vec![StoredPair {
+                key: "k".into(),
+                value: "v".into(),
+                expires_at_ms: 1,
+            }],
+        }),
+    };
     vec![
         Service {
             name: "tikvpb.Tikv",
@@ -213,6 +224,13 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
             corpus: vec![open.encode_to_vec(), execute.encode_to_vec()],
         },
         Service {
+            name: "stratapb.Bulk",
+            streams: &[],
+            calls: &["Dump", "Load"],
+            // Both begin with a context, which takes them past the address checks.
+            corpus: vec![open.encode_to_vec(), load.encode_to_vec()],
+        },
+        Service {
             name: "stratapb.StoreTransport",
             streams: &["SendSnapshot"],
             calls: &["ReportRegions"],
@@ -221,7 +239,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         Service {
             name: "stratapb.Strata",
             streams: &["WatchRegions"],
-            calls: &["TransferLeader", "Status"],
+            calls: &["TransferLeader", "Status", "Restore"],
             corpus: vec![transfer.encode_to_vec()],
         },
     ]

@@ -207,8 +207,10 @@ impl CsvRows {
                 Ok(Taken::End) => return Ok(None),
                 Ok(Taken::Cells(count)) => {
                     let all = self.ends[..count].last().copied().unwrap_or(0);
-                    if all > 0 {
-                        return Ok(Some((line, self.row(count, hex))));
+                    let row = self.row(count, hex);
+                    // Spaces are a row only if they make a key and a value.
+                    if row.is_ok() || !self.cells[..all].trim_ascii().is_empty() {
+                        return Ok(Some((line, row)));
                     }
                 }
                 Err(reason) => return Ok(Some((line, Err(reason)))),

@@ -2,7 +2,7 @@
 //! rows are read, and positions in it can be found again by a later run.
 
 use crate::exit::{Failure, Outcome};
-use crate::kv::progress;
+use crate::progress;
 use encoding_rs::{Decoder, DecoderResult, Encoding};
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
@@ -65,6 +65,11 @@ impl Input {
         let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
         let mut from: Box<dyn Read> = Box::new(Repeated(from));
         let mut head = first_of(&mut from).map_err(cannot)?;
+        if head.starts_with(GZIP_MAGIC) {
+            return Err(Failure::error(format!(
+                "{name}: it is compressed with gzip; decompress it, as in `zcat FILE | strata kv import -`"
+            )));
+        }
         let marked = Encoding::for_bom(&head).map(|(encoding, _)| encoding);
         let marked = marked.filter(|marked| is_text && *marked != encoding_rs::UTF_8);
         if let Some(encoding) = encoding.or(marked) {
@@ -177,6 +182,8 @@ impl Input {
     }
 }
 
+/// The first bytes of a gzip file (RFC 1952). An export writes such bytes as escapes.
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08";
 /// The byte-order mark in UTF-8.
 const MARK: &[u8] = b"\xef\xbb\xbf";
 

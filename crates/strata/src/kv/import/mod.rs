@@ -35,8 +35,6 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use strata_client::{Error, RawClient};
 
-pub(super) use note::sync_folder_of;
-
 /// Rows in a batch.
 const BATCH_ROWS_MAX: usize = 4096;
 /// Bytes of keys and values after which a batch is full.

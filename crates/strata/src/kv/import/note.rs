@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The part of a file that is written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl Note {
         file.write_all(format!("{}\n", json!(written)).as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&temporary, &self.path)?;
-        sync_folder_of(&self.path)
+        crate::output_file::sync_directory_of(&self.path)
     }
 
     /// Removes the note, if there is one.
@@ -81,13 +81,4 @@ impl Note {
             self.path.display()
         ))
     }
-}
-
-/// Syncs the folder of a file that was renamed.
-///
-/// # Errors
-/// The folder cannot be opened or synced.
-pub fn sync_folder_of(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| *folder != Path::new(""));
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -220,6 +220,7 @@ impl<'a> Line<'a> {
                 key_only: self.flag("key-only"),
                 reverse: self.flag("reverse"),
                 sample_step: self.ts("sample-step") as u32,
+                ..ScanRequest::default()
             }),
             "scan_lock" => Request::ScanLock(ScanLockRequest {
                 context,

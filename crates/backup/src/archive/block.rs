@@ -1,0 +1,117 @@
+//! The payload of a block: its key space, and its compressed pairs.
+
+use std::io;
+
+use bytes::{Buf, Bytes};
+use prost::encoding::{decode_varint, encode_varint};
+use strata_proto::stratapb::StoredPair;
+
+use super::frame::PAYLOAD_BYTES_MAX;
+use crate::Space;
+
+/// Most bytes of a block before compression, unless it has a single pair.
+const BLOCK_BYTES_MAX: usize = 1 << 20;
+/// Most pairs in a block. It bounds the memory for tiny pairs.
+const BLOCK_PAIRS_MAX: usize = 8192;
+/// Most bytes of the three numbers before a pair.
+const NUMBERS_BYTES_MAX: usize = 30;
+/// Zstandard's fastest regular level.
+const COMPRESSION_LEVEL: i32 = 1;
+
+/// Ascending pairs of one key space.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Block {
+    /// Its place among the archive's blocks, from 0.
+    pub number: u64,
+    /// The key space.
+    pub space: Space,
+    /// At least one.
+    pub pairs: Vec<StoredPair>,
+}
+
+impl Block {
+    /// Bytes of its keys and values.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.pairs.iter().map(super::bytes_of).sum()
+    }
+
+    /// `None`: the payload is malformed.
+    pub(super) fn decode(number: u64, mut payload: Bytes) -> Option<Block> {
+        let space = *Space::ALL.get(usize::from(payload.try_get_u8().ok()?))?;
+        let length = payload.try_get_u32().ok()? as usize;
+        if length > PAYLOAD_BYTES_MAX {
+            return None;
+        }
+        let mut rest = Bytes::from(zstd::bulk::decompress(&payload, length).ok()?);
+        let mut pairs = Vec::new();
+        let is_whole = rest.len() == length;
+        while !rest.is_empty() && pairs.len() < BLOCK_PAIRS_MAX {
+            let mut number = || decode_varint(&mut rest).ok();
+            let (key_bytes, value_bytes, expires_at_ms) = (number()?, number()?, number()?);
+            let mut take =
+                |count: u64| (count <= rest.len() as u64).then(|| rest.split_to(count as usize));
+            pairs.push(StoredPair {
+                key: take(key_bytes)?,
+                value: take(value_bytes)?,
+                expires_at_ms,
+            });
+        }
+        (is_whole && rest.is_empty() && !pairs.is_empty()).then_some(Block {
+            number,
+            space,
+            pairs,
+        })
+    }
+}
+
+/// The pairs of the next block.
+pub(super) struct BlockBuilder {
+    space: Space,
+    pairs: usize,
+    encoded: Vec<u8>,
+    compressor: zstd::bulk::Compressor<'static>,
+}
+
+impl BlockBuilder {
+    pub(super) fn new() -> io::Result<Self> {
+        Ok(BlockBuilder {
+            space: Space::ALL[0],
+            pairs: 0,
+            encoded: Vec::new(),
+            compressor: zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?,
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pairs == 0
+    }
+
+    pub(super) fn has_room(&self, space: Space, pair: &StoredPair) -> bool {
+        let bytes = self.encoded.len() + NUMBERS_BYTES_MAX + pair.key.len() + pair.value.len();
+        self.is_empty()
+            || (space == self.space && self.pairs < BLOCK_PAIRS_MAX && bytes <= BLOCK_BYTES_MAX)
+    }
+
+    pub(super) fn push(&mut self, space: Space, pair: &StoredPair) {
+        for number in [
+            pair.key.len() as u64,
+            pair.value.len() as u64,
+            pair.expires_at_ms,
+        ] {
+            encode_varint(number, &mut self.encoded);
+        }
+        self.encoded.extend_from_slice(&pair.key);
+        self.encoded.extend_from_slice(&pair.value);
+        (self.space, self.pairs) = (space, self.pairs + 1);
+    }
+
+    /// Returns the payload, and begins the next block.
+    pub(super) fn take(&mut self) -> io::Result<Vec<u8>> {
+        let length = (self.encoded.len() as u32).to_be_bytes();
+        let compressed = self.compressor.compress(&self.encoded)?;
+        self.encoded.clear();
+        self.pairs = 0;
+        Ok([&[self.space as u8][..], &length, &compressed].concat())
+    }
+}

@@ -1,0 +1,149 @@
+//! Reads and verifies an archive.
+
+use std::io::{Read, Seek, SeekFrom};
+
+use bytes::Bytes;
+use prost::Message;
+use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, StoredPair, Version1Use};
+
+use super::frame::{self, BLOCK, Frames, HEADER, PREAMBLE_BYTES, TRAILER};
+use super::{ArchiveError, Block, Summary, Tally};
+use crate::space::Api;
+use crate::{Progress, Space, Stage};
+
+/// An archive being read. Each block is checked before it is returned, but only the end proves that none is missing.
+pub struct Reader<R> {
+    frames: Frames<R>,
+    header: ArchiveHeader,
+    tally: Tally,
+    blocks: u64,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// The input is not an intact archive of a known version.
+    pub fn new(input: R) -> Result<Self, ArchiveError> {
+        let mut frames = Frames { input, offset: 0 };
+        frames.read_preamble()?;
+        let (kind, payload) = frames.read(0)?;
+        let header = ArchiveHeader::decode(payload).ok();
+        let header =
+            header.filter(|header| kind == HEADER && Version1Use::try_from(header.api_v1).is_ok());
+        let reason = "the header is malformed";
+        let header = header.ok_or(ArchiveError::Corrupt {
+            offset: PREAMBLE_BYTES,
+            reason,
+        })?;
+        Ok(Reader {
+            frames,
+            header,
+            tally: Tally::default(),
+            blocks: 0,
+        })
+    }
+
+    /// The archive's header.
+    pub fn header(&self) -> &ArchiveHeader {
+        &self.header
+    }
+
+    /// Where the next frame begins.
+    pub(crate) fn offset(&self) -> u64 {
+        self.frames.offset
+    }
+
+    /// The next block. `None` once the trailer has matched all blocks, after which only [`Reader::summary`] remains.
+    ///
+    /// # Errors
+    /// The input failed, or the archive is truncated or corrupt.
+    pub fn next_block(&mut self) -> Result<Option<Block>, ArchiveError> {
+        let offset = self.offset();
+        let corrupt = |reason| ArchiveError::Corrupt { offset, reason };
+        let (kind, payload) = self
+            .frames
+            .read(frame::seed(self.header.id, self.blocks + 1))?;
+        if kind == TRAILER {
+            if !ArchiveTrailer::decode(payload)
+                .is_ok_and(|trailer| trailer.totals == self.tally.totals)
+            {
+                return Err(corrupt("the totals do not match the blocks"));
+            }
+            return match self.frames.read_up_to(1)?.is_empty() {
+                true => Ok(None),
+                false => Err(corrupt("other data follows its end")),
+            };
+        }
+        let block = decode_block(self.blocks, offset, (kind, payload))?;
+        if !block
+            .pairs
+            .iter()
+            .all(|pair| self.tally.add(block.space, pair))
+        {
+            return Err(corrupt("keys are out of order"));
+        }
+        // A restore checks only the header's range of the target.
+        let (start, end) = block.space.range(&self.header.prefix);
+        let is_raw = matches!(block.space.api(), Api::Raw(_));
+        let belongs = |pair: &StoredPair| {
+            pair.key >= start
+                && (end.is_empty() || pair.key < end)
+                && (is_raw || pair.expires_at_ms == 0)
+        };
+        let has_space =
+            block.space != Space::TxnV1 || self.header.api_v1() == Version1Use::Transactional;
+        if !has_space || !block.pairs.iter().all(belongs) {
+            return Err(corrupt("a key contradicts the header"));
+        }
+        self.blocks += 1;
+        Ok(Some(block))
+    }
+
+    /// What has been read.
+    pub fn summary(&self) -> Summary {
+        Summary {
+            header: self.header.clone(),
+            totals: self.tally.totals,
+            archive_bytes: self.offset(),
+        }
+    }
+}
+
+fn decode_block(
+    number: u64,
+    offset: u64,
+    (kind, payload): (u8, Bytes),
+) -> Result<Block, ArchiveError> {
+    let block = Block::decode(number, payload).filter(|_| kind == BLOCK);
+    block.ok_or(ArchiveError::Corrupt {
+        offset,
+        reason: "a block is malformed",
+    })
+}
+
+/// Reads a block again that a [`Reader`] has found at this offset.
+pub(crate) fn read_block_at(
+    mut input: impl Read + Seek,
+    archive_id: u64,
+    (number, offset): (u64, u64),
+) -> Result<Block, ArchiveError> {
+    input
+        .seek(SeekFrom::Start(offset))
+        .map_err(ArchiveError::Read)?;
+    let frame = Frames { input, offset }.read(frame::seed(archive_id, number + 1))?;
+    decode_block(number, offset, frame)
+}
+
+/// Reads a whole archive and checks everything in it.
+///
+/// # Errors
+/// As [`Reader::new`] and [`Reader::next_block`].
+pub fn verify(input: impl Read, progress: &dyn Progress) -> Result<Summary, ArchiveError> {
+    let mut reader = Reader::new(input)?;
+    progress.begin(Stage::Verifying, None);
+    while let Some(block) = reader.next_block()? {
+        progress.advance(block.bytes());
+    }
+    Ok(reader.summary())
+}

@@ -1,0 +1,240 @@
+use std::io::Write;
+
+use prost::Message;
+use strata_proto::stratapb::{ArchiveTrailer, Version1Use};
+
+use super::frame::{BLOCK, Frames, HEADER, TRAILER};
+use super::*;
+
+/// A kind and a payload.
+type Frame = (u8, Vec<u8>);
+
+fn header(id: u64) -> ArchiveHeader {
+    ArchiveHeader {
+        id,
+        api_v1: Version1Use::Transactional.into(),
+        ..ArchiveHeader::default()
+    }
+}
+
+fn pair(key: &[u8], value: &[u8], expires_at_ms: u64) -> StoredPair {
+    StoredPair {
+        key: key.to_vec().into(),
+        value: value.to_vec().into(),
+        expires_at_ms,
+    }
+}
+
+fn sample() -> Vec<(Space, StoredPair)> {
+    vec![
+        (Space::TxnV1, pair(b"account", b"250000", 0)),
+        (Space::TxnV2, pair(b"x\0\0\x07k", b"", 0)),
+        (Space::RawV1, pair(b"", b"empty key", 0)),
+        (Space::RawV1, pair(b"session", &[7; 100], 1_800_000_000_000)),
+        (Space::RawV2, pair(b"r\0\0\0k", b"v", u64::MAX)),
+    ]
+}
+
+fn write(header: ArchiveHeader, pairs: &[(Space, StoredPair)]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, header).unwrap();
+    for (space, pair) in pairs {
+        writer.push(*space, pair).unwrap();
+    }
+    assert_eq!(writer.finish().unwrap().archive_bytes, bytes.len() as u64);
+    bytes
+}
+
+fn blocks(bytes: &[u8]) -> Result<Vec<Block>, ArchiveError> {
+    let mut reader = Reader::new(bytes)?;
+    std::iter::from_fn(|| reader.next_block().transpose()).collect()
+}
+
+fn pairs(bytes: &[u8]) -> Vec<(Space, StoredPair)> {
+    let flatten = |Block { space, pairs, .. }| pairs.into_iter().map(move |pair| (space, pair));
+    blocks(bytes)
+        .unwrap()
+        .into_iter()
+        .flat_map(flatten)
+        .collect()
+}
+
+fn error(bytes: &[u8]) -> String {
+    verify(bytes, &()).unwrap_err().to_string()
+}
+
+/// The kinds and payloads of an intact archive with id 1.
+fn frames(bytes: &[u8]) -> Vec<Frame> {
+    let mut frames = Frames {
+        input: bytes,
+        offset: 0,
+    };
+    frames.read_preamble().unwrap();
+    let seeds = [0].into_iter().chain(2..);
+    let read = seeds.map_while(|seed| frames.read(seed).ok());
+    read.map(|(kind, payload)| (kind, payload.to_vec()))
+        .collect()
+}
+
+/// An archive with id 1 of any frames, with the right checksums.
+fn seal(frames: &[Frame]) -> Vec<u8> {
+    let mut bytes = frame::preamble(VERSION);
+    for ((kind, payload), seed) in frames.iter().zip([0].into_iter().chain(2..)) {
+        frame::write(&mut bytes, *kind, payload, seed).unwrap();
+    }
+    bytes
+}
+
+#[test]
+fn an_archive_of_format_1_stays_readable() {
+    assert_eq!(
+        pairs(include_bytes!("../../testdata/format-1.strata")),
+        sample()
+    );
+}
+
+#[test]
+fn pairs_round_trip_and_a_large_value_has_its_own_block() {
+    assert_eq!(pairs(&write(header(1), &[])), []);
+    assert_eq!(pairs(&write(header(1), &sample())), sample());
+    let value_bytes = |number| if number == 10_000 { 8 << 20 } else { 1 };
+    let many = (0..10_010u32).map(|n| {
+        (
+            Space::RawV1,
+            pair(&n.to_be_bytes(), &vec![1; value_bytes(n)], 0),
+        )
+    });
+    let many = Vec::from_iter(many);
+    let bytes = write(header(1), &many);
+    assert!(pairs(&bytes) == many);
+    assert!(
+        bytes.len() < 100_000,
+        "{} bytes are not compressed",
+        bytes.len()
+    );
+    let sizes = blocks(&bytes)
+        .unwrap()
+        .into_iter()
+        .map(|block| block.pairs.len());
+    assert_eq!(Vec::from_iter(sizes), [8192, 1808, 1, 9]);
+}
+
+#[test]
+fn bad_input_archive_truncated_anywhere() {
+    let bytes = write(header(1), &sample());
+    assert_eq!(error(b""), "the archive is empty");
+    for length in 1..bytes.len() {
+        assert!(error(&bytes[..length]).contains(&format!("truncated after byte {length}:")));
+    }
+}
+
+#[test]
+fn bad_input_archive_with_any_bit_flipped() {
+    let bytes = write(header(1), &sample());
+    for bit in 0..8 * bytes.len() {
+        let mut flipped = bytes.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        let expected = if bit < 64 {
+            "not a StrataKV archive"
+        } else {
+            "is corrupt"
+        };
+        assert!(
+            error(&flipped).contains(expected),
+            "bit {bit}: {}",
+            error(&flipped)
+        );
+    }
+}
+
+#[test]
+fn bad_input_archive_that_is_newer_foreign_extended_or_spliced() {
+    assert!(error(&frame::preamble(VERSION + 1)).contains("use a newer version"));
+    assert!(error(b"{\"key\":\"k\",\"value\":\"v\"}\n").contains("not a StrataKV archive"));
+    let (one, other) = (write(header(1), &sample()), write(header(99), &sample()));
+    assert!(error(&[&one[..], &other].concat()).contains("follows its end"));
+    let offset = Reader::new(&one[..]).unwrap().offset() as usize;
+    assert!(error(&[&one[..offset], &other[offset..]].concat()).contains("wrong checksum"));
+}
+
+#[test]
+fn bad_input_archive_whose_frames_are_intact_but_wrong() {
+    let intact = frames(&write(header(1), &sample()));
+    let changed = |change: &dyn Fn(&mut Vec<Frame>)| {
+        let mut frames = intact.clone();
+        change(&mut frames);
+        error(&seal(&frames))
+    };
+    assert!(changed(&|frames| drop(frames.remove(2))).contains("totals"));
+    assert!(changed(&|frames| frames.swap(1, 2)).contains("out of order"));
+    assert!(changed(&|frames| frames[0].0 = BLOCK).contains("header"));
+    assert!(changed(&|frames| frames[1].0 = HEADER).contains("malformed"));
+    assert!(
+        changed(&|frames| frames[5] = (TRAILER, ArchiveTrailer::default().encode_to_vec()))
+            .contains("totals")
+    );
+    let narrow = ArchiveHeader {
+        prefix: "b".into(),
+        ..header(1)
+    };
+    let raw = ArchiveHeader {
+        api_v1: Version1Use::Raw.into(),
+        ..header(1)
+    };
+    for header in [narrow, raw] {
+        assert!(changed(&|frames| frames[0].1 = header.encode_to_vec()).contains("contradicts"));
+    }
+}
+
+#[test]
+fn a_writer_refuses_unordered_keys_and_reports_a_failed_output() {
+    let mut writer = Writer::new(std::io::sink(), header(1)).unwrap();
+    writer.push(Space::RawV1, &pair(b"b", b"", 0)).unwrap();
+    writer.push(Space::RawV1, &pair(b"b", b"", 0)).unwrap_err();
+    writer.push(Space::TxnV1, &pair(b"c", b"", 0)).unwrap_err();
+    let finish = |output: &mut dyn Write| Writer::new(output, header(1))?.finish();
+    for room in 0..write(header(1), &[]).len() {
+        assert!(matches!(
+            finish(&mut &mut vec![0; room][..]),
+            Err(ArchiveError::Write(_))
+        ));
+    }
+}
+
+/// Checksums would stop every mutation, so they are computed afterwards.
+#[test]
+fn fuzz_archive_reader() {
+    let intact = frames(&write(header(1), &sample()));
+    let mut refused_blocks = 0;
+    strata_fuzz::run("archive", 5000, |mutator| {
+        let mut frames = intact.clone();
+        let (kind, payload) = &mut frames[*mutator.pick(&[0, 1, 2, 3, 4, 5])];
+        if *kind == BLOCK && mutator.one_in(2) {
+            let pairs = mutator.bytes(&zstd::decode_all(&payload[5..]).unwrap());
+            let compressed = zstd::bulk::compress(&pairs, 1).unwrap();
+            *payload = [
+                &payload[..1],
+                &(pairs.len() as u32).to_be_bytes(),
+                &compressed,
+            ]
+            .concat();
+        } else {
+            *payload = mutator.bytes(payload);
+        }
+        let mut bytes = seal(&frames);
+        if mutator.one_in(4) {
+            bytes = mutator.bytes(&bytes);
+        }
+        match verify(&bytes[..], &()) {
+            Ok(_) if frames[5] == intact[5] => assert_eq!(pairs(&bytes), sample()),
+            Ok(_) => {}
+            Err(error) => {
+                refused_blocks += u32::from(error.to_string().contains("block is malformed"))
+            }
+        }
+    });
+    assert!(
+        refused_blocks > 500 || !strata_fuzz::is_whole_run(),
+        "{refused_blocks}"
+    );
+}

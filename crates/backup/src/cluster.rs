@@ -1,0 +1,158 @@
+//! Reads the key spaces of a live cluster, a page at a time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_client::{RawClient, Scan, Timestamp, TxnClient, TxnError};
+use strata_proto::stratapb::{StoredPair, Version1Use};
+use strata_raftstore::RESTORE_LEVEL;
+use tokio::time::{Instant, sleep};
+
+use crate::space::Api;
+use crate::{Error, Result, Space};
+
+/// Longest wait for the level of a cluster that has just been started or upgraded.
+const LEVEL_WAIT: Duration = Duration::from_secs(60);
+/// Pause before a call to the scheduler is repeated.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Clients of one cluster.
+pub(crate) struct Cluster {
+    pub(crate) raw: RawClient,
+    pub(crate) txn: TxnClient,
+}
+
+/// Ascending pairs, of which there may be none.
+pub(crate) struct Page {
+    pub(crate) pairs: Vec<StoredPair>,
+    /// Values that have expired by this time are left out.
+    pub(crate) clock_ms: u64,
+}
+
+impl Cluster {
+    /// # Errors
+    /// Some node cannot serve backups.
+    pub(crate) async fn new(client: &RawClient) -> Result<Self> {
+        let deadline = Instant::now() + LEVEL_WAIT;
+        loop {
+            let status = client.admin().status().await?;
+            if status.level >= RESTORE_LEVEL {
+                let txn = TxnClient::new(client.scheduler().clone());
+                return Ok(Cluster {
+                    raw: client.clone(),
+                    txn,
+                });
+            }
+            let mut reporting = status
+                .stores
+                .iter()
+                .filter(|store| store.last_report_ago_ms.is_some());
+            let is_outdated = reporting.any(|store| (1..RESTORE_LEVEL).contains(&store.level));
+            // Earlier releases do not tell the mode of API v1.
+            if is_outdated || status.api_v1.is_none() || Instant::now() >= deadline {
+                return Err(Error::OldCluster(status.level));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    pub(crate) async fn api_v1(&self) -> Result<Version1Use> {
+        Ok(self.raw.admin().status().await?.api_v1())
+    }
+
+    /// Passes the pages of a key space to `visit` while it returns true. Transactional keys are read at `timestamp`.
+    pub(crate) async fn read(
+        &self,
+        (space, prefix): (Space, &[u8]),
+        timestamp: Timestamp,
+        mut visit: impl AsyncFnMut(Page) -> Result<bool>,
+    ) -> Result<()> {
+        let (start, end) = space.range(prefix);
+        match space.api() {
+            Api::Txn(api) => {
+                let snapshot = self.txn.clone().with_api_version(api).snapshot(timestamp);
+                let mut pages = snapshot.pages(Scan {
+                    start,
+                    end,
+                    ..Scan::default()
+                })?;
+                while let Some(pairs) = pages.next().await? {
+                    let pairs = pairs.into_iter().map(|(key, value)| StoredPair {
+                        key,
+                        value,
+                        expires_at_ms: 0,
+                    });
+                    if !visit(Page {
+                        pairs: pairs.collect(),
+                        clock_ms: 0,
+                    })
+                    .await?
+                    {
+                        break;
+                    }
+                }
+            }
+            Api::Raw(raw) => {
+                let mut start = space.compared(&start);
+                let end = if end.is_empty() {
+                    Bytes::new()
+                } else {
+                    space.compared(&end)
+                };
+                loop {
+                    let page = self.raw.dump(raw, &start, &end).await?;
+                    start = page.next;
+                    let page = Page {
+                        pairs: page.pairs,
+                        clock_ms: page.clock_ms,
+                    };
+                    if !visit(page).await? || start.is_empty() {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a key space has a key under a prefix that has not expired by `timestamp`.
+    pub(crate) async fn has_data(
+        &self,
+        (space, prefix): (Space, &[u8]),
+        timestamp: Timestamp,
+    ) -> Result<bool> {
+        let mut found = false;
+        let is_live = |pair: &StoredPair| !is_expired(pair, timestamp.physical as u64);
+        let read = self.read((space, prefix), timestamp, async |page| {
+            found = page.pairs.iter().any(is_live);
+            Ok(!found)
+        });
+        match read.await {
+            Err(Error::Txn(TxnError::Refused(_)))
+                if space == Space::TxnV1 && self.api_v1().await? == Version1Use::Raw =>
+            {
+                Ok(false)
+            }
+            result => result.map(|()| found),
+        }
+    }
+}
+
+pub(crate) fn is_expired(pair: &StoredPair, now_ms: u64) -> bool {
+    (1..=now_ms).contains(&pair.expires_at_ms)
+}
+
+/// Those of these key spaces that have a key.
+///
+/// # Errors
+/// The cluster does not respond, or some node runs an earlier version.
+pub async fn spaces_with_data(client: &RawClient, spaces: &[Space]) -> Result<Vec<Space>> {
+    let cluster = Cluster::new(client).await?;
+    let (timestamp, mut found) = (cluster.txn.timestamp().await?, Vec::new());
+    for space in spaces {
+        if cluster.has_data((*space, b""), timestamp).await? {
+            found.push(*space);
+        }
+    }
+    Ok(found)
+}

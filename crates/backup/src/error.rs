@@ -1,0 +1,80 @@
+//! Why a backup, restore or salvage failed. Every message is one line that says what to do.
+
+use crate::Space;
+use crate::archive::ArchiveError;
+
+/// Result of a call of this crate.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a call did not succeed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The archive cannot be read or written.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// A raw or scheduler call failed.
+    #[error(transparent)]
+    Client(#[from] strata_client::Error),
+    /// A transactional call failed.
+    #[error(transparent)]
+    Txn(#[from] strata_client::TxnError),
+    /// Some node runs an earlier version.
+    #[error(
+        "the cluster is at level {0}, but backups need level {needed}: upgrade all nodes, or stop them and use `strata backup salvage`",
+        needed = strata_raftstore::RESTORE_LEVEL
+    )]
+    OldCluster(u64),
+    /// The snapshot is no longer protected.
+    #[error(
+        "the hold on garbage collection has lapsed, so the snapshot may be incomplete: start the backup again"
+    )]
+    HoldLapsed,
+    /// The cluster holds a part of this archive.
+    #[error(
+        "the restore of archive {0:016x} into this cluster is incomplete: repeat it with that archive, or run `strata backup abandon`"
+    )]
+    IncompleteRestore(u64),
+    /// A restore failed after it had recorded its marker.
+    #[error("the restore is incomplete, and repeating it resumes it: {0}")]
+    Unfinished(Box<Error>),
+    /// Another run has resumed or abandoned the restore.
+    #[error("another command has taken over or abandoned this restore: see `strata status`")]
+    Superseded,
+    /// The archive is salvaged, and the caller has not accepted that.
+    #[error(
+        "the archive is salvaged, so it may lack writes or hold partial transactions: accept that with --allow-salvaged"
+    )]
+    Salvaged,
+    /// API v1 of the target is decided differently.
+    #[error(
+        "API v1 is {archive} in the archive but {target} in this cluster, which is permanent: restore into a new cluster"
+    )]
+    ModeConflict {
+        /// The mode in the archive.
+        archive: &'static str,
+        /// The mode of the target.
+        target: &'static str,
+    },
+    /// The target has data in the archive's range.
+    #[error(
+        "the cluster already has {0} data in the archive's range: restore into an empty cluster or range"
+    )]
+    NotEmpty(Space),
+    /// The target differs from the archive after a restore.
+    #[error(
+        "the restored {space} data differs from the archive (it has {found} keys, the archive {expected}): \
+         if a client wrote to the cluster, stop it and restore into a new cluster"
+    )]
+    Mismatch {
+        /// The first key space that differs.
+        space: Space,
+        /// Its keys in the archive.
+        expected: u64,
+        /// Its keys in the cluster.
+        found: u64,
+    },
+    /// A data directory cannot be salvaged.
+    #[error("{0}")]
+    Salvage(String),
+}

@@ -1,0 +1,32 @@
+//! Backups. `docs/backup.md` is the runbook, and defines the archive's format.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`archive`] | writes, reads and verifies the stream of blocks |
+//! | `cluster` | reads the key spaces of a live cluster |
+//! | `hold` | keeps a snapshot readable |
+//! | `create` | backs up a live cluster |
+//! | `restore` | checks the target, splits it, writes the blocks and compares the result |
+//! | [`salvage`] | writes an archive from the data directories of stopped nodes |
+//!
+//! Invariants
+//! * An archive gets its trailer only if everything was read, and none is accepted without a trailer.
+//! * A cluster has a restore marker from before the first write of a restore until the comparison has passed.
+//! * Memory does not depend on the size of the data, except for a few bytes per block of a file being restored.
+
+pub mod archive;
+mod cluster;
+mod create;
+mod error;
+mod hold;
+mod pace;
+mod restore;
+pub mod salvage;
+mod space;
+
+pub use cluster::spaces_with_data;
+pub use create::{CreateOptions, create};
+pub use error::{Error, Result};
+pub use pace::{Progress, Stage};
+pub use restore::{Input, RestoreOptions, Restored, abandon, restore};
+pub use space::Space;

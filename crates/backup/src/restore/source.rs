@@ -1,0 +1,200 @@
+//! Feeds the blocks of an archive to a restore, from a thread that reads and decompresses them.
+//!
+//! Consecutive blocks belong to one region, whose leader would limit the rate. So the blocks of a file, whose
+//! offsets are known from its verification, are taken from several future regions in turn.
+
+use std::fs::File;
+use std::io::Read;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use strata_proto::stratapb::ArchiveHeader;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use super::compare::Sums;
+use super::split::Boundaries;
+use crate::archive::{ArchiveError, Block, Reader, Summary, read_block_at};
+use crate::{Progress, Result, Stage};
+
+/// Regions that are written at the same time.
+const REGIONS_IN_TURN: usize = 4;
+
+/// Where an archive comes from.
+pub enum Input {
+    /// A file that can be read twice, from its start.
+    File(File),
+    /// Anything else.
+    Stream(Box<dyn Read + Send>),
+}
+
+/// An archive whose header has been read.
+pub(super) struct Source {
+    reader: Reader<Box<dyn Read + Send>>,
+    file: Option<File>,
+}
+
+/// An archive that is verified as far as that is possible before it is written.
+pub(super) enum Verified {
+    File(Box<Index>, File),
+    Stream(Box<Reader<Box<dyn Read + Send>>>, Sums),
+}
+
+pub(super) struct Index {
+    summary: Summary,
+    sums: Sums,
+    /// Numbers and offsets of the blocks, by future region.
+    regions: Vec<Vec<(u64, u64)>>,
+    boundaries: Vec<Bytes>,
+    /// Bytes of keys and values in each block.
+    bytes: Vec<u64>,
+}
+
+/// The next thing to do.
+pub(super) enum Step {
+    Split(Vec<Bytes>),
+    Write(Block),
+    /// An earlier run has written so many bytes.
+    Skip(u64),
+}
+
+pub(super) async fn join<T>(thread: JoinHandle<Result<T, ArchiveError>>) -> Result<T> {
+    Ok(thread
+        .await
+        .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
+}
+
+impl Source {
+    pub(super) async fn open(input: Input) -> Result<Self> {
+        let (input, file): (Box<dyn Read + Send>, _) = match input {
+            Input::File(file) => (
+                Box::new(file.try_clone().map_err(ArchiveError::Read)?),
+                Some(file),
+            ),
+            Input::Stream(stream) => (stream, None),
+        };
+        let reader = join(tokio::task::spawn_blocking(|| Reader::new(input))).await?;
+        Ok(Source { reader, file })
+    }
+
+    pub(super) fn header(&self) -> &ArchiveHeader {
+        self.reader.header()
+    }
+
+    /// `start_ms`: see [`Sums::new`].
+    pub(super) async fn verify(
+        self,
+        start_ms: u64,
+        progress: Arc<dyn Progress>,
+    ) -> Result<Verified> {
+        let (mut reader, mut sums) = (self.reader, Sums::new(start_ms));
+        let Some(file) = self.file else {
+            return Ok(Verified::Stream(Box::new(reader), sums));
+        };
+        progress.begin(Stage::Verifying, None);
+        let verify = move || {
+            let mut chooser = Boundaries::new(reader.header(), start_ms);
+            let (mut regions, mut boundaries, mut bytes) =
+                (vec![Vec::new()], Vec::new(), Vec::new());
+            let mut offset = reader.offset();
+            while let Some(block) = reader.next_block()? {
+                if let Some(boundary) = chooser.before(&block) {
+                    boundaries.push(boundary);
+                    regions.push(Vec::new());
+                }
+                regions[boundaries.len()].push((block.number, offset));
+                offset = reader.offset();
+                sums.add(block.space, &block.pairs);
+                bytes.push(block.bytes());
+                progress.advance(block.bytes());
+            }
+            let index = Index {
+                summary: reader.summary(),
+                sums,
+                regions,
+                boundaries,
+                bytes,
+            };
+            Ok(Verified::File(Box::new(index), file))
+        };
+        join(tokio::task::spawn_blocking(verify)).await
+    }
+}
+
+impl Verified {
+    pub(super) fn total_bytes(&self) -> Option<u64> {
+        match self {
+            Verified::File(index, _) => Some(index.summary.total().bytes),
+            Verified::Stream(..) => None,
+        }
+    }
+
+    pub(super) fn start_ms(&self) -> u64 {
+        match self {
+            Verified::File(index, _) => index.sums.start_ms,
+            Verified::Stream(_, sums) => sums.start_ms,
+        }
+    }
+
+    /// Sends the steps for all blocks from number `first` on, and returns the totals of all blocks. Blocks the thread.
+    pub(super) fn feed(
+        self,
+        first: u64,
+        steps: &mpsc::Sender<Step>,
+    ) -> Result<(Summary, Sums), ArchiveError> {
+        let ended = |_| ArchiveError::Read(std::io::ErrorKind::Interrupted.into());
+        let send = |step| steps.blocking_send(step).map_err(ended);
+        match self {
+            Verified::File(index, file) => {
+                send(Step::Split(index.boundaries))?;
+                send(Step::Skip(index.bytes.iter().take(first as usize).sum()))?;
+                for place in in_turn(&index.regions).filter(|(number, _)| *number >= first) {
+                    send(Step::Write(read_block_at(
+                        &file,
+                        index.summary.header.id,
+                        place,
+                    )?))?;
+                }
+                Ok((index.summary, index.sums))
+            }
+            Verified::Stream(mut reader, mut sums) => {
+                let mut chooser = Boundaries::new(reader.header(), sums.start_ms);
+                while let Some(block) = reader.next_block()? {
+                    sums.add(block.space, &block.pairs);
+                    let boundary = chooser.before(&block);
+                    if block.number < first {
+                        send(Step::Skip(block.bytes()))?;
+                        continue;
+                    }
+                    if let Some(boundary) = boundary {
+                        send(Step::Split(vec![boundary]))?;
+                    }
+                    send(Step::Write(block))?;
+                }
+                Ok((reader.summary(), sums))
+            }
+        }
+    }
+}
+
+fn in_turn<T: Copy>(regions: &[Vec<T>]) -> impl Iterator<Item = T> {
+    regions.chunks(REGIONS_IN_TURN).flat_map(|group| {
+        let turns = group.iter().map(Vec::len).max().unwrap_or(0);
+        (0..turns).flat_map(move |turn| {
+            group
+                .iter()
+                .filter_map(move |blocks| blocks.get(turn).copied())
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_block_has_one_turn() {
+        let regions = [vec![0, 1, 2], vec![], vec![3], vec![4, 5], vec![6, 7]];
+        assert_eq!(Vec::from_iter(in_turn(&regions)), [0, 3, 4, 1, 5, 2, 6, 7]);
+    }
+}

@@ -1,0 +1,137 @@
+//! Writes the blocks of an archive concurrently, and records the progress in the marker.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::channel::mpsc::unbounded;
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::{Semaphore, mpsc};
+
+use super::compare::Sums;
+use super::marker::Marker;
+use super::source::{Step, Verified, join};
+use super::split::split;
+use crate::archive::{Block, Summary};
+use crate::cluster::{Cluster, is_expired};
+use crate::pace::Pace;
+use crate::space::Api;
+use crate::{Error, Result};
+
+/// Most mebibytes of blocks that are being written. Each block counts as at least one, and a larger one goes alone.
+const IN_FLIGHT_MIB_MAX: u32 = 12;
+/// How often the progress is recorded. A run also notices then that it has lost the marker.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The blocks that are written: all before `leading`, and those in `later`.
+struct Done {
+    leading: u64,
+    later: BTreeSet<u64>,
+}
+
+impl Done {
+    fn insert(&mut self, number: u64) {
+        self.later.insert(number);
+        while self.later.remove(&self.leading) {
+            self.leading += 1;
+        }
+    }
+}
+
+/// Returns what the archive holds.
+pub(super) async fn write(
+    cluster: &Cluster,
+    source: Verified,
+    marker: &Marker,
+    pace: &mut Pace,
+) -> Result<(Summary, Sums)> {
+    let (first, start_ms) = (marker.blocks_done(), source.start_ms());
+    let (sender, mut steps) = mpsc::channel(1);
+    let reader = tokio::task::spawn_blocking(move || source.feed(first, &sender));
+    let room = Semaphore::new(IN_FLIGHT_MIB_MAX as usize);
+    let done = RefCell::new(Done {
+        leading: first,
+        later: BTreeSet::new(),
+    });
+    // `room` bounds this queue.
+    let (admitted, blocks) = unbounded();
+    let admit = async {
+        let admitted = admitted;
+        while let Some(step) = steps.recv().await {
+            match step {
+                Step::Split(boundaries) => split(&cluster.raw, boundaries).await?,
+                Step::Skip(bytes) => pace.progress.advance(bytes),
+                Step::Write(block) => {
+                    let bytes = block.bytes();
+                    let mib = bytes.div_ceil(1 << 20).clamp(1, IN_FLIGHT_MIB_MAX.into());
+                    let permit = room.acquire_many(mib as u32).await;
+                    // It fails only after a write has failed, which ends this future too.
+                    let _ = admitted.unbounded_send((block, permit));
+                    pace.pass(bytes).await;
+                }
+            }
+        }
+        Ok::<_, Error>(())
+    };
+    let write_all =
+        blocks
+            .map(Ok)
+            .try_for_each_concurrent(None, async |(block, _permit): (Block, _)| {
+                let number = block.number;
+                write_block(cluster, block, start_ms).await?;
+                done.borrow_mut().insert(number);
+                Ok(())
+            });
+    let leading = || done.borrow().leading;
+    let record_progress = async {
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            if let Err(error) = marker.advance(leading()).await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        written = futures::future::try_join(admit, write_all) => written?,
+        error = record_progress => return Err(error),
+    };
+    marker.advance(leading()).await?;
+    join(reader).await
+}
+
+async fn write_block(cluster: &Cluster, mut block: Block, start_ms: u64) -> Result<()> {
+    match block.space.api() {
+        Api::Raw(space) => {
+            block.pairs.retain(|pair| !is_expired(pair, start_ms));
+            cluster.raw.load(space, block.pairs).await?;
+        }
+        Api::Txn(api) => {
+            let pairs = block.pairs.into_iter().map(|pair| (pair.key, pair.value));
+            cluster
+                .txn
+                .clone()
+                .with_api_version(api)
+                .load(pairs)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_never_passes_a_block_that_is_not_written() {
+        let mut done = Done {
+            leading: 2,
+            later: BTreeSet::new(),
+        };
+        let leading = [3, 6, 2, 4, 5].map(|number| {
+            done.insert(number);
+            done.leading
+        });
+        assert_eq!(leading, [2, 2, 4, 5, 7]);
+    }
+}

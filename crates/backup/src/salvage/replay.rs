@@ -1,0 +1,239 @@
+//! Brings the replicas of a store to the ends of their logs, with the code that applies them in a running store.
+//!
+//! A follower learns late that an entry is committed, and stores that later still. So entries beyond the stored
+//! commit index may well be acknowledged, and are applied too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use strata_proto::eraftpb::{Entry, EntryType};
+use strata_proto::metapb::Region;
+use strata_proto::raft_serverpb::PeerState;
+use strata_proto::stratapb::{EntryCommand, RaftApplyState};
+use strata_raftstore::{
+    ApplyShard, ApplyTask, EntriesTask, RegionChange, SYSTEM_REGION_ID, find_peer_on,
+};
+use strata_scheduler::SchedulerMachine;
+use strata_storage::snapshot::{Installed, Installer, SnapshotEngine, SnapshotError};
+use strata_storage::{
+    Cf, Durability, EngineError, keys, read_all_region_states, read_apply_state, read_raft_state,
+};
+
+use super::Survivor;
+use super::choose::Replica;
+use crate::Progress;
+
+/// Bytes of entries that are read at a time, and of a batch that they write.
+const BATCH_BYTES: usize = 4 << 20;
+/// Most entries that are read at a time.
+const BATCH_ENTRIES_MAX: usize = 1024;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Replays the store at `place`, and returns its replicas of user regions. A corrupt log or snapshot affects only its
+/// own replica, because the store may be the last one.
+pub(super) fn replay<E: SnapshotEngine>(
+    place: usize,
+    stores: &[Survivor<'_, E>],
+    progress: &dyn Progress,
+) -> Result<Vec<Replica>> {
+    let store = &stores[place];
+    let warn = |region_id, what: &str, error: &dyn std::fmt::Display| {
+        progress.warn(&format!(
+            "region {region_id} on store {} {what}: {error}",
+            store.store_id
+        ));
+    };
+    let mut waiting = Vec::new();
+    for state in read_all_region_states(&store.kv)? {
+        let peer_state = state.state();
+        let region = state.region.filter(|region| region.id != SYSTEM_REGION_ID);
+        let Some(region) = region.filter(|_| peer_state != PeerState::Tombstone) else {
+            continue;
+        };
+        if find_peer_on(&region, store.store_id).is_none() {
+            return Err(format!("region {} has no peer on it", region.id).into());
+        }
+        let installed = if peer_state == PeerState::Applying {
+            finish_install(store, region.id)
+        } else {
+            Ok(())
+        };
+        match installed {
+            Ok(()) => waiting.push(region),
+            Err(
+                error @ (SnapshotError::FilesMissing { .. }
+                | SnapshotError::FileChecksum { .. }
+                | SnapshotError::FileLength { .. }),
+            ) => warn(region.id, "is left out", &error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let mut replicas = Vec::new();
+    while let Some(region) = waiting.pop() {
+        let state = read_apply_state(&store.kv, region.id)?;
+        let state = state.ok_or_else(|| format!("region {} has no apply state", region.id))?;
+        let mut replica = Replica {
+            store: place,
+            region,
+            last: (state.applied_term, state.applied_index),
+        };
+        match replay_region(stores, &mut replica, state, &mut waiting) {
+            Err(error) if error.is::<ScratchFailure>() => return Err(error),
+            Err(error) => warn(replica.region.id, "lacks the end of its log", &error),
+            Ok(()) => {}
+        }
+        replicas.push(replica);
+    }
+    Ok(replicas)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the scratch directory cannot be written: {0}")]
+struct ScratchFailure(EngineError);
+
+fn finish_install<E: SnapshotEngine>(
+    store: &Survivor<'_, E>,
+    region_id: u64,
+) -> std::result::Result<(), SnapshotError> {
+    let state = read_apply_state(&store.kv, region_id)?.unwrap_or_default();
+    let files =
+        store
+            .snapshots
+            .find_received(region_id, state.applied_index, state.applied_term)?;
+    let mut installer = Installer::new(store.kv.clone(), files);
+    while installer.step([])? == Installed::Working {}
+    Ok(())
+}
+
+/// Applies a replica's log. After an error too, `replica` describes its data. The regions that split off are added
+/// to `created`.
+fn replay_region<E: SnapshotEngine>(
+    stores: &[Survivor<'_, E>],
+    replica: &mut Replica,
+    state: RaftApplyState,
+    created: &mut Vec<Region>,
+) -> Result<()> {
+    let (store, region_id) = (&stores[replica.store], replica.region.id);
+    let raft = read_raft_state(store.raft, region_id)?.unwrap_or_default();
+    let commit = raft.hard_state.unwrap_or_default().commit;
+    // An install that was interrupted between its two batches leaves the log from before the snapshot.
+    let is_obsolete =
+        commit < state.truncated_index && state.applied_index == state.truncated_index;
+    let last_index = if is_obsolete { 0 } else { raft.last_index };
+    let own_term = last_term(store, region_id).unwrap_or(0);
+    let mut is_superseded = false;
+    for other in stores {
+        // A corrupt log is reported where it is replayed.
+        is_superseded |= last_term(other, region_id).is_ok_and(|term| term > own_term);
+    }
+
+    let system = Arc::new(SchedulerMachine::new(Vec::new()));
+    let mut shard = ApplyShard::new(store.store_id, BATCH_BYTES, system, Arc::default());
+    shard.add_region(Arc::new(replica.region.clone()), state);
+    let (mut next, mut is_removed) = (state.applied_index + 1, false);
+    while next <= last_index && !is_removed {
+        let mut entries = read_entries(store, region_id, next, last_index)?;
+        next += entries.len() as u64;
+        // A later leader may have replaced such an entry, and its epoch would outrank that leader's writes.
+        let is_doubtful =
+            |entry: &Entry| is_superseded && entry.index > commit && changes_epoch(entry);
+        if let Some(doubtful) = entries.iter().position(is_doubtful) {
+            entries.truncate(doubtful);
+            next = u64::MAX;
+        }
+        let task = EntriesTask {
+            region_id,
+            entries,
+            proposals: Vec::new(),
+            committed: Duration::ZERO,
+        };
+        let mut tasks = vec![ApplyTask::Entries(task)];
+        while !tasks.is_empty() {
+            let output = shard.apply(&store.kv, tasks)?;
+            store
+                .kv
+                .write(&output.batch, Durability::Unsynced)
+                .map_err(ScratchFailure)?;
+            for applied in output.applied {
+                replica.last = (applied.state.applied_term, applied.state.applied_index);
+                for change in applied.changes {
+                    match change {
+                        RegionChange::Split(split) => {
+                            replica.region = (*split.region).clone();
+                            created.extend(split.created.iter().map(|(part, _)| (**part).clone()));
+                        }
+                        RegionChange::Conf {
+                            region: Some(changed),
+                            ..
+                        } => replica.region = (*changed).clone(),
+                        // Its data has not been cleared, and may be the last copy.
+                        RegionChange::Removed { .. } => is_removed = true,
+                        _ => {}
+                    }
+                }
+            }
+            tasks = output.rest;
+        }
+    }
+    Ok(())
+}
+
+fn read_entry<E: SnapshotEngine>(
+    store: &Survivor<'_, E>,
+    region_id: u64,
+    index: u64,
+) -> Result<Option<Entry>> {
+    let stored = store
+        .raft
+        .get(Cf::RaftLog, &keys::raft_log(region_id, index))?;
+    Ok(stored
+        .map(Entry::decode)
+        .transpose()?
+        .filter(|entry| entry.index == index))
+}
+
+/// The first entries from `first` to `last`, at least one.
+fn read_entries<E: SnapshotEngine>(
+    store: &Survivor<'_, E>,
+    region_id: u64,
+    first: u64,
+    last: u64,
+) -> Result<Vec<Entry>> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for index in (first..=last).take(BATCH_ENTRIES_MAX) {
+        let entry = match read_entry(store, region_id, index) {
+            Ok(Some(entry)) => entry,
+            // The next call reports it, after the entries before it are applied.
+            _ if !entries.is_empty() => break,
+            Ok(None) => return Err(format!("entry {index} is missing").into()),
+            Err(error) => return Err(error),
+        };
+        bytes += entry.data.len();
+        entries.push(entry);
+        if bytes >= BATCH_BYTES {
+            break;
+        }
+    }
+    Ok(entries)
+}
+
+/// The term of the last entry that a store has of a region, in its log or its data; 0 without one.
+fn last_term<E: SnapshotEngine>(store: &Survivor<'_, E>, region_id: u64) -> Result<u64> {
+    let last_index = read_raft_state(store.raft, region_id)?
+        .unwrap_or_default()
+        .last_index;
+    let logged = read_entry(store, region_id, last_index)?.map_or(0, |entry| entry.term);
+    Ok(logged.max(
+        read_apply_state(&store.kv, region_id)?
+            .unwrap_or_default()
+            .applied_term,
+    ))
+}
+
+fn changes_epoch(entry: &Entry) -> bool {
+    let splits = |command: EntryCommand| command.admin.is_some_and(|admin| admin.splits.is_some());
+    entry.entry_type() != EntryType::EntryNormal
+        || EntryCommand::decode(entry.data.clone()).is_ok_and(splits)
+}

@@ -1,0 +1,233 @@
+//! Salvages simulated clusters whose stores all lose power in the middle of faults, splits and moves.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_backup::Space;
+use strata_backup::archive::Reader;
+use strata_backup::salvage::{Survivor, salvage};
+use strata_proto::raft_serverpb::PeerState;
+use strata_proto::stratapb::{ArchiveHeader, RawSpace};
+use strata_sim::swarm::Plan;
+use strata_sim::txn_history::{OPENING_BALANCE, balance_of};
+use strata_sim::{
+    ClientOperation, Cluster, ClusterOptions, Crash, Mix, TxnWorkload, check_acknowledged,
+};
+use strata_storage::snapshot::SnapshotManager;
+use strata_storage::{
+    Cf, Direction, Durability, Engine, MemEngine, ReadView, WriteBatch, keys,
+    read_all_region_states,
+};
+
+struct Salvaged {
+    header: ArchiveHeader,
+    pairs: BTreeMap<(Space, Bytes), Bytes>,
+}
+
+fn copy(kv: &MemEngine) -> MemEngine {
+    let (copy, mut batch) = (MemEngine::new(kv.kind()), WriteBatch::new());
+    for cf in kv.kind().column_families() {
+        let mut put = |key: &[u8], value: &[u8]| {
+            batch.put(*cf, key.to_vec(), value.to_vec());
+            ControlFlow::Continue(())
+        };
+        kv.scan(*cf, b"", None, Direction::Forward, &mut put)
+            .unwrap();
+    }
+    copy.write(&batch, Durability::Synced).unwrap();
+    copy
+}
+
+/// Cuts the power of these stores and salvages them.
+fn salvage_stores(cluster: &mut Cluster, ids: &[u64]) -> Salvaged {
+    for id in ids {
+        if cluster.store(*id).is_up() {
+            cluster.crash_store(*id, Crash::Power);
+        }
+    }
+    let survivor = |id: &u64| {
+        let store = cluster.store(*id);
+        Survivor {
+            store_id: *id,
+            kv: copy(&store.engines.kv),
+            raft: &store.engines.raft,
+            snapshots: SnapshotManager::open(store.files.kill(), u64::MAX).unwrap(),
+        }
+    };
+    let mut archive = Vec::new();
+    salvage(
+        &Vec::from_iter(ids.iter().map(survivor)),
+        ArchiveHeader::default(),
+        &mut archive,
+        &(),
+    )
+    .unwrap();
+    let (mut reader, mut pairs) = (Reader::new(&archive[..]).unwrap(), BTreeMap::new());
+    while let Some(block) = reader.next_block().unwrap() {
+        pairs.extend(
+            block
+                .pairs
+                .into_iter()
+                .map(|pair| ((block.space, pair.key), pair.value)),
+        );
+    }
+    assert!(reader.header().salvaged);
+    Salvaged {
+        header: reader.header().clone(),
+        pairs,
+    }
+}
+
+fn is_installing(cluster: &Cluster) -> bool {
+    let states = |id| read_all_region_states(&cluster.store(id).engines.kv).unwrap_or_default();
+    cluster
+        .store_ids()
+        .into_iter()
+        .flat_map(states)
+        .any(|state| state.state() == PeerState::Applying)
+}
+
+#[test]
+fn all_stores_together_have_every_acknowledged_write() {
+    let (mut installs, mut splits) = (0, 0);
+    for seed in 0..60 {
+        let mut plan = Plan::draw(seed);
+        plan.mix = Mix {
+            append: 1,
+            ..Mix::none()
+        };
+        plan.length_ms = plan.length_ms.min(6000);
+        let mut cluster = plan.played();
+        cluster.run_until(Duration::from_secs(1), is_installing);
+        let ids = cluster.store_ids();
+        let salvaged = salvage_stores(&mut cluster, &ids);
+        installs += u32::from(is_installing(&cluster));
+        splits += cluster.counters().splits;
+        assert_eq!(salvaged.header.missing, [], "seed {seed}");
+        let value = |key: Bytes| {
+            (
+                key.clone(),
+                salvaged.pairs.get(&(Space::RawV1, key)).cloned(),
+            )
+        };
+        let values = cluster.history.by_key().into_keys().map(value).collect();
+        assert_eq!(
+            check_acknowledged(&cluster.history, &values),
+            [],
+            "seed {seed}"
+        );
+    }
+    assert!(
+        installs >= 3 && splits >= 10,
+        "{installs} installs, {splits} splits"
+    );
+}
+
+#[test]
+fn all_stores_together_have_only_whole_transactions() {
+    let mut with_locks = 0;
+    for seed in 0..60 {
+        let mut plan = Plan::draw_txn(seed);
+        let settings = plan.txn.as_mut().unwrap();
+        (settings.v1, settings.v2) = (Some(TxnWorkload::Bank), Some(TxnWorkload::Bank));
+        plan.length_ms = plan.length_ms.min(3000);
+        let mut cluster = plan.played();
+        let ids = cluster.store_ids();
+        let salvaged = salvage_stores(&mut cluster, &ids);
+        for space in [Space::TxnV1, Space::TxnV2] {
+            let accounts = salvaged.pairs.iter().filter(|((of, _), _)| *of == space);
+            let gains =
+                accounts.map(|(_, value)| balance_of(Some(value)).unwrap() - OPENING_BALANCE);
+            assert_eq!(gains.sum::<i64>(), 0, "seed {seed}, {space}");
+        }
+        let mut has_lock = false;
+        let kv = &cluster.store(1).engines.kv;
+        let scanned = kv.scan(Cf::Lock, b"", None, Direction::Forward, &mut |_, _| {
+            has_lock = true;
+            ControlFlow::Break(())
+        });
+        scanned.unwrap();
+        with_locks += u32::from(has_lock && !salvaged.pairs.is_empty());
+    }
+    assert!(with_locks >= 20, "{with_locks}");
+}
+
+fn started(options: ClusterOptions) -> Cluster {
+    let mut cluster = Cluster::new(options);
+    assert!(cluster.run_until(Duration::from_secs(20), |cluster| {
+        cluster.why_unconverged().is_none()
+    }));
+    cluster
+}
+
+#[test]
+fn a_follower_yields_a_write_beyond_its_commit_index() {
+    let mut unapplied = 0;
+    for seed in 0..5 {
+        let mut cluster = started(ClusterOptions::new(3, seed));
+        cluster.must(ClientOperation::Put("key".into(), "value".into()));
+        let (region, mut followers) = (cluster.region_of(b"key").id, cluster.store_ids());
+        followers.retain(|id| Some(*id) != cluster.leader_of(region));
+        let salvaged = salvage_stores(&mut cluster, &followers);
+        assert_eq!(salvaged.pairs[&(Space::RawV1, "key".into())], "value");
+        let key = keys::raw_key(RawSpace::RawV1, b"key");
+        let lacks = |id: &u64| {
+            cluster
+                .store(*id)
+                .engines
+                .kv
+                .get(Cf::Raw, &key)
+                .unwrap()
+                .is_none()
+        };
+        unapplied += u32::from(followers.iter().all(lacks));
+    }
+    assert!(unapplied > 0);
+}
+
+#[test]
+fn ranges_without_a_replica_are_reported() {
+    let mut cluster = started(ClusterOptions {
+        replicas: 3,
+        ..ClusterOptions::new(5, 1)
+    });
+    let salvaged = salvage_stores(&mut cluster, &[1]);
+    let mut lost = 0;
+    for region in &cluster.regions()[1..] {
+        let is_lost = region.peers.iter().all(|peer| peer.store_id != 1);
+        let mut missing = salvaged.header.missing.iter();
+        let is_reported = missing
+            .any(|gap| keys::range_contains(&gap.start_key, &gap.end_key, &region.start_key));
+        assert_eq!(is_reported, is_lost, "{region:?}");
+        lost += u32::from(is_lost);
+    }
+    assert!(lost > 0);
+}
+
+#[test]
+fn bad_input_a_hole_in_one_log_loses_only_the_entries_after_it() {
+    let mut cluster = started(ClusterOptions::new(3, 1));
+    let region = cluster.region_of(b"after").id;
+    let leader = cluster.leader_of(region).unwrap();
+    let before = copy(&cluster.store(leader).engines.kv);
+    for key in ["before", "hole", "after", "zone"] {
+        cluster.must(ClientOperation::Put(key.into(), "value".into()));
+    }
+    cluster.run_for(Duration::from_secs(1));
+    let mut hole = WriteBatch::new();
+    hole.delete(
+        Cf::RaftLog,
+        keys::raft_log(region, cluster.last_index(leader, region) - 1),
+    );
+    cluster.crash_store(leader, Crash::Kill);
+    let engines = &mut cluster.store_mut(leader).engines;
+    engines.raft.write(&hole, Durability::Synced).unwrap();
+    engines.kv = before;
+    let salvaged = salvage_stores(&mut cluster, &[leader]);
+    assert_eq!(
+        Vec::from_iter(salvaged.pairs.into_keys().map(|(_, key)| key)),
+        ["before", "zone"]
+    );
+}

@@ -1,0 +1,103 @@
+//! Writes many keys as independent one-phase commits, for restores.
+
+use super::attempts::Attempts;
+use super::backend::Position;
+use super::keys::encode;
+use super::{TxnClient, TxnError, TxnResult};
+use bytes::Bytes;
+use strata_proto::kvrpcpb::{Mutation, PrewriteRequest};
+
+/// Most keys in one commit.
+const COMMIT_KEYS_MAX: usize = 1024;
+/// Most bytes of keys and values in one commit, unless it has a single key.
+const COMMIT_BYTES_MAX: usize = 256 << 10;
+
+impl TxnClient {
+    /// Sets the values of ascending keys, at new timestamps.
+    ///
+    /// This is not a transaction: it commits a part at a time, overwrites concurrent commits, and may commit a part
+    /// twice. Use it only on keys that nobody else uses.
+    ///
+    /// # Errors
+    /// [`TxnError::InvalidArgument`] for keys out of order. After other errors some keys may be written, and the call
+    /// can be repeated.
+    pub async fn load(&self, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> TxnResult<()> {
+        let mut mutations = Vec::new();
+        for (key, value) in pairs {
+            let key = self.api.prefixed(&key);
+            mutations.push(Mutation {
+                key,
+                value,
+                ..Default::default()
+            });
+        }
+        if !mutations.is_sorted_by(|a, b| a.key < b.key) {
+            return Err(TxnError::InvalidArgument(
+                "the keys are not ascending".into(),
+            ));
+        }
+        let mut rest = &mutations[..];
+        while !rest.is_empty() {
+            rest = &rest[self.commit_first(rest).await?..];
+        }
+        Ok(())
+    }
+
+    /// Commits the leading mutations that fit one request, and returns their number. Each attempt is a new
+    /// transaction, so the outcome of an earlier one does not matter.
+    async fn commit_first(&self, mutations: &[Mutation]) -> TxnResult<usize> {
+        let mut bytes = 0;
+        let fitting = mutations
+            .iter()
+            .take(COMMIT_KEYS_MAX)
+            .take_while(|mutation| {
+                bytes += mutation.key.len() + mutation.value.len();
+                bytes <= COMMIT_BYTES_MAX
+            });
+        let mut count = fitting.count().max(1);
+        let first = &mutations[0].key;
+        let mut attempts = Attempts::new(self);
+        loop {
+            let route = attempts.locate(Position::At(encode(first))).await?;
+            count = 1 + mutations[1..count]
+                .partition_point(|other| route.contains(&encode(&other.key)));
+            let start_version = attempts.timestamp().await?;
+            let request = PrewriteRequest {
+                mutations: mutations[..count].to_vec(),
+                // Other clients can commit the empty key, but not as a primary. No lock will refer to this one.
+                primary_lock: if first.is_empty() {
+                    Bytes::from_static(b"\0")
+                } else {
+                    first.clone()
+                },
+                start_version,
+                min_commit_ts: start_version + 1,
+                txn_size: count as u64,
+                try_one_pc: true,
+                ..Default::default()
+            };
+            let response = match attempts.send(route, request).await {
+                Ok(Some(response)) => response,
+                Ok(None) => continue,
+                Err(TxnError::TooLarge) if count > 1 => {
+                    count /= 2;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            if response.errors.is_empty() {
+                // Without a `max_commit_ts`, a store has no reason to fall back to locks.
+                return match response.one_pc_commit_ts {
+                    0 => Err(TxnError::Malformed("the commit had two phases".into())),
+                    _ => Ok(count),
+                };
+            }
+            match self.api.locks(response.errors) {
+                Ok(locks) => attempts.wait_for(locks, None).await?,
+                // An earlier attempt has committed after this one began.
+                Err(error) if error.is_conflict() => attempts.back_off(error).await?,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}

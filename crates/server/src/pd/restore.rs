@@ -1,0 +1,31 @@
+//! Updates the marker of an incomplete restore on the leader of region 1.
+
+use strata_proto::stratapb::{RestoreMarker, UpdateRestore, UpdateRestoreResponse};
+use strata_raftstore::{InvalidRequest, RESTORE_LEVEL};
+use strata_scheduler::update_restore;
+use tonic::Status;
+
+use super::leadership::Leadership;
+
+impl Leadership {
+    pub(crate) async fn update_restore(
+        &self,
+        update: UpdateRestore,
+    ) -> Result<UpdateRestoreResponse, Status> {
+        // An earlier version would stop at this command.
+        if self.decisions().in_use < RESTORE_LEVEL {
+            return Err(Status::unavailable(
+                InvalidRequest::BackupsNotYet.to_string(),
+            ));
+        }
+        let written = self.write(update_restore(update)).await;
+        let marker = written.map_err(Status::unavailable)?.restore;
+        *self.restore.lock() = marker;
+        Ok(UpdateRestoreResponse { marker })
+    }
+
+    /// The marker as of the last update that had a response. It is for display, and needs no quorum.
+    pub(crate) fn restore_marker(&self) -> Option<RestoreMarker> {
+        *self.restore.lock()
+    }
+}

@@ -1,0 +1,70 @@
+//! StrataKV's `Bulk` service, through which backups read and write raw pairs. Its calls are served like TiKV's raw
+//! calls, with the same region errors, memory limits and metrics.
+
+use strata_proto::kvrpcpb::Context;
+use strata_proto::stratapb::bulk_server::Bulk;
+use strata_proto::stratapb::{
+    DataCommand, DumpRequest, DumpResponse, LoadRequest, LoadResponse, RawSpace, data_command::Body,
+};
+use strata_raftstore::{Answer, ReadCommand, RequestBody};
+use tonic::{Request, Response, Status};
+
+use crate::tikv::TikvService;
+use crate::tikv::raw_calls::{RawCall, common, done, wrong};
+use crate::tikv::refusal::Refusal;
+
+#[tonic::async_trait]
+impl Bulk for TikvService {
+    async fn dump(&self, request: Request<DumpRequest>) -> Result<Response<DumpResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn load(&self, request: Request<LoadRequest>) -> Result<Response<LoadResponse>, Status> {
+        self.unary(request).await
+    }
+}
+
+fn known_space(number: i32) -> Result<RawSpace, Refusal> {
+    RawSpace::try_from(number)
+        .map_err(|_| Refusal::text(format!("key space {number} is not supported")))
+}
+
+impl RawCall for DumpRequest {
+    common!("dump", DumpResponse);
+
+    fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
+        Ok(Some(RequestBody::Read(ReadCommand::Dump {
+            space: known_space(self.space)?,
+            start: self.start,
+            end: self.end,
+        })))
+    }
+
+    fn response(answer: Answer) -> Result<DumpResponse, Refusal> {
+        match answer {
+            Answer::Page(page) => Ok(DumpResponse {
+                page: Some(page),
+                ..Default::default()
+            }),
+            other => Err(wrong(&other)),
+        }
+    }
+}
+
+impl RawCall for LoadRequest {
+    common!("load", LoadResponse);
+
+    fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
+        let command = self.command.unwrap_or_default();
+        known_space(command.space)?;
+        let body = Some(Body::Load(command));
+        Ok(Some(RequestBody::Write(vec![DataCommand {
+            session: None,
+            body,
+        }])))
+    }
+
+    fn response(answer: Answer) -> Result<LoadResponse, Refusal> {
+        done(answer)
+    }
+}

@@ -1,0 +1,91 @@
+//! Arguments of `strata backup`.
+
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use strata_server::config::{Setting, Size};
+
+fn rate(word: &str) -> Result<NonZeroU64, String> {
+    let size = Size::parse(word.strip_suffix("/s").unwrap_or(word))?;
+    NonZeroU64::new(size.0)
+        .ok_or_else(|| "the rate must be greater than 0; omit the flag for no limit".into())
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata backup create nightly.strata
+  strata backup verify nightly.strata
+  strata --endpoints new-1:2379 backup restore nightly.strata
+
+These commands retry a request for six times --timeout, so they survive the failure of a node.")]
+pub enum BackupCommand {
+    /// Back up a live cluster: raw and transactional data, of API v1 and v2.
+    #[command(after_help = "Examples:
+  strata backup create nightly.strata --rate-limit 20MiB
+  strata backup create users.strata --prefix user/
+  strata backup create - | gpg --encrypt --recipient backups > nightly.strata.gpg
+
+Transactional data is a snapshot at one timestamp. Raw data includes every write that was
+acknowledged before the start, unless it was overwritten or deleted later. A file replaces an
+earlier one only when it is complete.")]
+    Create {
+        /// Archive to write, or `-` for stdout.
+        file: PathBuf,
+        /// Back up only the keys that start with this prefix.
+        #[arg(long)]
+        prefix: Option<String>,
+        /// Interpret the prefix as hexadecimal.
+        #[arg(long, requires = "prefix")]
+        hex: bool,
+        /// Maximum size of the keys and values read per second, such as 20MiB.
+        #[arg(long, value_name = "SIZE", value_parser = rate)]
+        rate_limit: Option<NonZeroU64>,
+    },
+    /// Check an archive without a cluster, and print what it holds.
+    #[command(after_help = "Examples:
+  strata backup verify nightly.strata
+  gpg --decrypt nightly.strata.gpg | strata backup verify -")]
+    Verify {
+        /// Archive to read, or `-` for stdin.
+        file: PathBuf,
+    },
+    /// Restore an archive into a cluster that has no data in the archive's range.
+    #[command(after_help = "Examples:
+  strata backup restore nightly.strata
+  gpg --decrypt nightly.strata.gpg | strata backup restore -
+
+Keep clients away from the restored keys until the command has succeeded. After an
+interruption, run it again to resume.")]
+    Restore {
+        /// Archive to read, or `-` for stdin. A file is verified before anything is written.
+        file: PathBuf,
+        /// Accept a salvaged archive, which may lack writes or hold partial transactions.
+        #[arg(long)]
+        allow_salvaged: bool,
+        /// Maximum size of the keys and values written or compared per second, such as 20MiB.
+        #[arg(long, value_name = "SIZE", value_parser = rate)]
+        rate_limit: Option<NonZeroU64>,
+    },
+    /// Remove the marker of an incomplete restore, so that another can begin. Its data stays.
+    #[command(after_help = "Examples:
+  strata backup abandon")]
+    Abandon,
+    /// Write an archive from the data directories of stopped nodes, after a majority is lost.
+    #[command(after_help = "Examples:
+  strata backup salvage rescued.strata --data-dir /var/lib/strata
+  strata backup salvage rescued.strata --data-dir node-1 node-4 --scratch-dir /var/tmp
+
+The directories are not modified. If no directory has a replica of some range, the archive is
+written without it, and the exit code is 1.")]
+    Salvage {
+        /// Archive to write, or `-` for stdout.
+        file: PathBuf,
+        /// Data directories of the surviving nodes.
+        #[arg(long, required = true, num_args = 1.., value_name = "DIR")]
+        data_dir: Vec<PathBuf>,
+        /// Where to replay the logs (default: the system's temporary directory).
+        #[arg(long, value_name = "DIR")]
+        scratch_dir: Option<PathBuf>,
+    },
+}

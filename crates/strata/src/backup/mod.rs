@@ -1,0 +1,275 @@
+//! `strata backup`: files, signals and output around the crate `strata_backup`.
+
+mod report;
+
+use std::fs::{File, Permissions};
+use std::io::{self, IsTerminal, Read, Seek};
+use std::num::NonZeroU64;
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::json;
+use strata_backup::archive::{self, Summary};
+use strata_backup::salvage::Directories;
+use strata_backup::{CreateOptions, Input, RestoreOptions};
+use strata_client::{Options, RawClient};
+
+use crate::args::{BackupCommand, Global};
+use crate::exit::{Failure, Outcome};
+use crate::output_file::{Access, OutputFile};
+use crate::signals::until_stopped;
+use crate::{connect, output, processor, text};
+use report::StageBar;
+
+/// A request is retried for this many times `--timeout`: an hour's work should outlast a restart.
+const TIMEOUTS_PER_REQUEST: u32 = 6;
+
+impl From<strata_backup::Error> for Failure {
+    fn from(error: strata_backup::Error) -> Self {
+        Failure::error(error.to_string())
+    }
+}
+
+/// Runs one subcommand.
+pub fn run(global: &Global, command: BackupCommand) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let bar = Arc::new(StageBar::default());
+    let interrupted = match command {
+        BackupCommand::Restore { .. } => "interrupted: repeat the command to resume the restore",
+        _ => "interrupted",
+    };
+    let outcome = runtime.block_on(until_stopped(interrupted, async {
+        match command {
+            BackupCommand::Create {
+                file,
+                prefix,
+                hex,
+                rate_limit,
+            } => {
+                let options = CreateOptions {
+                    archive_id: random_id()?,
+                    prefix: text::parse(&prefix.unwrap_or_default(), hex)?,
+                    rate_limit,
+                    progress: bar.clone(),
+                };
+                create(global, &file, options, &bar).await
+            }
+            BackupCommand::Verify { file } => verify(global, &file, bar.clone()).await,
+            BackupCommand::Restore {
+                file,
+                allow_salvaged,
+                rate_limit,
+            } => restore(global, &file, allow_salvaged, rate_limit, bar.clone()).await,
+            BackupCommand::Abandon => abandon(global).await,
+            BackupCommand::Salvage {
+                file,
+                data_dir,
+                scratch_dir,
+            } => {
+                let scratch = scratch_dir.unwrap_or_else(std::env::temp_dir);
+                salvage(global, &file, &data_dir, &scratch, bar.clone()).await
+            }
+        }
+    }));
+    bar.clear();
+    // A thread may be blocked on a pipe.
+    runtime.shutdown_background();
+    outcome
+}
+
+async fn connect(global: &Global) -> Result<RawClient, Failure> {
+    // A wrong endpoint is reported within `--timeout`.
+    let scheduler = connect::connect(global).await?.scheduler().clone();
+    let usual = connect::options(global);
+    let options = Options {
+        attempt_timeout: usual.operation_timeout,
+        operation_timeout: usual.operation_timeout * TIMEOUTS_PER_REQUEST,
+        ..usual
+    };
+    Ok(RawClient::connect_with(
+        &scheduler.endpoints(),
+        options,
+        scheduler.security().cloned(),
+    )
+    .await?)
+}
+
+fn random_id() -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(u64::from_ne_bytes(bytes))
+}
+
+fn is_standard_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+/// Where an archive is written.
+struct Destination<'a> {
+    path: &'a Path,
+    /// `None`: stdout.
+    file: Option<OutputFile>,
+}
+
+impl<'a> Destination<'a> {
+    /// Also returns a handle to write to.
+    fn open(path: &'a Path) -> Result<(Self, File), Failure> {
+        let cannot = |error| Failure::error(format!("cannot write {}: {error}", path.display()));
+        let (file, handle) = if !is_standard_stream(path) {
+            let file = OutputFile::create(path, Access::Private).map_err(cannot)?;
+            let handle = file.file.try_clone().map_err(cannot)?;
+            (Some(file), handle)
+        } else if io::stdout().is_terminal() {
+            return Err(Failure::CommandLine(
+                "an archive is binary: redirect stdout, or specify a file".into(),
+            ));
+        } else {
+            (
+                None,
+                io::stdout()
+                    .as_fd()
+                    .try_clone_to_owned()
+                    .map_err(cannot)?
+                    .into(),
+            )
+        };
+        Ok((Destination { path, file }, handle))
+    }
+
+    fn finish(self, global: &Global, summary: &Summary) -> Outcome {
+        let (json, text) = (report::json(summary), report::text(summary));
+        let Some(file) = self.file else {
+            output::note(&output::render(global.format, &json, || text));
+            return Ok(());
+        };
+        let path = self.path.display();
+        file.finish()
+            .map_err(|error| Failure::error(format!("cannot write {path}: {error}")))?;
+        output::print(global.format, &json, || {
+            format!("{text}\n\nwritten to {path}")
+        })
+    }
+}
+
+fn open_input(path: &Path) -> Result<File, Failure> {
+    let file = match is_standard_stream(path) {
+        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+        false => File::open(path),
+    };
+    file.map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))
+}
+
+async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &StageBar) -> Outcome {
+    let (destination, output) = Destination::open(path)?;
+    let summary = strata_backup::create(&connect(global).await?, options, output).await?;
+    bar.clear();
+    destination.finish(global, &summary)
+}
+
+async fn verify(global: &Global, path: &Path, bar: Arc<StageBar>) -> Outcome {
+    let (input, progress) = (open_input(path)?, bar.clone());
+    let summary = on_thread(move || archive::verify(input, &*progress)).await;
+    let summary = summary.map_err(strata_backup::Error::from)?;
+    bar.clear();
+    let text = || format!("{}\n\nthe archive is intact", report::text(&summary));
+    output::print(global.format, &report::json(&summary), text)
+}
+
+async fn restore(
+    global: &Global,
+    path: &Path,
+    allow_salvaged: bool,
+    rate_limit: Option<NonZeroU64>,
+    bar: Arc<StageBar>,
+) -> Outcome {
+    let mut file = open_input(path)?;
+    let input = match file.metadata()?.is_file() && file.stream_position()? == 0 {
+        true => Input::File(file),
+        false => Input::Stream(Box::new(file)),
+    };
+    let options = RestoreOptions {
+        run_id: random_id()?,
+        allow_salvaged,
+        rate_limit,
+        progress: bar.clone(),
+    };
+    let restored = strata_backup::restore(&connect(global).await?, input, options).await?;
+    bar.clear();
+    let mut json = report::json(&restored.summary);
+    json["expired_keys"] = restored.expired.into();
+    json["resumed"] = restored.resumed_blocks.is_some().into();
+    json["skipped_blocks"] = restored.resumed_blocks.unwrap_or(0).into();
+    json["write_seconds"] = restored.write_time.as_secs_f64().into();
+    output::print(global.format, &json, || {
+        let expired = match restored.expired {
+            0 => String::new(),
+            count => format!(", without {}", output::count(count, "expired key")),
+        };
+        let keys = output::count(restored.summary.total().pairs - restored.expired, "key");
+        format!(
+            "{}\n\n{keys} restored{expired}; counts and checksums match",
+            report::text(&restored.summary)
+        )
+    })
+}
+
+async fn abandon(global: &Global) -> Outcome {
+    let Some(id) = strata_backup::abandon(&connect(global).await?).await? else {
+        return Err(Failure::No("no restore is incomplete".into()));
+    };
+    let id = format!("{id:016x}");
+    output::print(global.format, &json!({ "archive_id": id }), || {
+        format!("the restore of archive {id} is abandoned; the keys that it has written remain")
+    })
+}
+
+async fn salvage(
+    global: &Global,
+    path: &Path,
+    data_dirs: &[PathBuf],
+    scratch: &Path,
+    bar: Arc<StageBar>,
+) -> Outcome {
+    processor::check()?;
+    // If the limit is too low, opening a directory fails with a message.
+    let _ = strata_server::raise_file_limit();
+    let directories = Directories::open(data_dirs)?;
+    let (destination, output) = Destination::open(path)?;
+    let mut builder = tempfile::Builder::new();
+    let created = builder
+        .prefix("strata-salvage-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(scratch);
+    let scratch = created.map_err(|error| {
+        Failure::error(format!(
+            "cannot write in {}: {error}; specify another --scratch-dir",
+            scratch.display()
+        ))
+    })?;
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let identity = (random_id()?, now.as_millis() as u64);
+    let (inside, progress) = (scratch.path().to_owned(), bar.clone());
+    let summary =
+        on_thread(move || directories.salvage(identity, &inside, output, &*progress)).await?;
+    bar.clear();
+    destination.finish(global, &summary)?;
+    match summary.header.missing.len() as u64 {
+        0 => Ok(()),
+        count => Err(Failure::No(format!(
+            "the archive lacks {}: add the directories of other nodes, if any are left",
+            output::count(count, "range")
+        ))),
+    }
+}

@@ -1,0 +1,148 @@
+//! Shows what an archive holds, and the progress of a command.
+
+use std::sync::{Mutex, PoisonError};
+
+use indicatif::ProgressBar;
+use serde_json::{Value, json};
+use strata_backup::archive::{Summary, VERSION};
+use strata_backup::{Progress, Space, Stage};
+
+use crate::scheduling::api_v1_name;
+use crate::{output, progress, text};
+
+/// Most missing ranges in the text. JSON has all of them.
+const RANGES_SHOWN_MAX: usize = 20;
+
+/// A progress bar for each stage.
+#[derive(Default)]
+pub struct StageBar(Mutex<Option<ProgressBar>>);
+
+impl StageBar {
+    fn replace(&self, bar: Option<ProgressBar>) {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(old) = std::mem::replace(&mut *current, bar) {
+            old.finish_and_clear();
+        }
+    }
+
+    pub fn clear(&self) {
+        self.replace(None);
+    }
+}
+
+impl Progress for StageBar {
+    fn begin(&self, stage: Stage, total_bytes: Option<u64>) {
+        self.clear();
+        self.replace(Some(progress::bar(total_bytes).with_message(match stage {
+            Stage::Reading => "reading",
+            Stage::Verifying => "verifying",
+            Stage::Writing => "writing",
+            Stage::Comparing => "comparing",
+        })));
+    }
+
+    fn warn(&self, line: &str) {
+        output::note(&format!("warning: {line}"));
+    }
+
+    fn advance(&self, bytes: u64) {
+        if let Some(bar) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            bar.inc(bytes);
+        }
+    }
+}
+
+fn json_name(space: Space) -> &'static str {
+    match space {
+        Space::TxnV1 => "txn_v1",
+        Space::TxnV2 => "txn_v2",
+        Space::RawV1 => "raw_v1",
+        Space::RawV2 => "raw_v2",
+    }
+}
+
+pub fn json(summary: &Summary) -> Value {
+    let header = &summary.header;
+    let spaces = Space::ALL
+        .iter()
+        .zip(&summary.totals)
+        .map(|(space, totals)| {
+            let checksum = format!("{:016x}", totals.checksum);
+            let totals =
+                json!({ "keys": totals.pairs, "bytes": totals.bytes, "checksum": checksum });
+            (json_name(*space).to_owned(), totals)
+        });
+    let missing = header.missing.iter().map(|range| {
+        json!({ "start": text::to_json(&range.start_key, false), "end": text::to_json(&range.end_key, false) })
+    });
+    json!({
+        "archive_id": format!("{:016x}", header.id),
+        "format": VERSION,
+        "cluster_id": header.cluster_id,
+        "created_ms": header.created_ms,
+        "timestamp": (!header.salvaged).then_some(header.timestamp),
+        "api_v1": api_v1_name(header.api_v1()),
+        "prefix": text::to_json(&header.prefix, false),
+        "salvaged": header.salvaged,
+        "missing_ranges": Vec::from_iter(missing),
+        "keys": summary.total().pairs,
+        "bytes": summary.total().bytes,
+        "archive_bytes": summary.archive_bytes,
+        "spaces": serde_json::Map::from_iter(spaces),
+    })
+}
+
+pub fn text(summary: &Summary) -> String {
+    let header = &summary.header;
+    let created = i64::try_from(header.created_ms)
+        .ok()
+        .and_then(chrono::DateTime::from_timestamp_millis);
+    let created = created.map_or("an unknown time".into(), |time| {
+        time.format("%F %T UTC").to_string()
+    });
+    let mut lines = vec![format!(
+        "archive {:016x} of cluster {}, created {created}: {}; API v1 is {}",
+        header.id,
+        header.cluster_id,
+        output::bytes(summary.archive_bytes),
+        api_v1_name(header.api_v1()),
+    )];
+    if !header.prefix.is_empty() {
+        lines.push(format!(
+            "only keys that start with \"{}\"",
+            text::escape(&header.prefix)
+        ));
+    }
+    if header.salvaged {
+        lines.push("SALVAGED: it may lack the latest writes, and hold unacknowledged writes or partial transactions".into());
+    }
+    let bound = |key: &[u8], open: &str| match key {
+        [] => open.to_owned(),
+        key => format!("\"{}\"", text::escape(key)),
+    };
+    for range in header.missing.iter().take(RANGES_SHOWN_MAX) {
+        let (start, end) = (
+            bound(&range.start_key, "the first key"),
+            bound(&range.end_key, "the end"),
+        );
+        lines.push(format!("missing: from {start} to {end}"));
+    }
+    if let Some(more @ 1..) = header.missing.len().checked_sub(RANGES_SHOWN_MAX) {
+        lines.push(format!(
+            "missing: {more} more, which `strata backup verify --format json` lists"
+        ));
+    }
+    let rows = Space::ALL.iter().zip(&summary.totals);
+    let rows = rows.map(|(space, totals)| {
+        vec![
+            space.to_string(),
+            totals.pairs.to_string(),
+            output::bytes(totals.bytes),
+        ]
+    });
+    format!(
+        "{}\n\n{}",
+        lines.join("\n"),
+        output::table(&["DATA", "KEYS", "SIZE"], &Vec::from_iter(rows))
+    )
+}

@@ -1,0 +1,148 @@
+//! A file that appears under its name only when it is complete and synced. Until then it has a temporary name of its
+//! own, so an earlier file stays intact and overlapping commands do not mix their output.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempPath;
+
+/// Most symbolic links that are followed, as in Linux.
+const LINKS_MAX: usize = 40;
+const PRIVATE_MODE: u32 = 0o600;
+/// The mode of a new file, before the umask.
+const DEFAULT_MODE: u32 = 0o666;
+
+/// Who may read the file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Only its owner.
+    Private,
+    /// Whoever could read the file that it replaces.
+    Kept,
+}
+
+/// Dropping it removes what was written, unless it is finished.
+pub struct OutputFile {
+    /// Where to write.
+    pub file: File,
+    /// The temporary and the final path. `None` for a device or a pipe, which is written directly.
+    rename: Option<(TempPath, PathBuf)>,
+}
+
+impl OutputFile {
+    /// Begins to write `path`, or the file that it links to.
+    pub fn create(path: &Path, access: Access) -> io::Result<Self> {
+        let existing = fs::metadata(path).ok();
+        if existing.as_ref().is_some_and(|found| !found.is_file()) {
+            // This fails for a directory.
+            let file = File::options().write(true).open(path)?;
+            return Ok(OutputFile { file, rename: None });
+        }
+        let path = follow_links(path)?;
+        let kept = existing.filter(|_| access == Access::Kept);
+        let mode = if access == Access::Kept && kept.is_none() {
+            DEFAULT_MODE
+        } else {
+            PRIVATE_MODE
+        };
+        let mut prefix = path.file_name().unwrap_or_default().to_owned();
+        prefix.push(".");
+        let mut builder = tempfile::Builder::new();
+        builder
+            .prefix(&prefix)
+            .suffix(".part")
+            .permissions(Permissions::from_mode(mode));
+        let (file, temporary) = builder.tempfile_in(directory_of(&path))?.into_parts();
+        if let Some(kept) = kept {
+            file.set_permissions(kept.permissions())?;
+        }
+        Ok(OutputFile {
+            file,
+            rename: Some((temporary, path)),
+        })
+    }
+
+    /// Syncs the file and gives it its name.
+    pub fn finish(self) -> io::Result<()> {
+        let Some((temporary, path)) = self.rename else {
+            return Ok(());
+        };
+        self.file.sync_all()?;
+        temporary.persist(&path)?;
+        sync_directory_of(&path)
+    }
+}
+
+/// Unlike [`fs::canonicalize`], it also follows a link to a file that does not exist yet.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        match fs::read_link(&path) {
+            Ok(target) => path = directory_of(&path).join(target),
+            Err(_) => return Ok(path),
+        }
+    }
+    Err(nix::errno::Errno::ELOOP.into())
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent()
+        .filter(|parent| *parent != Path::new(""))
+        .unwrap_or(Path::new("."))
+}
+
+/// Makes the name of a file durable.
+pub fn sync_directory_of(path: &Path) -> io::Result<()> {
+    File::open(directory_of(path))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn begin(path: &Path, access: Access, text: &str) -> OutputFile {
+        let mut output = OutputFile::create(path, access).unwrap();
+        output.file.write_all(text.as_bytes()).unwrap();
+        output
+    }
+
+    #[test]
+    fn overlapping_outputs_do_not_mix_and_an_abandoned_one_leaves_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("rows");
+        let [long, short, abandoned] =
+            ["a long text", "short", "cut"].map(|text| begin(&path, Access::Kept, text));
+        assert!(!path.exists());
+        long.finish().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"a long text");
+        short.finish().unwrap();
+        drop(abandoned);
+        assert_eq!(fs::read(&path).unwrap(), b"short");
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn links_are_followed_and_the_mode_is_kept_or_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let [link, target, circle] =
+            ["link", "target", "circle"].map(|name| directory.path().join(name));
+        symlink("target", &link).unwrap();
+        begin(&link, Access::Kept, "new").finish().unwrap();
+        for (access, mode) in [(Access::Kept, 0o662), (Access::Private, 0o600)] {
+            fs::set_permissions(&target, Permissions::from_mode(0o662)).unwrap();
+            begin(&link, access, "replaced").finish().unwrap();
+            assert_eq!(
+                fs::metadata(&target).unwrap().permissions().mode() & 0o777,
+                mode
+            );
+        }
+        assert!(link.is_symlink() && fs::read(&target).unwrap() == b"replaced");
+        symlink("circle", &circle).unwrap();
+        assert!(OutputFile::create(&circle, Access::Kept).is_err());
+    }
+}

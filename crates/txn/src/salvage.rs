@@ -1,0 +1,150 @@
+//! Reads the latest committed values from the data of stopped stores.
+//!
+//! No client finishes the transactions that hold locks, so each lock is decided from the records of its transaction,
+//! as a reader would decide it. A lock whose transaction cannot be shown to have committed is ignored.
+
+use std::ops::ControlFlow::{self, Continue};
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::{ApiVersion, Op};
+use strata_proto::metapb::Region;
+use strata_storage::keys::mvcc_key;
+use strata_storage::{Direction, ReadView, memcomparable};
+
+use crate::error::Result;
+use crate::mvcc::{Api, Lock, Reader, Span, TxnStatus, scan_versions};
+use crate::timestamp::Timestamp;
+
+/// The data that has survived: ascending, disjoint ranges, each with the engine that holds it.
+pub type SalvagedRanges<'a> = [(Region, &'a dyn ReadView)];
+
+/// Visits all keys of an API version with their values, in order, until `visit` breaks.
+///
+/// # Errors
+/// An engine failed, or a record is corrupt.
+pub fn salvage(
+    ranges: &SalvagedRanges<'_>,
+    version: ApiVersion,
+    visit: &mut dyn FnMut(Bytes, Bytes) -> ControlFlow<()>,
+) -> Result<(), String> {
+    let api = if version == ApiVersion::V2 {
+        Api::V2
+    } else {
+        Api::V1
+    };
+    let salvage = Salvage { ranges, api };
+    for (region, view) in ranges {
+        let reader = Reader::new(*view, api, region, usize::MAX);
+        let flow = salvage.visit_range(&reader, visit);
+        if flow.map_err(|error| error.to_string())?.is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+struct Salvage<'a> {
+    ranges: &'a SalvagedRanges<'a>,
+    api: Api,
+}
+
+impl Salvage<'_> {
+    fn visit_range(
+        &self,
+        reader: &Reader<'_>,
+        visit: &mut dyn FnMut(Bytes, Bytes) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>> {
+        let (mut rest, mut flow) = (reader.span(b"", b""), Continue(()));
+        reader.locks(&rest.clone(), Direction::Forward, |key, lock| {
+            let lock = lock?;
+            if !matches!(lock.kind, Op::Put | Op::Del) || !self.is_committed(&lock)? {
+                return Ok(Continue(()));
+            }
+            let before = Span {
+                start: rest.start.clone(),
+                end: mvcc_key(&key, None),
+            };
+            rest.skip_past(&key, Direction::Forward);
+            flow = visit_versions(reader, before, visit)?;
+            if flow.is_continue() && lock.kind == Op::Put {
+                let value = match lock.short_value {
+                    Some(value) => value,
+                    None => reader.long_value(&key, lock.start_ts)?,
+                };
+                flow = visit(key, value);
+            }
+            Ok(flow)
+        })?;
+        match flow {
+            Continue(()) => visit_versions(reader, rest, visit),
+            ended => Ok(ended),
+        }
+    }
+
+    fn is_committed(&self, lock: &Lock) -> Result<bool> {
+        let primary = match self.state(&lock.primary, lock.start_ts)? {
+            KeyState::Prewritten(primary) if primary.use_async_commit => primary,
+            state => return Ok(matches!(state, KeyState::Committed)),
+        };
+        // An async commit has happened once all its keys are prewritten for it.
+        let mut all_prewritten = true;
+        for key in &primary.secondaries {
+            match self.state(key, lock.start_ts)? {
+                KeyState::Committed => return Ok(true),
+                KeyState::Prewritten(lock) if lock.use_async_commit => {}
+                _ => all_prewritten = false,
+            }
+        }
+        Ok(all_prewritten)
+    }
+
+    fn state(&self, key: &[u8], start_ts: Timestamp) -> Result<KeyState> {
+        let encoded = memcomparable::encode(key);
+        let after = self
+            .ranges
+            .partition_point(|(region, _)| region.start_key <= encoded);
+        let holds = |region: &Region| region.end_key.is_empty() || region.end_key > encoded;
+        let Some((region, view)) = self.ranges[..after]
+            .last()
+            .filter(|(region, _)| holds(region))
+        else {
+            return Ok(KeyState::Neither);
+        };
+        let reader = Reader::new(*view, self.api, region, usize::MAX);
+        Ok(match reader.own_lock(key, start_ts)? {
+            Some(lock) if !lock.is_pessimistic() => KeyState::Prewritten(lock),
+            _ if matches!(reader.txn_status(key, start_ts)?, TxnStatus::Committed(_)) => {
+                KeyState::Committed
+            }
+            _ => KeyState::Neither,
+        })
+    }
+}
+
+/// How far a transaction has got with one of its keys.
+enum KeyState {
+    Committed,
+    Prewritten(Lock),
+    /// Not prewritten, rolled back, or in a range that is lost.
+    Neither,
+}
+
+fn visit_versions(
+    reader: &Reader<'_>,
+    span: Span,
+    visit: &mut dyn FnMut(Bytes, Bytes) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>> {
+    let mut flow = Continue(());
+    scan_versions(
+        reader,
+        span,
+        Direction::Forward,
+        Timestamp::MAX,
+        |key, write| {
+            let value = reader.value_of(&key, write)?.unwrap_or_default();
+            flow = visit(key, value);
+            Ok(flow)
+        },
+    )?;
+    Ok(flow)
+}

@@ -1,0 +1,153 @@
+//! Backups, restores and salvages, as `docs/backup.md` describes them.
+//!
+//! A test stops a command at a known point by not reading its output, or by not writing its input.
+
+mod bad_input;
+mod copies;
+mod create;
+mod restore;
+mod salvage;
+
+use std::io::Read;
+use std::path::Path;
+
+use bytes::Bytes;
+use serde_json::Value;
+use strata_client::txn::ApiVersion;
+use strata_client::{RawClient, Scan, TxnClient};
+use strata_proto::stratapb::{RawSpace, StoredPair};
+use strata_tests::{Cluster, ClusterOptions, Finished, Running, eventually, strata};
+
+use crate::snapshot::random_bytes;
+
+const MIB: usize = 1 << 20;
+/// More than a pipe and a command's queues hold.
+const BULK_MIB: u64 = 24;
+
+async fn one_node() -> Cluster {
+    Cluster::start_with(
+        ClusterOptions {
+            nodes: 1,
+            ..ClusterOptions::default()
+        }
+        .stable(),
+    )
+    .await
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+fn start(cluster: &Cluster, words: &[&str]) -> Running {
+    Running::start(
+        &[
+            &["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"],
+            words,
+        ]
+        .concat(),
+    )
+}
+
+fn run(cluster: &Cluster, words: &[&str], input: &[u8]) -> Finished {
+    strata(
+        &[
+            &["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"],
+            words,
+        ]
+        .concat(),
+        input,
+    )
+}
+
+/// The output of a command that succeeds.
+fn json(cluster: &Cluster, words: &[&str], input: &[u8]) -> Value {
+    let done = run(cluster, &[words, &["--format", "json"]].concat(), input).expect(0);
+    serde_json::from_str(&done.stdout).unwrap()
+}
+
+#[track_caller]
+fn assert_fails(done: Finished, reason: &str) {
+    assert!(done.stderr.contains(reason), "{done:?}");
+    done.expect(3);
+}
+
+fn archive_of(cluster: &Cluster, flags: &[&str]) -> Vec<u8> {
+    let (mut backup, mut archive) = (
+        start(cluster, &[&["backup", "create", "-"], flags].concat()),
+        Vec::new(),
+    );
+    backup.take_stdout().read_to_end(&mut archive).unwrap();
+    backup.wait().expect(0);
+    archive
+}
+
+fn transactions(client: &RawClient, api: ApiVersion) -> TxnClient {
+    TxnClient::new(client.scheduler().clone()).with_api_version(api)
+}
+
+/// Commits with an ordinary transaction.
+async fn commit(client: &TxnClient, key: &[u8], value: impl Into<Bytes>) {
+    let value = value.into();
+    eventually("a commit", || {
+        client.run(async |txn| txn.put(key, value.clone()).await)
+    })
+    .await;
+}
+
+async fn commit_bulk(client: &TxnClient) {
+    for number in 0..2 * BULK_MIB {
+        commit(
+            client,
+            format!("0bulk/{number:02}").as_bytes(),
+            random_bytes(number, MIB / 2),
+        )
+        .await;
+    }
+}
+
+async fn load(
+    client: &RawClient,
+    space: RawSpace,
+    key: &[u8],
+    value: impl Into<Bytes>,
+    expires_at_ms: u64,
+) {
+    let pair = StoredPair {
+        key: key.to_vec().into(),
+        value: value.into(),
+        expires_at_ms,
+    };
+    eventually("a load", || client.load(space, vec![pair.clone()])).await;
+}
+
+async fn snapshot(client: &TxnClient) -> Vec<(Bytes, Bytes)> {
+    eventually("a scan", async || {
+        client.begin().await?.scan(Scan::default()).await
+    })
+    .await
+}
+
+/// All raw pairs of a key space.
+async fn dump(client: &RawClient, space: RawSpace) -> Vec<StoredPair> {
+    let (mut pairs, mut start) = (Vec::new(), Bytes::new());
+    loop {
+        let page = client.dump(space, &start, &Bytes::new()).await.unwrap();
+        pairs.extend(page.pairs);
+        start = page.next;
+        if start.is_empty() {
+            return pairs;
+        }
+    }
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .args([from, to])
+            .status()
+            .unwrap()
+            .success()
+    );
+}

@@ -1,0 +1,160 @@
+//! Salvages from real data directories. The crate `backup` salvages simulated clusters under faults.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use super::*;
+
+/// Every file below a directory, with its content and the time of its last change.
+fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else {
+            let modified = path.metadata().unwrap().modified().unwrap();
+            found.insert(path.clone(), (std::fs::read(&path).unwrap(), modified));
+        }
+    }
+    found
+}
+
+fn salvage(file: &Path, directories: &[&Path]) -> Finished {
+    let words = [
+        "backup",
+        "salvage",
+        text(file),
+        "--scratch-dir",
+        text(file.parent().unwrap()),
+        "--data-dir",
+    ];
+    strata(
+        &Vec::from_iter(
+            words
+                .into_iter()
+                .chain(directories.iter().map(|path| text(path))),
+        ),
+        b"",
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
+    let mut source = Cluster::start_stable().await;
+    let raw = source.client().await;
+    let v1 = transactions(&raw, ApiVersion::V1);
+    eventually("a put", || {
+        raw.put_with_ttl(b"flushed", "in a table", 86_400)
+    })
+    .await;
+    commit(&v1, b"flushed", vec![7; 1000]).await;
+    // A stop writes tables, and a kill leaves the rest in the logs only.
+    for id in source.ids() {
+        source.stop(id, nix::sys::signal::Signal::SIGTERM).await;
+    }
+    source.start_all();
+    source.wait_ready().await;
+    let region = source.region_of(&raw, b"logged").await.region;
+    let boundary = strata_storage::memcomparable::encode(b"k").into();
+    raw.admin()
+        .split_region(region.id, &[boundary])
+        .await
+        .unwrap();
+    for key in ["child", "logged"] {
+        eventually("a put", || raw.put(key.as_bytes(), "in the log")).await;
+        commit(&v1, key.as_bytes(), "in the log").await;
+    }
+    let (pairs, committed) = (dump(&raw, RawSpace::RawV1).await, snapshot(&v1).await);
+    source.assert_replicas_equal().await;
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("rescued.strata");
+    assert_fails(salvage(&file, &[&source.spec(1).folder]), "in use");
+    source.kill_all();
+
+    // One of each Raft engine.
+    for id in [1, 2] {
+        let survivor = &source.spec(id).folder;
+        let before = files(survivor);
+        assert!(
+            salvage(&file, &[survivor])
+                .expect(0)
+                .stdout
+                .contains("SALVAGED")
+        );
+        assert!(files(survivor) == before, "the directory has changed");
+        assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1);
+        let target = one_node().await;
+        assert_fails(
+            run(&target, &["backup", "restore", text(&file)], b""),
+            "--allow-salvaged",
+        );
+        run(
+            &target,
+            &["backup", "restore", text(&file), "--allow-salvaged"],
+            b"",
+        )
+        .expect(0);
+        let copy = target.client().await;
+        assert_eq!(dump(&copy, RawSpace::RawV1).await, pairs);
+        assert_eq!(
+            snapshot(&transactions(&copy, ApiVersion::V1)).await,
+            committed
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_salvage_of_different_clusters_or_of_too_few_replicas() {
+    // Both are bootstrapped with the same flags, and so have the same cluster id.
+    let options = ClusterOptions {
+        replicas: Some(1),
+        ..ClusterOptions::default()
+    }
+    .stable();
+    let mut clusters = [
+        Cluster::start_with(options.clone()).await,
+        Cluster::start_with(options).await,
+    ];
+    clusters.iter_mut().for_each(Cluster::kill_all);
+    let of = |cluster: usize, id| clusters[cluster].spec(id).folder.as_path();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("rescued.strata");
+    assert_fails(salvage(&file, &[of(0, 1), of(1, 2)]), "different clusters");
+    assert_fails(salvage(&file, &[of(0, 1), of(0, 1)]), "the same store");
+    salvage(&file, &[directory.path()]).expect(3);
+    assert!(!file.exists());
+    let partial = salvage(&file, &[of(0, 1), of(0, 2)]).expect(1);
+    assert!(partial.stdout.contains("missing: from"), "{partial:?}");
+    assert!(
+        strata(&["backup", "verify", text(&file)], b"")
+            .expect(0)
+            .stdout
+            .contains("missing: from")
+    );
+    salvage(&file, &[of(0, 1), of(0, 2), of(0, 3)]).expect(0);
+}
+
+#[test]
+fn data_of_both_releases_is_salvaged() {
+    for release in ["3ee33d5", "a383571"] {
+        let (data, output) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut tar = std::process::Command::new("tar");
+        tar.args([
+            "-xzf",
+            &format!("fixtures/{release}.tar.gz"),
+            "-C",
+            text(data.path()),
+        ]);
+        assert!(tar.status().unwrap().success());
+        let file = output.path().join("rescued.strata");
+        salvage(&file, &[data.path()]).expect(0);
+        let summary = strata(&["backup", "verify", text(&file), "--format", "json"], b"").expect(0);
+        assert_eq!(
+            serde_json::from_str::<Value>(&summary.stdout).unwrap()["keys"],
+            61,
+            "{release}"
+        );
+    }
+}
