@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures large data sets, slow disks, queues, expiring values, limits, scheduling and transactions.
+"""Measures large data sets, slow disks, queues, expiring values, limits, scheduling, transactions and backups.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
 
@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+import bench_backup
 import bench_limits
 import bench_plots
 import bench_scheduling
@@ -213,7 +214,7 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
     "restart": bench_scheduling.restart, "policies": bench_scheduling.policies,
     "txn-rates": bench_txn.rates, "txn-versions": bench_txn.versions, "txn-large": bench_txn.large,
-    "txn-overwrite": bench_txn.overwrite}
+    "txn-overwrite": bench_txn.overwrite, "backup": bench_backup.backup}
 
 
 def write(name: str, lines: Table, measured_commit: str) -> None:
