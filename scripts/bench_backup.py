@@ -75,7 +75,7 @@ def backup(run: Run) -> Table:
         seconds = run.pick(BATCH_PUT_SECONDS, run.seconds)
         puts = cluster.bench("batch-put", 16, seconds, "--batch", "256", **sizes)["ops_per_second"]
     with run.strata(environment=ONE_REGION) as cluster:
-        cluster.bench("get", 1, 1, **sizes)
+        cluster.bench("scan", 1, 1, **sizes)
         strata("--endpoints", cluster.endpoints(), "cluster", "set", "api-v1", "raw")
         cluster.wait_until_quiet()
         scans = rate(cluster, "scan", 1, run.seconds, "--loaded", "--limit", "1000", **sizes)
