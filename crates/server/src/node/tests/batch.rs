@@ -72,7 +72,7 @@ impl Batch {
     }
 
     /// How the node ends the stream.
-    async fn end(&mut self) -> Status {
+    pub(super) async fn end(&mut self) -> Status {
         let ended = async {
             loop {
                 match self.answers.message().await {

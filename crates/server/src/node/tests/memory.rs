@@ -77,6 +77,18 @@ async fn wait_for_count(served: &Served, counter: &str, least: u64) {
     .await;
 }
 
+/// Uses up the memory for requests until the result is dropped. Twelve messages then wait for it.
+async fn stall_requests(served: &Served, channel: &Channel) -> impl Sized + use<> {
+    // Each announces 16 MiB, and holds its reservation until it lapses: a minute in all.
+    let announce = async || {
+        let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
+        (response.await, sender)
+    };
+    let stalled = join_all((0..13).map(|_| announce())).await;
+    wait_for_count(served, "strata_request_memory_waits_total", 12).await;
+    stalled
+}
+
 async fn code_of(response: http::Response<tonic::body::Body>) -> Code {
     let (parts, body) = response.into_parts();
     let body = body.collect().await.unwrap();
@@ -126,13 +138,7 @@ async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
 async fn bad_input_client_that_stops_within_a_message_holds_up_only_large_requests() {
     let (served, context) = small_node().await;
     let channel = served.channel().await;
-    // Each announces 16 MiB, and holds its reservation until it lapses: a minute in all.
-    let announce = async || {
-        let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
-        (response.await, sender)
-    };
-    let stalled = join_all((0..13).map(|_| announce())).await;
-    wait_for_count(&served, "strata_request_memory_waits_total", 12).await;
+    let stalled = stall_requests(&served, &channel).await;
 
     let mut client = TikvClient::new(channel.clone());
     let small = client.raw_put(put(&context, 0, &"v".into())).await;
@@ -149,6 +155,41 @@ async fn bad_input_client_that_stops_within_a_message_holds_up_only_large_reques
     while let Some(response) = calls.next().await {
         assert_eq!(response.unwrap().into_inner(), RawPutResponse::default());
     }
+    served.stop().await;
+}
+
+/// Its client may have given it up and written the key again since.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn put_behind_a_message_that_has_waited_too_long_is_not_executed() {
+    let (served, context) = small_node().await;
+    let channel = served.channel().await;
+    let stalled = stall_requests(&served, &channel).await;
+    let mut batch = Batch::open(channel.clone()).await;
+    for (number, bytes) in [(0, 64 << 10), (1, 1)] {
+        batch
+            .send([(
+                number,
+                Asked::RawPut(put(&context, number, &vec![0; bytes].into())),
+            )])
+            .await;
+    }
+    wait_for_count(&served, "strata_request_memory_waits_total", 13).await;
+    tokio::time::sleep(MEMORY_WAIT_MAX).await;
+    drop(stalled);
+    assert_eq!(batch.end().await.code(), Code::Unavailable);
+    let get = RawGetRequest {
+        context: Some(context),
+        key: "k001".into(),
+        ..Default::default()
+    };
+    assert!(
+        TikvClient::new(channel)
+            .raw_get(get)
+            .await
+            .unwrap()
+            .into_inner()
+            .not_found
+    );
     served.stop().await;
 }
 

@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 
-use super::{CommandStream, MESSAGE_BYTES_MAX};
+use super::{CommandStream, MEMORY_WAIT_MAX, MESSAGE_BYTES_MAX};
 use crate::rpc::request_body::{PREFIX_BYTES, RequestBody};
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::holding;
@@ -110,10 +110,17 @@ impl Reader {
         self.body.skip_prefix();
         let arrived = Instant::now();
         let memory = self.service.memory.reserve(prefix.length).await;
+        let is_late = arrived.elapsed() >= MEMORY_WAIT_MAX;
         let message = match prefix.flag {
             0 => self.read_plain(prefix.length).await?,
             _ => Box::pin(self.read_gzip(prefix.length, bytes_max)).await?,
         };
+        if is_late {
+            // The messages behind this one may have waited as long, in buffers where their age is unknown.
+            return Err(Status::unavailable(
+                "server is busy: the stream has waited too long for the memory for requests",
+            ));
+        }
         Ok(Some(Received {
             message,
             memory,
