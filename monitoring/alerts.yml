@@ -20,7 +20,7 @@ groups:
           severity: critical
         annotations:
           summary: "some keys cannot be read or written"
-          description: "start the unresponsive nodes, or check their logs"
+          description: "start the unresponsive nodes, or check their logs; if they are permanently lost, see `strata backup salvage --help`"
       - alert: StrataNoLeader
         expr: avg by (job, kind) (strata_finding{kind="no-leader"}) > 0.5
         for: 0s

@@ -102,7 +102,7 @@ impl Kind {
         match self {
             Kind::NoMajority => (
                 "some keys cannot be read or written",
-                "start the unresponsive nodes, or check their logs",
+                "start the unresponsive nodes, or check their logs; if they are permanently lost, see `strata backup salvage --help`",
             ),
             Kind::NoLeader => (
                 "requests for some keys are blocked",

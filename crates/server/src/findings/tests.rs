@@ -80,7 +80,7 @@ fn two_nodes_that_are_away_leave_no_majority() {
     assert_eq!(
         said(&nodes)[0],
         "some keys cannot be read or written: 6 regions have no majority without \
-         node 2 or 3; start the unresponsive nodes, or check their logs"
+         node 2 or 3; start the unresponsive nodes, or check their logs; if they are permanently lost, see `strata backup salvage --help`"
     );
     let found = findings(&nodes, Freshness::Now);
     assert_eq!(found.len(), 3, "{found:?}");
