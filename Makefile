@@ -118,7 +118,7 @@ bench: build ## measure StrataKV and etcd side by side; SECONDS=10 a run, QUICK=
 	scripts/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
 bench-data: build ## measure large data, slow disks, queues, expiry, scheduling and transactions; options as for bench
-	@cargo build $(ALL) -q --example queue --example versions
+	@cargo build $(ALL) -q --example count --example queue --example versions
 	scripts/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
 bench-quick: build ## the key ratios, and what hot-paths does; UPDATE=1 writes docs/benchmarks.json

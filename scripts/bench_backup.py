@@ -7,7 +7,7 @@ import sys
 import time
 from typing import Any
 
-from bench_clusters import ONE_REGION, STRATA, Strata, strata
+from bench_clusters import ONE_REGION, STRATA, TARGET, Strata, strata
 from bench_parts import Run
 from bench_table import mib, table
 from bench_txn import rate
@@ -42,7 +42,14 @@ def row(name: str, ours: float, other: str, theirs: float, peak: str = "") -> li
 
 def create(cluster: Strata, name: str, file: pathlib.Path, scans: float) -> list[str]:
     done = command(cluster, "create", str(file))
-    return row(name, done["keys"] / done["seconds"], "raw scan", scans, mib(done["peak_bytes"]))
+    return row(name, done["keys"] / done["seconds"], "scan", scans, mib(done["peak_bytes"]))
+
+
+def transactional_scan(cluster: Strata) -> float:
+    started = time.monotonic()
+    words = [f"{TARGET}/release/examples/count", cluster.endpoint(1)]
+    printed = subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return int(printed.split()[0]) / (time.monotonic() - started)
 
 
 def restore(run: Run, name: str, file: pathlib.Path, puts: float) -> list[str]:
@@ -82,8 +89,9 @@ def backup(run: Run) -> Table:
         rows = [create(cluster, "backup, raw", file, scans), puts_beside_backup(run, cluster)]
     rows.append(restore(run, "restore, raw", file, puts))
     with run.strata() as cluster:
-        cluster.bench("txn-get", 1, 1, **sizes)
+        cluster.bench("txn-get", 1, 1, "--api", "v2", **sizes)
         cluster.wait_until_quiet()
+        scans = transactional_scan(cluster)
         rows.append(create(cluster, "backup, transactional", file, scans))
     rows.append(restore(run, "restore, transactional", file, puts))
     return table(["workload", "keys/s", "compared with", "keys/s", "ratio", "peak resident MiB"],
