@@ -1,6 +1,10 @@
 //! Counts the transactional keys of API v2 and their bytes, with memory for one page at a time.
 //!
-//! `cargo run --example count -- 127.0.0.1:2379`
+//! Start a cluster with `strata up`, then run:
+//!
+//! ```console
+//! $ cargo run --example count -- 127.0.0.1:2379
+//! ```
 
 use strata_client::txn::ApiVersion;
 use strata_client::{Options, Scan, TxnClient};
