@@ -42,13 +42,13 @@ async fn wait_for_lowered_record(client: &RawClient, id: u64) {
         let is_new = store
             .labels
             .iter()
-            .any(|label| label.key == "strata-level" && label.value == "4");
+            .any(|label| label.key == "strata-level" && label.value.parse::<u64>().unwrap() > 2);
         if is_new { Err(store.labels) } else { Ok(()) }
     })
     .await;
 }
 
-/// While a node runs the release, upgraded nodes refuse transactions and name it, and `strata why KEY` works.
+/// While a node runs the release, upgraded nodes refuse transactions and name it, backups are refused, and `strata why KEY` works.
 async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
     let (old, new): (Vec<u64>, Vec<u64>) = cluster
         .running()
@@ -79,6 +79,15 @@ async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
         .await;
     }
     let endpoints = cluster.endpoints_flag();
+    eventually_sync("a backup to be refused", || {
+        let backup = strata(&["--endpoints", &endpoints, "backup", "create", "-"], b"");
+        backup
+            .stderr
+            .contains("upgrade all nodes")
+            .then_some(())
+            .ok_or(backup)
+    })
+    .await;
     eventually_sync("a key's diagnosis without locks", || {
         let why = strata(&["--endpoints", &endpoints, "why", "txn"], b"");
         (why.code == 0 && !why.stdout.contains("lock"))
@@ -153,7 +162,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     cluster.start_node(1);
     assert_eq!(cluster.ended(1).await.code(), Some(3));
     let output = cluster.output(1);
-    let reasons = ["the cluster is at level 4", "is newer than"];
+    let reasons = ["the cluster is at level", "is newer than"];
     assert!(
         reasons.iter().any(|reason| output.contains(reason)),
         "{output}"

@@ -75,10 +75,10 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
             b"",
         )
     };
-    eventually_sync("the cluster to be at level 4", || {
+    eventually_sync("the cluster to be at the highest level", || {
         // The command prints no JSON if it times out during an election.
         let status: serde_json::Value = serde_json::from_str(&status().stdout).unwrap_or_default();
-        (status["level"] == 4).then_some(()).ok_or(status)
+        (status["level"] == 5).then_some(()).ok_or(status)
     })
     .await;
     // The store that leads the first region hears of it with its next report.

@@ -15,6 +15,7 @@ use strata_storage::Engines;
 mod changes;
 mod leaders;
 mod limits;
+mod load;
 mod log_fetch;
 mod reads;
 mod time_to_live;

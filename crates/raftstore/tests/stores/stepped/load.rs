@@ -1,0 +1,74 @@
+//! Puts with absolute expiry times, which restores use.
+
+use strata_proto::stratapb::{LoadCommand, StoredPair};
+use strata_raftstore::{ClusterLevel, InvalidRequest, RESTORE_LEVEL};
+
+use super::*;
+
+const ENTRY_BYTES_MAX: usize = 64 << 10;
+
+fn cluster_at(level: u64) -> Cluster {
+    let options = StoreOptions {
+        cluster_level: ClusterLevel::new(level),
+        max_entry_bytes: ENTRY_BYTES_MAX,
+        ..StoreOptions::default()
+    };
+    let mut cluster = Cluster::new(3, options);
+    cluster.elect_all();
+    cluster
+}
+
+/// Loads keys, with the lengths of their values and their expiry times, into the region of the key `a`.
+fn load(cluster: &mut Cluster, pairs: &[(&'static str, usize, u64)]) -> Outcome {
+    let pair = |&(key, bytes, expires_at_ms): &(&'static str, usize, u64)| StoredPair {
+        key: key.into(),
+        value: vec![b'v'; bytes].into(),
+        expires_at_ms,
+    };
+    let load = LoadCommand {
+        space: RawSpace::RawV1.into(),
+        pairs: pairs.iter().map(pair).collect(),
+    };
+    let command = command(Body::Load(load));
+    cluster.call(cluster.region_of(b"a"), RequestBody::Write(vec![command]))
+}
+
+#[test]
+fn a_load_waits_for_the_level_of_the_cluster() {
+    let refusal = load(&mut cluster_at(RESTORE_LEVEL - 1), &[("a", 1, 0)]).unwrap_err();
+    assert_eq!(refusal, InvalidRequest::BackupsNotYet.into());
+}
+
+#[test]
+fn loaded_values_expire_at_their_own_times() {
+    let mut cluster = cluster_at(RESTORE_LEVEL);
+    let now_ms = cluster.clock(1).wall_ms;
+    written(load(
+        &mut cluster,
+        &[("a", 1, now_ms - 1), ("b", 1, now_ms + 5000), ("c", 1, 0)],
+    ));
+    let present = |cluster: &mut Cluster| ["a", "b", "c"].map(|key| cluster.get(key).is_some());
+    assert_eq!(present(&mut cluster), [false, true, true]);
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(present(&mut cluster), [false, false, true]);
+}
+
+#[test]
+fn bad_input_only_a_single_value_may_fill_an_entry_and_no_key_may_be_outside() {
+    let mut cluster = cluster_at(RESTORE_LEVEL);
+    for pairs in [
+        &[("a", ENTRY_BYTES_MAX + 1, 0)][..],
+        &[("a", ENTRY_BYTES_MAX, 0), ("b", 1, 0)],
+    ] {
+        assert!(matches!(
+            load(&mut cluster, pairs),
+            Err(Error::RaftEntryTooLarge { .. })
+        ));
+    }
+    assert!(matches!(
+        load(&mut cluster, &[("a", 1, 0), ("z", 1, 0)]),
+        Err(Error::KeyNotInRegion { .. })
+    ));
+    assert_eq!(cluster.get("a"), None);
+    written(load(&mut cluster, &[("a", ENTRY_BYTES_MAX, 0)]));
+}
