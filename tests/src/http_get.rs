@@ -1,34 +1,25 @@
-//! `GET` over HTTP/1.1, with TLS or without.
+//! Blocking HTTP `GET`, with or without TLS.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 use strata_client::Security;
-use strata_socket::dial;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Status and body of an answer.
+/// Status and body of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpAnswer {
     /// 200 and the like.
     pub status: u16,
-    /// The body. Nodes send it whole, never in chunks.
+    /// The body.
     pub body: String,
 }
 
 /// Gets a path of a node.
 ///
 /// # Errors
-/// When the node does not answer, or not with HTTP.
+/// The node sent no HTTP response.
 pub fn http_get(address: &str, path: &str) -> anyhow::Result<HttpAnswer> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(request(address, path).as_bytes())?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    parse(&answer)
+    page(address, path, None)
 }
 
 /// Gets a path of a node, with TLS if there are certificates.
@@ -40,43 +31,13 @@ pub(crate) fn page(
     path: &str,
     security: Option<&Security>,
 ) -> anyhow::Result<HttpAnswer> {
-    if security.is_none() {
-        return http_get(address, path);
-    }
-    let exchange = async {
-        let mut stream = dial(address, PATIENCE, security).await?;
-        stream.write_all(request(address, path).as_bytes()).await?;
-        stream.flush().await?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await?;
-        std::io::Result::Ok(answer)
-    };
     let run = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build()?;
-        runtime.block_on(async { tokio::time::timeout(2 * PATIENCE, exchange).await? })
+        runtime.block_on(strata_socket::http_get(address, path, TIMEOUT, security))
     };
-    // On a thread of its own: the caller's may have a runtime already.
-    let answer = std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"));
-    parse(&answer?)
-}
-
-fn request(address: &str, path: &str) -> String {
-    format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")
-}
-
-fn parse(answer: &[u8]) -> anyhow::Result<HttpAnswer> {
-    let answer = String::from_utf8_lossy(answer);
-    let (head, body) = answer
-        .split_once("\r\n\r\n")
-        .ok_or_else(|| anyhow::anyhow!("no HTTP answer: {answer:?}"))?;
-    let status = head
-        .split_whitespace()
-        .nth(1)
-        .and_then(|word| word.parse().ok())
-        .ok_or_else(|| anyhow::anyhow!("no status in {head:?}"))?;
-    Ok(HttpAnswer {
-        status,
-        body: body.into(),
-    })
+    // On its own thread: the caller's may have a runtime already.
+    let response = std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"));
+    let (status, body) = response?;
+    Ok(HttpAnswer { status, body })
 }

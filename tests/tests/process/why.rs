@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use strata_tests::{Cluster, HttpAnswer, LoadOptions, eventually_sync, is_soak, strata};
+use strata_tests::{Cluster, DEADLINE, HttpAnswer, LoadOptions, eventually_sync, is_soak, strata};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Kinds of findings that a slow machine causes.
 const OF_THE_MACHINE: [&str; 4] = ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
@@ -96,8 +97,8 @@ async fn healthy_cluster_has_no_findings_under_load() {
     assert_eq!(found.status, 303);
 }
 
-/// Pages that are not there, heads without an end, and a thousand readers at once: each has a quick
-/// answer, and puts go on.
+/// Missing pages, an oversized request head and a thousand concurrent readers: each gets a response, and
+/// puts continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_pages() {
     let cluster = Cluster::start_stable().await;
@@ -114,17 +115,27 @@ async fn bad_input_pages() {
         let answer = page(&cluster, path).await;
         assert_eq!(answer.status, status, "{path}: {}", answer.body);
     }
-    let head = format!("/{}", "x".repeat(1 << 20));
-    // Refused or closed, and not read to its end.
-    let refused = cluster.page(1, &head);
-    assert!(
-        refused.as_ref().map_or(true, |answer| answer.status >= 400),
-        "{refused:?}"
-    );
     let address = cluster.address(1);
+    // Rejected or closed before it is read completely. An HTTP client would refuse to send it.
+    let request = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(1 << 20));
+    let mut socket = tokio::net::TcpStream::connect(&address).await.unwrap();
+    let mut response = Vec::new();
+    let exchange = async {
+        socket.write_all(request.as_bytes()).await?;
+        socket.read_to_end(&mut response).await
+    };
+    let _reset = tokio::time::timeout(DEADLINE, exchange).await.unwrap();
+    assert!(
+        response.is_empty() || response.starts_with(b"HTTP/1.1 4"),
+        "{}",
+        response.escape_ascii()
+    );
     let readers = (0..1000).map(|_| {
         let address = address.clone();
-        tokio::task::spawn_blocking(move || strata_tests::http_get(&address, "/").unwrap().status)
+        tokio::spawn(async move {
+            let page = strata_socket::http_get(&address, "/", DEADLINE, None).await;
+            page.unwrap().0
+        })
     });
     let readers: Vec<_> = readers.collect();
     let begun = Instant::now();
