@@ -60,7 +60,7 @@ pub use metrics::write_stages::{WriteSample, WriteStages, WriteTimes};
 pub use metrics::{Counter, StoreMetrics};
 pub use options::StoreOptions;
 pub use peer::Peer;
-pub use region::change_peers::is_joint;
+pub use region::change_peers::region::is_joint;
 pub use region::split::{MAX_SPLIT_KEYS, NewPeer, SplitCause, SplitProposal, split_ids};
 pub use request::changes::{Changes, RegionSnapshot, family_cf};
 pub use request::dump::dump;

@@ -31,9 +31,6 @@
 //! Invariant: truncated <= applied, on every replica; a CompactLog that does not move the
 //! truncated index forward changes nothing.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use prost::Message as _;
 use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, CompactLogRequest};
 use strata_proto::stratapb::EntryCommand;
@@ -44,85 +41,12 @@ use crate::message::job::RegionJob;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
-use crate::peer::log_room::LogRoom;
 
 /// Most entries of a log that is kept for a snapshot: each takes 32 bytes of memory, and a start reads
 /// them all.
 const HELD_ENTRIES_MAX: u64 = 4 << 20;
 /// Size up to which a live follower that lags keeps the log, in limits.
 const SLOW_FOLLOWER_LIMITS: u64 = 2;
-/// Election timeouts after which a silent follower is ignored.
-const SILENT_ELECTION_TIMEOUTS: u32 = 2;
-
-/// State of a peer for compaction.
-#[derive(Debug, Default)]
-pub(crate) struct LogGc {
-    /// When the leader checks its log next.
-    next_at: Option<Duration>,
-    /// Last contact with each follower.
-    heard: BTreeMap<u64, Heard>,
-    /// On a follower: most bytes that this log may have here, if the leader's last heartbeat has asked.
-    pub room_asked: Option<u64>,
-    /// The log gc worker has not answered the last deletion.
-    outstanding: bool,
-    /// The log gc worker has deleted entries up to this index, or was asked to.
-    requested_to: u64,
-}
-
-/// A leader's last contact with a follower.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    at: Duration,
-    /// Most bytes that the log may have on its store. `None`: the last heartbeat did not ask, or the store
-    /// has an earlier version.
-    room: Option<u64>,
-}
-
-impl LogGc {
-    /// For a log that begins behind `truncated`. Entries that a crash has left in front of it are deleted
-    /// with the next compaction.
-    pub(crate) fn new(truncated: u64) -> Self {
-        LogGc {
-            requested_to: truncated,
-            ..LogGc::default()
-        }
-    }
-
-    /// When the leader checks its log next; `None`: with the next tick.
-    pub(crate) fn next_at(&self) -> Option<Duration> {
-        self.next_at
-    }
-
-    /// Whether it still has state that only a leader needs.
-    pub(crate) fn has_led(&self) -> bool {
-        !self.heard.is_empty() || self.next_at.is_some()
-    }
-
-    /// Notes a message of another peer. `answer`: the limit in a heartbeat response.
-    pub(crate) fn heard_from(&mut self, peer_id: u64, now: Duration, answer: Option<LogRoom>) {
-        let heard = Heard {
-            at: now,
-            room: None,
-        };
-        let heard = self.heard.entry(peer_id).or_insert(heard);
-        heard.at = now;
-        if let Some(answer) = answer {
-            heard.room = answer.bytes;
-        }
-    }
-
-    /// Most bytes that the log may have on a follower's store, if that has answered.
-    pub(crate) fn room_of(&self, peer_id: u64) -> Option<u64> {
-        self.heard.get(&peer_id)?.room
-    }
-
-    /// Whether a follower was heard from lately.
-    pub(crate) fn is_live(&self, peer_id: u64, now: Duration, options: &StoreOptions) -> bool {
-        let patience = options.election_timeout() * SILENT_ELECTION_TIMEOUTS;
-        let heard = self.heard.get(&peer_id);
-        heard.is_some_and(|heard| now < heard.at + patience)
-    }
-}
 
 /// Input of the policy: one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

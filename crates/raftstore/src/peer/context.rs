@@ -22,7 +22,7 @@ use crate::message::job::RegionJob;
 use crate::message::store::StoreRequest;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
-use crate::region::split::SplitProposal;
+use crate::region::split::proposal::SplitProposal;
 use crate::request::pending::ReadTask;
 use crate::request::{Answer, Reply};
 use crate::throttle::Throttle;

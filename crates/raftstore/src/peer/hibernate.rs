@@ -20,35 +20,9 @@ use strata_storage::Engine;
 
 use crate::options::StoreOptions;
 use crate::peer::Peer;
-use crate::region::change_peers::is_joint;
+use crate::peer::state::hibernation::Hibernation;
+use crate::region::change_peers::region::is_joint;
 use crate::region::stale_peer::stale_time;
-
-/// How long the shard may skip a peer's ticks.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Hibernation {
-    /// Number of the shard's last tick that the peer has counted.
-    counted: u64,
-    /// Number of the first tick that must not be skipped.
-    until_tick: u64,
-    /// No tick from this time on may be skipped.
-    until: Duration,
-}
-
-impl Hibernation {
-    /// Awake, with all ticks up to `ticks` counted.
-    pub(crate) fn awake(ticks: u64) -> Hibernation {
-        Hibernation {
-            counted: ticks,
-            until_tick: 0,
-            until: Duration::ZERO,
-        }
-    }
-
-    /// Whether the peer may skip the shard's tick `tick`.
-    pub(crate) fn covers(&self, tick: u64, now: Duration) -> bool {
-        tick < self.until_tick && now < self.until
-    }
-}
 
 impl<E: Engine> Peer<E> {
     /// Ends the hibernation before an event: counts the skipped ticks up to `ticks`.

@@ -9,7 +9,6 @@
 //! Elsewhere: limits of a store (`held_logs`), recovering followers (`recovery`), policy (`compact_log`).
 
 use bytes::Bytes;
-use prost::Message as _;
 use strata_proto::eraftpb::MessageType;
 use strata_storage::Engine;
 
@@ -17,35 +16,10 @@ use crate::directory::{HeldFor, LogHold, find_peer};
 use crate::held_logs::LongLog;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
+use crate::peer::state::log_gc::LogRoom;
 
 /// Limit for a store that returns none, as a multiple of `log_gc_size_limit`.
 const UNASKED_LIMITS: u64 = 4;
-
-/// Question or answer about the size of a log, in `RaftMessage.extra_ctx` of heartbeats and their responses.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct LogRoom {
-    /// The leader asks for the limit. It has kept the log for snapshots since this time of its wall clock.
-    #[prost(uint64, optional, tag = "1")]
-    pub asks_since_ms: Option<u64>,
-    /// The limit in bytes.
-    #[prost(uint64, optional, tag = "2")]
-    pub bytes: Option<u64>,
-}
-
-impl LogRoom {
-    /// Decodes the context of a message; empty if it is something else.
-    pub(crate) fn of(extra_ctx: &Bytes) -> Self {
-        match extra_ctx.is_empty() {
-            true => LogRoom::default(),
-            false => LogRoom::decode(extra_ctx.clone()).unwrap_or_default(),
-        }
-    }
-
-    /// Encodes it for a message.
-    pub(crate) fn to_extra_ctx(self) -> Bytes {
-        self.encode_to_vec().into()
-    }
-}
 
 impl<E: Engine> Peer<E> {
     /// Most bytes that the log may have on every store with a replica, while it is kept for snapshots.

@@ -1,40 +1,39 @@
 //! One replica of one region on this store.
 //!
 //! A peer owns the Raft core with its storage, and all pending requests: those that wait for a leader,
-//! queued writes, proposals, reads, a leader transfer. This file creates the peer and dispatches events.
+//! queued writes, proposals, reads, a leader transfer. This file creates the peer from the parts in `state/`.
 //! Each operation has a file of its own with methods of [`Peer`]: in `peer/` what a replica does by itself,
-//! in `region/` what changes the region.
+//! in `region/` what changes the region. Imports point from the operations to this file, and from here to
+//! `state/`.
 //!
 //! Invariants
 //! * Every request is in exactly one queue, or its reply is in the outbox.
 //! * `leader` and `term` are those of the last Ready, which are also the published ones.
 //!
-//! Elsewhere: `propose` (writes), `replicate` (messages, Readys, persisted, applied), `read_index` (reads),
-//! `transfer_leader`, `report`.
+//! Elsewhere: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persisted, applied),
+//! `read_index` (reads), `send`, `transfer_leader`, `report`.
 
-pub(crate) mod addresses;
-pub(crate) mod compact_log;
+mod compact_log;
 pub(crate) mod context;
-pub(crate) mod hibernate;
-pub(crate) mod log_room;
-pub(crate) mod propose;
-pub(crate) mod read_index;
-pub(crate) mod recovery;
-pub(crate) mod replicate;
-pub(crate) mod report;
-pub(crate) mod transfer_leader;
-pub(crate) mod write_queue;
-pub(crate) mod write_window;
+mod events;
+mod hibernate;
+mod log_room;
+mod propose;
+mod read_index;
+mod replicate;
+mod report;
+mod send;
+pub(crate) mod state;
+mod transfer_leader;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strata_proto::eraftpb::{HardState, Message, MessageType};
+use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::{self, Region};
-use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::RaftApplyState;
-use strata_raft::{Config, Counts, RawNode, Role, SnapshotStatus, Storage as _};
+use strata_raft::{Config, Counts, RawNode, Storage as _};
 use strata_storage::bootstrap::BOOTSTRAP_TERM;
 use strata_storage::{Engine, PeerStorage};
 
@@ -43,23 +42,19 @@ use crate::error::Error;
 use crate::message::apply::Proposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
-use crate::peer::addresses::Addresses;
-use crate::peer::compact_log::LogGc;
 use crate::peer::context::StepContext;
-use crate::peer::hibernate::Hibernation;
-use crate::peer::propose::FreshProposal;
-use crate::peer::read_index::Reads;
-use crate::peer::replicate::UnsyncedReady;
-use crate::peer::transfer_leader::Transfer;
-use crate::peer::write_queue::WriteQueue;
-use crate::peer::write_window::WriteWindow;
-use crate::region::change_peers::PeerChanges;
-use crate::region::snapshot::install::Install;
-use crate::region::snapshot::send::SnapshotSends;
-use crate::region::split::RegionSize;
-use crate::request::check::{PeerFacts, Route, check_address};
+use crate::peer::state::addresses::Addresses;
+use crate::peer::state::admin::{PeerChanges, Transfer};
+use crate::peer::state::hibernation::Hibernation;
+use crate::peer::state::install::Install;
+use crate::peer::state::log_gc::LogGc;
+use crate::peer::state::reads::Reads;
+use crate::peer::state::ready::{FreshProposal, UnsyncedReady};
+use crate::peer::state::size::RegionSize;
+use crate::peer::state::snapshot_sends::SnapshotSends;
+use crate::peer::state::write_queue::WriteQueue;
+use crate::peer::state::write_window::WriteWindow;
 use crate::request::pending::{PendingRequest, ReadTask};
-use crate::request::{Request, RequestBody};
 use crate::time::Now;
 
 /// Bytes of committed entries that are taken from the Raft core, or from the log, in one
@@ -265,244 +260,6 @@ impl<E: Engine> Peer<E> {
     /// The leader as of the last Ready.
     pub(crate) fn known_leader(&self) -> Option<metapb::Peer> {
         find_peer(&self.region, self.leader)
-    }
-
-    /// Checks a request and queues it, or refuses it.
-    pub(crate) fn on_request(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
-        if let Some(error) = pending.given_up(context.now.monotonic) {
-            context.metrics.requests_dropped.increment();
-            context.out.replies.push((pending.reply, Err(error)));
-            return;
-        }
-        if self.is_installing() {
-            let error = Error::NotLeader {
-                region_id: self.region.id,
-                leader: self.known_leader(),
-            };
-            context.out.replies.push((pending.reply, Err(error)));
-            return;
-        }
-        let facts = PeerFacts {
-            region: &self.region,
-            split_off: &self.split_off,
-            peer_id: self.peer.id,
-            term: self.term,
-            leader: self.known_leader(),
-        };
-        let Request { header, body } = &pending.request;
-        match check_address(context.store_id, header, body, &facts) {
-            Err(error) => context.out.replies.push((pending.reply, Err(error))),
-            Ok(Route::NoLeader) => self.park(context, pending),
-            Ok(Route::Here) => match &pending.request.body {
-                RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot => {
-                    self.on_read(context, pending)
-                }
-                RequestBody::Write(_) | RequestBody::SystemWrite(_) | RequestBody::Changes(_) => {
-                    self.on_write(context, pending);
-                }
-                RequestBody::TransferLeader { to_store_id } => {
-                    let to_store_id = *to_store_id;
-                    self.on_transfer(context, pending, to_store_id);
-                }
-                RequestBody::ChangePeers { .. } | RequestBody::Split { .. } => {
-                    self.on_change_peers(context, pending);
-                }
-            },
-        }
-    }
-
-    fn park(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
-        if self.parked.len() >= context.options.max_parked_requests {
-            context.metrics.requests_busy.increment();
-            let error = Error::ServerIsBusy {
-                reason: "too many requests are waiting for a leader",
-                backoff_ms: context.options.park_time.as_millis() as u64,
-            };
-            context.out.replies.push((pending.reply, Err(error)));
-            return;
-        }
-        context.metrics.requests_parked.increment();
-        self.parked.push_back(pending);
-    }
-
-    /// Handles one tick: elections and heartbeats first, then expired requests and periodic work. Returns
-    /// whether there may be a Ready or something to propose.
-    pub(crate) fn on_tick(&mut self, context: &mut StepContext<'_>, admitted: bool) -> bool {
-        let mut ready = false;
-        if admitted && !self.is_installing() {
-            ready = self.raft.tick(context.now.monotonic);
-            let is_asking = self.raft.soft_state().role == Role::Candidate;
-            if std::mem::take(&mut self.campaign_first) && self.leader == 0 && !is_asking {
-                // Refused if another peer leads or campaigns already, which serves as well.
-                let _ = self.raft.campaign(context.now.monotonic);
-                ready = true;
-            }
-        }
-        self.expire_parked(context);
-        self.expire_writes(context);
-        self.expire_proposals(context);
-        self.expire_reads(context);
-        self.expire_transfer(context);
-        self.tick_changes(context);
-        if admitted {
-            self.tick_stale(context);
-        }
-        self.expire_snapshots(context);
-        self.maybe_compact_log(context);
-        self.maybe_generate(context);
-        self.maybe_measure(context);
-        self.maybe_report(context);
-        ready
-            || self.raft.has_ready()
-            || !self.writes.is_empty()
-            || self.reads.needs_round()
-            || self.changes.is_due()
-    }
-
-    fn expire_parked(&mut self, context: &mut StepContext<'_>) {
-        if self.parked.is_empty() {
-            return;
-        }
-        let now = context.now.monotonic;
-        let park_time = context.options.park_time;
-        let error = Error::NotLeader {
-            region_id: self.region.id,
-            leader: None,
-        };
-        refuse_expired(&mut self.parked, context, now, park_time, &error);
-    }
-
-    /// Runs once a flush, after all events: proposes queued writes, starts read index rounds, processes
-    /// Readys until there is none, and publishes the peer's view.
-    pub(crate) fn collect(&mut self, context: &mut StepContext<'_>) {
-        self.propose_changes(context);
-        self.propose_writes(context);
-        self.ask_reads(context);
-        while self.raft.has_ready() && self.may_take_ready() {
-            if let Some(messages) = self.raft.take_unsynced_messages() {
-                for message in messages {
-                    self.send(context, message);
-                }
-                break;
-            }
-            self.on_ready(context);
-            // After a change of role, requests that waited for a leader can be proposed.
-            self.propose_changes(context);
-            self.propose_writes(context);
-            self.ask_reads(context);
-            if self.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
-                // Apply is behind, so further committed entries can wait: with one Ready a flush, other
-                // peers of the shard get their turn.
-                break;
-            }
-        }
-        self.raft
-            .storage_mut()
-            .take_fetches(&mut context.out.fetches);
-        self.maybe_generate(context);
-        self.publish(context.now.monotonic);
-    }
-
-    /// Handles a new leader, or the loss of the old one: all requests that are not proposed are checked
-    /// and queued again.
-    pub(crate) fn on_leader_change(&mut self, context: &mut StepContext<'_>, led_before: bool) {
-        let now = context.now.monotonic;
-        if led_before && !self.leads() && !self.proposals.is_empty() {
-            self.lost_leadership_at = Some(now);
-        }
-        // Its entries are those of an earlier leadership.
-        self.window.clear();
-        self.changes.end_split(None);
-        if self.leads() {
-            self.lost_leadership_at = None;
-            // No follower has answered this leader yet.
-            self.view.set_lagging(Vec::new());
-            self.snapshots.leads_since = Some(now);
-            self.size.forget();
-            context.metrics.elections_won.increment();
-        }
-        self.finish_transfer(context);
-        let mut waiting: Vec<PendingRequest> = self.parked.drain(..).collect();
-        waiting.extend(self.writes.take());
-        waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.changes.take());
-        for pending in waiting {
-            self.on_request(context, pending);
-        }
-        self.report_if_leader(context);
-    }
-
-    /// Tells the Raft core that messages to a store did not arrive.
-    pub(crate) fn on_unreachable(&mut self, store_id: u64) {
-        let unreachable = self
-            .region
-            .peers
-            .iter()
-            .find(|peer| peer.store_id == store_id);
-        if let Some(peer) = unreachable
-            && self.leads()
-        {
-            self.raft.report_unreachable(peer.id);
-        }
-    }
-
-    /// Addresses a Raft message and puts it into the outbox.
-    pub(crate) fn send(&mut self, context: &mut StepContext<'_>, message: Message) {
-        let snapshot = message.msg_type() == MessageType::MsgSnapshot;
-        let known = find_peer(&self.region, message.to);
-        let Some(to_peer) = known.or_else(|| self.addresses.find(message.to)) else {
-            context.metrics.messages_dropped_unknown.increment();
-            if snapshot {
-                // The Raft core expects a report for every snapshot message.
-                self.raft
-                    .report_snapshot(message.to, SnapshotStatus::Failure);
-            }
-            return;
-        };
-        let to_store_id = to_peer.store_id;
-        let extra_ctx = self.log_room_context(message.msg_type());
-        let mut message = self.envelope(to_peer, message);
-        message.extra_ctx = extra_ctx;
-        if snapshot {
-            return self.send_snapshot(context, to_store_id, message);
-        }
-        context.out.send_to(to_store_id, Some(message));
-    }
-
-    /// Has a message sent by the log writer, after it has synced the present log batch. Returns the message
-    /// if its receiver's store is not known, or if it is a snapshot.
-    pub(crate) fn send_after_sync(
-        &self,
-        context: &mut StepContext<'_>,
-        message: Message,
-    ) -> Option<Message> {
-        let known = find_peer(&self.region, message.to);
-        let to_peer = known.or_else(|| self.addresses.find(message.to));
-        let Some(to_peer) = to_peer.filter(|_| message.msg_type() != MessageType::MsgSnapshot)
-        else {
-            return Some(message);
-        };
-        let message = self.envelope(to_peer, message);
-        let after_sync = &mut context.out.after_sync;
-        after_sync
-            .entry(to_peer.store_id)
-            .or_default()
-            .push(message);
-        None
-    }
-
-    fn envelope(&self, to_peer: metapb::Peer, message: Message) -> RaftMessage {
-        RaftMessage {
-            region_id: self.region.id,
-            from_peer: Some(self.peer),
-            to_peer: Some(to_peer),
-            message: Some(message),
-            region_epoch: self.region.region_epoch,
-            // The receiver may create its peer from this message.
-            start_key: self.region.start_key.clone(),
-            end_key: self.region.end_key.clone(),
-            ..RaftMessage::default()
-        }
     }
 
     /// Adds what the Raft core has counted since the last call to the metrics.

@@ -31,6 +31,7 @@ use crate::error::Error;
 use crate::message::apply::Waiting;
 use crate::metrics::write_stages::WriteTimes;
 use crate::peer::context::StepContext;
+use crate::peer::state::ready::FreshProposal;
 use crate::peer::{Peer, refuse_expired};
 use crate::request::RequestBody;
 use crate::request::limits::attach_limits;
@@ -47,13 +48,6 @@ const WAIT_ALWAYS: Duration = Duration::from_millis(500);
 
 /// The deadline of proposed [`Changes`](crate::Changes): their sender holds latches until it knows the outcome.
 const NO_DEADLINE: Duration = Duration::MAX;
-
-/// A proposal whose term is not known yet.
-#[derive(Debug)]
-pub(crate) struct FreshProposal {
-    pub index: u64,
-    pub waiting: Vec<Waiting>,
-}
 
 impl<E: Engine> Peer<E> {
     /// Queues a write, or refuses it. The next flush proposes it.

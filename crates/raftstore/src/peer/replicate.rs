@@ -16,7 +16,7 @@
 //! * Committed entries stay in memory up to a limit of bytes. Beyond it only `applicable_index` moves, and
 //!   the entries are read from the log again when apply has caught up.
 
-use strata_proto::eraftpb::{Entry, Message, MessageType};
+use strata_proto::eraftpb::{Entry, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raft::{EntryId, Ready, Role, Storage as _, planted};
 use strata_storage::{Engine, FetchedLog};
@@ -24,17 +24,8 @@ use strata_storage::{Engine, FetchedLog};
 use crate::directory::find_peer;
 use crate::message::apply::{Applied, ApplyTask, EntriesTask, Proposal, RegionChange};
 use crate::peer::context::StepContext;
+use crate::peer::state::ready::UnsyncedReady;
 use crate::peer::{MAX_COMMITTED_BYTES_PER_READY, Peer};
-
-/// A Ready whose log records are not synced.
-#[derive(Debug)]
-pub(crate) struct UnsyncedReady {
-    pub(crate) number: u64,
-    /// False: it counts as synced as soon as those before it are.
-    pub(crate) must_sync: bool,
-    /// Messages that this peer sends after the sync. The log writer sends most of them itself.
-    pub(crate) messages: Vec<Message>,
-}
 
 impl<E: Engine> Peer<E> {
     /// Takes a message from another store.

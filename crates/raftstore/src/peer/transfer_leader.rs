@@ -14,26 +14,12 @@ use crate::directory::find_peer_on;
 use crate::error::{Error, InvalidRequest};
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
+use crate::peer::state::admin::Transfer;
 use crate::request::Answer;
 use crate::request::pending::PendingRequest;
 
 /// Most entries by which the target may lag. The region accepts no writes until the target has caught up.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1024;
-
-/// A leader transfer in progress.
-#[derive(Debug)]
-pub(crate) struct Transfer {
-    /// Peer id of the target.
-    to: u64,
-    pending: PendingRequest,
-}
-
-impl Transfer {
-    /// The request that waits for the transfer.
-    pub(crate) fn into_pending(self) -> PendingRequest {
-        self.pending
-    }
-}
 
 impl<E: Engine> Peer<E> {
     /// Starts a leader transfer, or refuses the request.

@@ -18,8 +18,8 @@ use crate::directory::SYSTEM_REGION_ID;
 use crate::error::{Error, InvalidRequest, SplitFault};
 use crate::level::{EMPTY_KEY_LEVEL, RESTORE_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL};
 use crate::options::StoreOptions;
-use crate::region::change_peers::check_changes;
-use crate::region::split::check_split_keys;
+use crate::region::change_peers::region::check_changes;
+use crate::region::split::region::check_split_keys;
 use crate::request::limits::attached_bytes;
 use crate::request::{ReadCommand, RequestBody, RequestHeader};
 

@@ -37,7 +37,7 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::{Outbox, StepContext};
-use crate::peer::hibernate::Hibernation;
+use crate::peer::state::hibernation::Hibernation;
 use crate::region::destroy::Destroying;
 use crate::request::Reply;
 use crate::request::pending::{PendingRequest, ReadTask};

@@ -25,7 +25,7 @@
 //! Elsewhere: majorities and their changes (`strata-raft`).
 
 mod apply;
-mod region;
+pub(crate) mod region;
 
 use std::sync::Arc;
 
@@ -45,55 +45,12 @@ use crate::message::apply::Waiting;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
-use crate::peer::propose::FreshProposal;
+use crate::peer::state::ready::FreshProposal;
 use crate::request::check::check_epoch;
 use crate::request::pending::PendingRequest;
 use crate::request::{PeerChange, PeerChangeKind, Request, RequestBody};
 
-use region::change_region;
-pub use region::is_joint;
-
-pub(crate) use region::check_changes;
-
-/// Pending changes of a peer's region.
-#[derive(Debug, Default)]
-pub(crate) struct PeerChanges {
-    /// A request that is not proposed yet: a membership change or a split.
-    waiting: Option<PendingRequest>,
-    /// The joint membership may have to be left.
-    leave_due: bool,
-    /// Index of a split that this leader has proposed and not applied. Writes wait until it is.
-    splits_at: Option<u64>,
-}
-
-impl PeerChanges {
-    /// True if there may be something to propose.
-    pub(crate) fn is_due(&self) -> bool {
-        self.leave_due || self.waiting.is_some()
-    }
-
-    /// A split was proposed at `index`.
-    pub(crate) fn begin_split(&mut self, index: u64) {
-        self.splits_at = Some(index);
-    }
-
-    /// Entries up to `applied` are applied, or this peer leads no more (`None`).
-    pub(crate) fn end_split(&mut self, applied: Option<u64>) {
-        self.splits_at = self
-            .splits_at
-            .filter(|index| applied.is_some_and(|applied| applied < *index));
-    }
-
-    /// True while writes wait for a split.
-    pub(crate) fn is_splitting(&self) -> bool {
-        self.splits_at.is_some()
-    }
-
-    /// Takes the request that waits.
-    pub(crate) fn take(&mut self) -> Option<PendingRequest> {
-        self.waiting.take()
-    }
-}
+use region::{change_region, is_joint};
 
 impl<E: Engine> Peer<E> {
     /// Queues a request to change the peers or to split, or refuses it. The next flush proposes it.

@@ -25,64 +25,17 @@ use bytes::Bytes;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_raft::{Ready, planted};
+use strata_storage::Engine;
 use strata_storage::snapshot::{MetaFault, SnapshotError, begin_install, check_install};
-use strata_storage::{Engine, WriteBatch};
 
 use crate::directory::{find_peer, find_peer_on, range_version};
 use crate::error::Error;
 use crate::message::apply::{ApplyTask, Proposal};
-use crate::message::job::RegionJob;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
-use crate::peer::replicate::UnsyncedReady;
-
-/// Present step of an install.
-#[derive(Debug)]
-enum Phase {
-    /// The kv batch is not synced yet. The raft batch and the messages of its Ready follow.
-    Beginning {
-        raft: WriteBatch,
-        ready: UnsyncedReady,
-    },
-    /// The raft batch of this Ready is not synced yet.
-    Emptying { number: u64 },
-    /// The region worker has the job.
-    Running,
-}
-
-/// An install in progress.
-#[derive(Debug)]
-pub(crate) struct Install {
-    phase: Phase,
-    index: u64,
-    term: u64,
-}
-
-impl Install {
-    /// Resumes the install of a region that a start has found in the state Applying.
-    pub(crate) fn resumed(index: u64, term: u64) -> Self {
-        Install {
-            phase: Phase::Running,
-            index,
-            term,
-        }
-    }
-
-    /// The job for the region worker.
-    pub(crate) fn job(&self, region_id: u64) -> RegionJob {
-        RegionJob::Install {
-            region_id,
-            index: self.index,
-            term: self.term,
-        }
-    }
-
-    /// True before the log is emptied: no Ready may be taken.
-    pub(crate) fn bars_readys(&self) -> bool {
-        !matches!(self.phase, Phase::Running)
-    }
-}
+use crate::peer::state::install::{Install, Phase};
+use crate::peer::state::ready::UnsyncedReady;
 
 impl<E: Engine> Peer<E> {
     /// True while a snapshot is being installed here.

@@ -10,7 +10,7 @@
 //!           follower before. Without an answer or progress for `snapshot_send_timeout` the sending counts
 //!           as failed.
 //! Recover   The follower receives the log behind the snapshot. That log is kept until the follower has
-//!           caught up (`peer::recovery`, `peer::compact_log`).
+//!           caught up (`peer::state::recovery`, `peer::compact_log`).
 //! Reuse     The snapshot serves every follower that needs one, until compaction passes it or
 //!           `snapshot_keep_time` is over.
 //! Check     After a failure the region worker checks that the snapshot's files still exist and were not
@@ -19,7 +19,6 @@
 //! Elsewhere: making it (`worker::region`), its way (`snapshot_transfer`, server), the other
 //! side (`install`).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use strata_proto::raft_serverpb::RaftMessage;
@@ -32,7 +31,8 @@ use crate::directory::range_version;
 use crate::message::job::{JobDone, RegionJob};
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
-use crate::peer::recovery::{Recovery, STALLED_AFTER, Sending};
+use crate::peer::state::recovery::{Recovery, Sending};
+use crate::peer::state::snapshot_sends::{GeneratingSnapshot, SnapshotSends};
 use crate::region::split::Measured;
 
 /// Wait after the first failed attempt to make a snapshot; doubled with each further one.
@@ -43,48 +43,6 @@ const INHERIT_TIME: Duration = Duration::from_secs(10);
 const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times the wait is doubled at most.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
-
-/// A snapshot that is being made.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct GeneratingSnapshot {
-    /// Its index; before the worker begins, the applied index at the request.
-    pub index: u64,
-    /// When the worker last reported progress, or when the job was given to it.
-    progressed_at: Duration,
-}
-
-/// A leader's state for its snapshots.
-#[derive(Debug, Default)]
-pub(crate) struct SnapshotSends {
-    /// Followers that recover by a snapshot, by peer id.
-    pub recoveries: BTreeMap<u64, Recovery>,
-    generating: Option<GeneratingSnapshot>,
-    generated_at: Option<Duration>,
-    /// When the leadership began, for [`INHERIT_TIME`].
-    pub leads_since: Option<Duration>,
-    /// Wall clock in milliseconds since 1970 when the log was first kept for a snapshot, while it is.
-    pub since_ms: Option<u64>,
-    /// When the followers were last published for which the log is kept, if it is.
-    shown_at: Option<Duration>,
-    /// The region worker is checking the snapshot that can be sent.
-    checking: bool,
-    /// No snapshot is made before this time.
-    not_before: Duration,
-}
-
-impl SnapshotSends {
-    /// Whether any of it has a timeout, so that the peer must not hibernate. A new leadership alone is no
-    /// reason, as the log grows only with writes.
-    pub(crate) fn are_timed(&self) -> bool {
-        self.generating.is_some() || self.generated_at.is_some() || !self.recoveries.is_empty()
-    }
-
-    /// The snapshot that is being made, unless it has stalled.
-    pub(crate) fn generating(&self, now: Duration) -> Option<GeneratingSnapshot> {
-        self.generating
-            .filter(|generating| now < generating.progressed_at + STALLED_AFTER)
-    }
-}
 
 impl<E: Engine> Peer<E> {
     /// A job of this region has ended or made progress.

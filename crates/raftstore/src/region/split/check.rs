@@ -6,13 +6,11 @@
 //!          gets the new ids from region 1. If the region is not split within [`SPLIT_TIME`], it is measured
 //!          again. So it is after a pause if the search for keys gave up.
 
-use std::fmt;
 use std::time::Duration;
 
-use bytes::Bytes;
-use strata_proto::metapb::RegionEpoch;
 use strata_storage::Engine;
 
+use super::proposal::{SplitCause, SplitProposal};
 use super::size::Measured;
 use crate::directory::{SYSTEM_REGION_ID, range_version};
 use crate::level::SPLIT_LEVEL;
@@ -27,64 +25,6 @@ const PARTS: u64 = 16;
 const SPLIT_TIME: Duration = Duration::from_secs(10);
 /// Pause before a region is measured again if the search for split keys gave up.
 const GIVEN_UP_PAUSE: Duration = Duration::from_secs(60);
-
-/// A request to split a region.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SplitProposal {
-    /// The region.
-    pub region_id: u64,
-    /// Its epoch when it was measured.
-    pub epoch: Option<RegionEpoch>,
-    /// Split keys, ascending: each begins a part.
-    pub keys: Vec<Bytes>,
-    /// Why.
-    pub cause: SplitCause,
-}
-
-/// Why the store itself asks for a split.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SplitCause {
-    /// It holds too much.
-    Size,
-    /// It is busier than all others of its store together.
-    Load,
-}
-
-impl fmt::Display for SplitCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            SplitCause::Size => "it has grown",
-            SplitCause::Load => "it was the busiest region",
-        })
-    }
-}
-
-/// A leader's state for splits by size.
-#[derive(Debug, Default)]
-pub(crate) struct RegionSize {
-    /// Size when it was last measured.
-    pub bytes: Option<u64>,
-    /// Bytes of entries applied since then.
-    written: u64,
-    /// The region worker has not answered yet.
-    is_measuring: bool,
-    /// Not before this time: a split was requested, or the search for split keys gave up.
-    measures_again_at: Option<Duration>,
-}
-
-impl RegionSize {
-    /// Forgets the size, because range or leader have changed.
-    pub(crate) fn forget(&mut self) {
-        *self = RegionSize {
-            is_measuring: self.is_measuring,
-            ..RegionSize::default()
-        };
-    }
-
-    pub(crate) fn on_written(&mut self, bytes: usize) {
-        self.written += bytes as u64;
-    }
-}
 
 impl<E: Engine> Peer<E> {
     /// Whether the region is to be measured now or later, so that the peer must not hibernate.

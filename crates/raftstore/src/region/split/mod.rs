@@ -34,12 +34,11 @@ mod apply;
 mod check;
 mod new;
 mod old;
-mod region;
+pub(crate) mod proposal;
+pub(crate) mod region;
 mod size;
 
-pub(crate) use check::RegionSize;
-pub use check::{SplitCause, SplitProposal};
+pub use proposal::{SplitCause, SplitProposal};
 pub use new::NewPeer;
-pub(crate) use region::check_split_keys;
 pub use region::{MAX_SPLIT_KEYS, split_ids};
 pub(crate) use size::{Measured, measure};

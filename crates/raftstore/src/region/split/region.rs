@@ -18,7 +18,7 @@ use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
 
 use crate::directory::SYSTEM_REGION_ID;
 use crate::error::SplitFault;
-use crate::region::change_peers::is_joint;
+use crate::region::change_peers::region::is_joint;
 
 /// Most keys at which a region is split at once.
 pub const MAX_SPLIT_KEYS: usize = 16;

@@ -1,0 +1,192 @@
+//! Dispatches a peer's events to its operations: requests, ticks, flushes and changes of the leader.
+
+use strata_raft::Role;
+use strata_storage::Engine;
+
+use crate::error::Error;
+use crate::peer::context::StepContext;
+use crate::peer::{Peer, refuse_expired};
+use crate::request::check::{PeerFacts, Route, check_address};
+use crate::request::pending::PendingRequest;
+use crate::request::{Request, RequestBody};
+
+impl<E: Engine> Peer<E> {
+    /// Checks a request and queues it, or refuses it.
+    pub(crate) fn on_request(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
+        if let Some(error) = pending.given_up(context.now.monotonic) {
+            context.metrics.requests_dropped.increment();
+            context.out.replies.push((pending.reply, Err(error)));
+            return;
+        }
+        if self.is_installing() {
+            let error = Error::NotLeader {
+                region_id: self.region.id,
+                leader: self.known_leader(),
+            };
+            context.out.replies.push((pending.reply, Err(error)));
+            return;
+        }
+        let facts = PeerFacts {
+            region: &self.region,
+            split_off: &self.split_off,
+            peer_id: self.peer.id,
+            term: self.term,
+            leader: self.known_leader(),
+        };
+        let Request { header, body } = &pending.request;
+        match check_address(context.store_id, header, body, &facts) {
+            Err(error) => context.out.replies.push((pending.reply, Err(error))),
+            Ok(Route::NoLeader) => self.park(context, pending),
+            Ok(Route::Here) => match &pending.request.body {
+                RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot => {
+                    self.on_read(context, pending)
+                }
+                RequestBody::Write(_) | RequestBody::SystemWrite(_) | RequestBody::Changes(_) => {
+                    self.on_write(context, pending);
+                }
+                RequestBody::TransferLeader { to_store_id } => {
+                    let to_store_id = *to_store_id;
+                    self.on_transfer(context, pending, to_store_id);
+                }
+                RequestBody::ChangePeers { .. } | RequestBody::Split { .. } => {
+                    self.on_change_peers(context, pending);
+                }
+            },
+        }
+    }
+
+    fn park(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
+        if self.parked.len() >= context.options.max_parked_requests {
+            context.metrics.requests_busy.increment();
+            let error = Error::ServerIsBusy {
+                reason: "too many requests are waiting for a leader",
+                backoff_ms: context.options.park_time.as_millis() as u64,
+            };
+            context.out.replies.push((pending.reply, Err(error)));
+            return;
+        }
+        context.metrics.requests_parked.increment();
+        self.parked.push_back(pending);
+    }
+
+    /// Handles one tick: elections and heartbeats first, then expired requests and periodic work. Returns
+    /// whether there may be a Ready or something to propose.
+    pub(crate) fn on_tick(&mut self, context: &mut StepContext<'_>, admitted: bool) -> bool {
+        let mut ready = false;
+        if admitted && !self.is_installing() {
+            ready = self.raft.tick(context.now.monotonic);
+            let is_asking = self.raft.soft_state().role == Role::Candidate;
+            if std::mem::take(&mut self.campaign_first) && self.leader == 0 && !is_asking {
+                // Refused if another peer leads or campaigns already, which serves as well.
+                let _ = self.raft.campaign(context.now.monotonic);
+                ready = true;
+            }
+        }
+        self.expire_parked(context);
+        self.expire_writes(context);
+        self.expire_proposals(context);
+        self.expire_reads(context);
+        self.expire_transfer(context);
+        self.tick_changes(context);
+        if admitted {
+            self.tick_stale(context);
+        }
+        self.expire_snapshots(context);
+        self.maybe_compact_log(context);
+        self.maybe_generate(context);
+        self.maybe_measure(context);
+        self.maybe_report(context);
+        ready
+            || self.raft.has_ready()
+            || !self.writes.is_empty()
+            || self.reads.needs_round()
+            || self.changes.is_due()
+    }
+
+    fn expire_parked(&mut self, context: &mut StepContext<'_>) {
+        if self.parked.is_empty() {
+            return;
+        }
+        let now = context.now.monotonic;
+        let park_time = context.options.park_time;
+        let error = Error::NotLeader {
+            region_id: self.region.id,
+            leader: None,
+        };
+        refuse_expired(&mut self.parked, context, now, park_time, &error);
+    }
+
+    /// Runs once a flush, after all events: proposes queued writes, starts read index rounds, processes
+    /// Readys until there is none, and publishes the peer's view.
+    pub(crate) fn collect(&mut self, context: &mut StepContext<'_>) {
+        self.propose_changes(context);
+        self.propose_writes(context);
+        self.ask_reads(context);
+        while self.raft.has_ready() && self.may_take_ready() {
+            if let Some(messages) = self.raft.take_unsynced_messages() {
+                for message in messages {
+                    self.send(context, message);
+                }
+                break;
+            }
+            self.on_ready(context);
+            // After a change of role, requests that waited for a leader can be proposed.
+            self.propose_changes(context);
+            self.propose_writes(context);
+            self.ask_reads(context);
+            if self.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
+                // Apply is behind, so further committed entries can wait: with one Ready a flush, other
+                // peers of the shard get their turn.
+                break;
+            }
+        }
+        self.raft
+            .storage_mut()
+            .take_fetches(&mut context.out.fetches);
+        self.maybe_generate(context);
+        self.publish(context.now.monotonic);
+    }
+
+    /// Handles a new leader, or the loss of the old one: all requests that are not proposed are checked
+    /// and queued again.
+    pub(crate) fn on_leader_change(&mut self, context: &mut StepContext<'_>, led_before: bool) {
+        let now = context.now.monotonic;
+        if led_before && !self.leads() && !self.proposals.is_empty() {
+            self.lost_leadership_at = Some(now);
+        }
+        // Its entries are those of an earlier leadership.
+        self.window.clear();
+        self.changes.end_split(None);
+        if self.leads() {
+            self.lost_leadership_at = None;
+            // No follower has answered this leader yet.
+            self.view.set_lagging(Vec::new());
+            self.snapshots.leads_since = Some(now);
+            self.size.forget();
+            context.metrics.elections_won.increment();
+        }
+        self.finish_transfer(context);
+        let mut waiting: Vec<PendingRequest> = self.parked.drain(..).collect();
+        waiting.extend(self.writes.take());
+        waiting.extend(self.reads.take_unconfirmed());
+        waiting.extend(self.changes.take());
+        for pending in waiting {
+            self.on_request(context, pending);
+        }
+        self.report_if_leader(context);
+    }
+
+    /// Tells the Raft core that messages to a store did not arrive.
+    pub(crate) fn on_unreachable(&mut self, store_id: u64) {
+        let unreachable = self
+            .region
+            .peers
+            .iter()
+            .find(|peer| peer.store_id == store_id);
+        if let Some(peer) = unreachable
+            && self.leads()
+        {
+            self.raft.report_unreachable(peer.id);
+        }
+    }
+}

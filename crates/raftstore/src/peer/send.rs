@@ -1,0 +1,72 @@
+//! Addresses Raft messages to the stores of their receivers, and puts them into the outbox.
+
+use strata_proto::eraftpb::{Message, MessageType};
+use strata_proto::metapb;
+use strata_proto::raft_serverpb::RaftMessage;
+use strata_raft::SnapshotStatus;
+use strata_storage::Engine;
+
+use crate::directory::find_peer;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+
+impl<E: Engine> Peer<E> {
+    /// Addresses a Raft message and puts it into the outbox.
+    pub(crate) fn send(&mut self, context: &mut StepContext<'_>, message: Message) {
+        let snapshot = message.msg_type() == MessageType::MsgSnapshot;
+        let known = find_peer(&self.region, message.to);
+        let Some(to_peer) = known.or_else(|| self.addresses.find(message.to)) else {
+            context.metrics.messages_dropped_unknown.increment();
+            if snapshot {
+                // The Raft core expects a report for every snapshot message.
+                self.raft
+                    .report_snapshot(message.to, SnapshotStatus::Failure);
+            }
+            return;
+        };
+        let to_store_id = to_peer.store_id;
+        let extra_ctx = self.log_room_context(message.msg_type());
+        let mut message = self.envelope(to_peer, message);
+        message.extra_ctx = extra_ctx;
+        if snapshot {
+            return self.send_snapshot(context, to_store_id, message);
+        }
+        context.out.send_to(to_store_id, Some(message));
+    }
+
+    /// Has a message sent by the log writer, after it has synced the present log batch. Returns the message
+    /// if its receiver's store is not known, or if it is a snapshot.
+    pub(crate) fn send_after_sync(
+        &self,
+        context: &mut StepContext<'_>,
+        message: Message,
+    ) -> Option<Message> {
+        let known = find_peer(&self.region, message.to);
+        let to_peer = known.or_else(|| self.addresses.find(message.to));
+        let Some(to_peer) = to_peer.filter(|_| message.msg_type() != MessageType::MsgSnapshot)
+        else {
+            return Some(message);
+        };
+        let message = self.envelope(to_peer, message);
+        let after_sync = &mut context.out.after_sync;
+        after_sync
+            .entry(to_peer.store_id)
+            .or_default()
+            .push(message);
+        None
+    }
+
+    fn envelope(&self, to_peer: metapb::Peer, message: Message) -> RaftMessage {
+        RaftMessage {
+            region_id: self.region.id,
+            from_peer: Some(self.peer),
+            to_peer: Some(to_peer),
+            message: Some(message),
+            region_epoch: self.region.region_epoch,
+            // The receiver may create its peer from this message.
+            start_key: self.region.start_key.clone(),
+            end_key: self.region.end_key.clone(),
+            ..RaftMessage::default()
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! The parts of a peer's state. None of them knows the peer: the operations that use them import both.
+
+pub(crate) mod addresses;
+pub(crate) mod admin;
+pub(crate) mod hibernation;
+pub(crate) mod install;
+pub(crate) mod log_gc;
+pub(crate) mod reads;
+pub(crate) mod ready;
+pub(crate) mod recovery;
+pub(crate) mod size;
+pub(crate) mod snapshot_sends;
+pub(crate) mod write_queue;
+pub(crate) mod write_window;

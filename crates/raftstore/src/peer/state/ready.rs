@@ -1,0 +1,22 @@
+//! What a peer keeps from one Ready to the next (`propose`, `replicate`).
+
+use strata_proto::eraftpb::Message;
+
+use crate::message::apply::Waiting;
+
+/// A proposal whose term is not known yet.
+#[derive(Debug)]
+pub(crate) struct FreshProposal {
+    pub index: u64,
+    pub waiting: Vec<Waiting>,
+}
+
+/// A Ready whose log records are not synced.
+#[derive(Debug)]
+pub(crate) struct UnsyncedReady {
+    pub(crate) number: u64,
+    /// False: it counts as synced as soon as those before it are.
+    pub(crate) must_sync: bool,
+    /// Messages that this peer sends after the sync. The log writer sends most of them itself.
+    pub(crate) messages: Vec<Message>,
+}
