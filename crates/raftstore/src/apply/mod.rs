@@ -276,7 +276,7 @@ impl ApplyShard {
                 let peer = self
                     .peers
                     .get_mut(&region_id)
-                    .unwrap_or_else(|| panic!("region {region_id}: apply does not know it"));
+                    .unwrap_or_else(|| panic!("region {region_id}: not registered with apply"));
                 let entries = task.entries.len();
                 let remaining = batch.apply_task(peer, task)?;
                 let remaining_entries = remaining.as_ref().map_or(0, |task| task.entries.len());
@@ -295,7 +295,7 @@ impl ApplyShard {
             }
             ApplyTask::AddRegion { region, state } => {
                 let known = self.peers.get(&region_id).map(|peer| peer.state);
-                assert_eq!(known, None, "region {region_id}: added, and is here");
+                assert_eq!(known, None, "region {region_id}: added twice");
                 self.add_region(region, state);
             }
             ApplyTask::BeginInstall {
@@ -391,7 +391,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         let late = proposals.next().map(|proposal| proposal.id.index);
         assert_eq!(
             late, None,
-            "region {region_id}: a proposal lies behind its task"
+            "region {region_id}: a proposal is beyond the entries of its task"
         );
         Ok(None)
     }

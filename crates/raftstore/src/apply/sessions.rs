@@ -253,7 +253,7 @@ impl SessionTable {
         assert_eq!(
             state.last_sequence + 1,
             sequence,
-            "region {}: session {id:?} went on before its operation was settled",
+            "region {}: session {id:?} advanced before its operation was settled",
             at.region_id
         );
         let record = ClientSession {

@@ -116,7 +116,7 @@ impl<E: Engine> Peer<E> {
         let applied = self.apply_state.applied_index;
         assert!(
             !self.is_installing(),
-            "region {}: reads at {applied} are served while {:?} is under way",
+            "region {}: reads at {applied} are served while {:?} is in progress",
             self.region.id,
             self.install
         );

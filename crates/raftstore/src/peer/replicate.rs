@@ -194,7 +194,7 @@ impl<E: Engine> Peer<E> {
         let last = self.unsynced.back().map_or(0, |last| last.number);
         assert!(
             ready.number > last,
-            "region {}: ready {} waits for its sync behind ready {last}",
+            "region {}: ready {} waits for its sync after ready {last}",
             self.region.id,
             ready.number
         );

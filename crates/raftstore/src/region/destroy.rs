@@ -250,7 +250,7 @@ impl<E: Engine> Shard<E> {
             .unwrap_or_else(|| panic!("region {region_id}: {from:?} ends, nothing is destroyed"));
         assert_eq!(
             destroying.phase, from,
-            "region {region_id}: a destroy is not where its answer belongs"
+            "region {region_id}: a response does not match the phase of its destruction"
         );
         destroying.phase = to;
     }

@@ -35,7 +35,7 @@ impl LogQueue {
         let first = self.in_flight.front().map(|(first, _)| *first);
         assert!(
             first.is_some_and(|first| first <= number) && number <= self.last_number,
-            "log batch {number} is answered, those out are {first:?} to {}",
+            "log batch {number} completed, but those in flight are {first:?} to {}",
             self.last_number
         );
     }

@@ -412,7 +412,7 @@ impl<E: Engine> Shard<E> {
         let in_flight = &mut self.apply[lane].in_flight;
         assert!(
             batches <= *in_flight,
-            "apply shard {lane} answers {batches} batches, {in_flight} are out"
+            "apply shard {lane} completed {batches} batches, but {in_flight} are in flight"
         );
         *in_flight -= batches;
         for applied in regions {

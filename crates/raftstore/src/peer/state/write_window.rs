@@ -124,7 +124,7 @@ impl WriteWindow {
         }
         assert!(
             !self.entries.is_empty() || self.inflight_writes == 0,
-            "no entry is under way, and {} writes are",
+            "no entry is in flight, but {} writes are",
             self.inflight_writes
         );
         self.executed_at = now;

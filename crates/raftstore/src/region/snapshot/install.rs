@@ -91,7 +91,7 @@ impl<E: Engine> Peer<E> {
         let was_asked = std::mem::take(&mut self.reservation_pending);
         assert!(
             was_asked,
-            "region {}: a reservation is answered that this peer has not asked for",
+            "region {}: response to a reservation that this peer did not request",
             self.region.id
         );
         let fits = result.is_ok() && self.check_snapshot(&message).is_ok();
@@ -138,7 +138,7 @@ impl<E: Engine> Peer<E> {
         let region_id = self.region.id;
         assert!(
             self.install.is_none() && self.unsynced.is_empty(),
-            "region {region_id}: a snapshot is taken behind {:?} and {} unsynced readys",
+            "region {region_id}: a snapshot is accepted during {:?} and {} unsynced readys",
             self.install,
             self.unsynced.len()
         );
@@ -156,7 +156,7 @@ impl<E: Engine> Peer<E> {
         // No other live region overlaps this one, so the part of its range that the snapshot gives up can be
         // cleared.
         let begun = begin_install(own, [], &meta, &hard_state)
-            .unwrap_or_else(|error| panic!("region {region_id}: begin of an install: {error}"));
+            .unwrap_or_else(|error| panic!("region {region_id}: cannot start an install: {error}"));
         let region = Arc::new(meta.region.clone().unwrap_or_default());
         let mut raft = begun.raft;
         self.raft.storage_mut().restore(

@@ -38,7 +38,7 @@ pub(crate) mod proposal;
 pub(crate) mod region;
 mod size;
 
-pub use proposal::{SplitCause, SplitProposal};
 pub use new::NewPeer;
+pub use proposal::{SplitCause, SplitProposal};
 pub use region::{MAX_SPLIT_KEYS, split_ids};
 pub(crate) use size::{Measured, measure};
