@@ -95,6 +95,7 @@ def main():
                 # Written after each part: a later one may fail.
                 RESULTS.write_text(json.dumps(results, indent=1) + "\n", encoding="utf-8")
     print(bench_table.tables(results))
+    print(bench_table.diagnostics(results))
     if options.quick:
         return
     bench_table.write(results)

@@ -126,7 +126,7 @@ def latencies_ms(part, target, kind, clients):
 def plots(part):
     """The plots of the throughput part: file name and text of each."""
     systems = {"StrataKV": "strata", "etcd": "etcd"}
-    of_speed = [Panel(f"{kind}s", "clients", "operations a second", list(map(str, CLIENTS)),
+    of_speed = [Panel(f"{kind}s", "clients", "operations per second", list(map(str, CLIENTS)),
                       {name: speeds(part, target, kind) for name, target in systems.items()}
                       | {"no-op server": speeds(part, "noop", f"noop-{kind}")}, False)
                 for kind in ("put", "get")]

@@ -14,15 +14,14 @@ import bench_plots
 import bench_profile
 import bench_counts
 from bench_bounds import (
-    MIB, aims, bounds, gaps, layouts, median_of, puts_kept, snapshot_seconds,
-    snapshot_speed)
+    MIB, aims, bounds, gaps, layouts, median_of, puts_kept, snapshot_speed)
 
 TOP = pathlib.Path(__file__).resolve().parent.parent
 PAGE = TOP / "docs" / "benchmarks.md"
 RESULTS = TOP / "docs" / "benchmarks" / "comparison.json"
 BEGIN = "<!-- made by scripts/bench_table.py: begin -->"
 END = "<!-- made by scripts/bench_table.py: end -->"
-NAMES = {"strata": "StrataKV", "etcd": "etcd", "noop": "no-op server", "rocksdb": "the engine alone"}
+NAMES = {"strata": "StrataKV", "etcd": "etcd", "noop": "no-op server", "rocksdb": "RocksDB iterator"}
 
 
 def table(head, rows):
@@ -31,10 +30,9 @@ def table(head, rows):
             *(f"| {' | '.join(map(str, row))} |" for row in rows)]
 
 
-def section(title, part, head, rows):
-    """A table under a title that says when and at what commit the part was measured."""
-    return [f"{title} (measured on {part['date']} at commit `{part['commit']}`):", "",
-            *table(head, rows)]
+def section(title, head, rows):
+    """A table after the sentence that introduces it."""
+    return [f"{title}:", "", *table(head, rows)]
 
 
 def mib(size):
@@ -45,8 +43,7 @@ def counted(number, noun):
     return f"{number:,} {noun}{'s' if number > 1 else ''}"
 
 
-LOAD_HEAD = ["p50 ms", "p99 ms", "p99.9 ms", "server CPU us/op",
-             "resident MiB, the largest node", "errors"]
+LOAD_HEAD = ["p50 ms", "p99 ms", "p99.9 ms", "server CPU us/op", "resident MiB", "errors"]
 
 
 def load_columns(row):
@@ -70,24 +67,21 @@ def throughput_table(part):
     for row in rows:
         name = NAMES[row["target"]]
         if row["asked"] == "leader":
-            name += ", leader asked"
+            name += ", leader only"
         if row["target"] == "noop" and row["connections"] > 1:
             name += f", {row['connections']} connections"
         lines.append([work(row) + (", one region" if row["single_region"] else ""), row["clients"], name,
                       *load_columns(row)])
-    title = (f"Puts and gets, one key a request over one connection to each node, {runs_of(part)} with "
-             f"{part['keys']:,} keys and values of {part['value_bytes']} bytes")
-    puts = [row for row in rows if row.get("counts")]
-    return [*section(title, part, ["work", "clients", "server", "ops/s", *LOAD_HEAD], lines),
-            "", "![Operations a second over clients](benchmarks/throughput.svg)",
-            "", "![Percentiles of latency](benchmarks/latency.svg)",
-            *counts_table(puts, [counted(row["clients"], "client") for row in puts])]
+    title = f"One key per request. Each row is {runs_of(part)}"
+    return [*section(title, ["workload", "clients", "server", "ops/s", *LOAD_HEAD], lines),
+            "", "![Operations per second by number of clients](benchmarks/throughput.svg)",
+            "", "![Latency percentiles](benchmarks/latency.svg)"]
 
 
 def runs_of(part):
     """How long each row of a part was measured, and how often."""
     turns, seconds = len(part["turns"]), part["rows"][0]["seconds"]
-    return f"of {turns} runs of {seconds:.0f} s the median," if turns > 1 else f"each run {seconds:.0f} s"
+    return f"the median of {turns} runs of {seconds:.0f} s" if turns > 1 else f"one run of {seconds:.0f} s"
 
 
 def counts_table(rows, names):
@@ -96,36 +90,52 @@ def counts_table(rows, names):
         return []
     lines = [[what, *(f"{row['counts'][name]:.2f}" if row.get("counts") else "" for row in rows)]
              for name, what in bench_counts.COUNTED.items()]
-    return ["", "What each put caused, on all nodes together and with what they do besides, such as "
-            "heartbeats:", "", *table(["what", *names], lines)]
+    return ["", *section("Work per put on all nodes together, including background work such as "
+                         "heartbeats", ["counter", *names], lines)]
 
 
 def engines_table(part):
-    return section("Puts with each kind of [raft engine](raft-engines.md)", part,
-                   ["`storage.raft-engine`", "clients", "puts/s", *LOAD_HEAD],
-                   [[row["raft_engine"], row["clients"], *load_columns(row)] for row in part["rows"]])
+    found = {}
+    for row in part["rows"]:
+        found.setdefault(row["clients"], {})[row["raft_engine"]] = row
+    figures = (lambda row: row["ops_per_second"], lambda row: row["p99_us"],
+               lambda row: row["p999_us"], lambda row: row["servers"]["cpu_us_per_op"],
+               lambda row: max(row["servers"]["resident_bytes"]))
+    return section("Puts with the `log` [Raft engine](raft-engines.md), as ratios to the default `rocksdb`",
+                   ["clients", "puts/s", "p99", "p99.9", "server CPU", "memory"],
+                   [[clients, *(f"{of(rows['log']) / of(rows['rocksdb']):.2f}" for of in figures)]
+                    for clients, rows in found.items()])
 
 
 def ycsb_table(part):
     """Both systems beside each other."""
+    def cells(row):
+        return [f"{row['ops_per_second']:,.0f}", f"{row['p99_us'] / 1000:.2f}"]
     found = {}
     for row in part["rows"]:
         found.setdefault(row["workload"], {})[row["target"]] = row
     lines = []
     for workload, rows in found.items():
-        ratio = rows["strata"]["ops_per_second"] / rows["etcd"]["ops_per_second"]
-        lines.append([workload, *(cell for name in ("strata", "etcd") for cell in (
-            f"{rows[name]['ops_per_second']:,.0f}", f"{rows[name]['p99_us'] / 1000:.2f}")),
-            f"{ratio:.1f}"])
-    return section("go-ycsb through the official Go clients, 64 threads", part,
-                   ["workload", "StrataKV ops/s", "p99 ms", "etcd ops/s", "p99 ms", "times"], lines)
+        compared = ["not comparable", "", ""]
+        if "etcd" in rows:
+            ratio = rows["strata"]["ops_per_second"] / rows["etcd"]["ops_per_second"]
+            compared = [*cells(rows["etcd"]), f"{ratio:.1f}"]
+        lines.append([workload if workload == "load" else workload.upper(),
+                      *cells(rows["strata"]), *compared])
+    return section("go-ycsb with the official Go clients and 64 threads",
+                   ["workload", "StrataKV ops/s", "p99 ms", "etcd ops/s", "p99 ms", "ratio"], lines)
 
 
 def batch_table(part):
-    return section("Requests of many keys", part,
-                   ["work", "clients", "keys a request", "keys/s", *LOAD_HEAD],
-                   [[row["kind"], row["clients"], row["keys_per_call"], *load_columns(row)]
-                    for row in part["rows"]])
+    rows = {row["kind"]: row for row in part["rows"]}
+    lines = []
+    for kind in ("put", "get"):
+        row = rows[f"batch-{kind}"]
+        lines.append([row["kind"], row["keys_per_call"], *load_columns(row),
+                      f"{row['ops_per_second'] / rows[kind]['ops_per_second']:.1f}"])
+    return section(f"The ratio compares keys per second with single-key requests from "
+                   f"{rows['put']['clients']} clients",
+                   ["workload", "keys per request", "keys/s", *LOAD_HEAD, "ratio"], lines)
 
 
 def scan_table(part):
@@ -133,24 +143,17 @@ def scan_table(part):
     for row in part["rows"]:
         cells = load_columns(row) if "p99_us" in row else [
             f"{row['ops_per_second']:,.0f}", *[""] * 5, row["wrong_answers"]]
-        lines.append([f"{row['kind']} of {row['keys_per_call']:,} keys", NAMES[row["target"]],
-                      row.get("clients", "one thread"), *cells])
-    return section("Scans, and the iterator of the kv engine over as many such keys", part,
-                   ["work", "where", "clients", "keys/s", *LOAD_HEAD], lines)
+        lines.append([NAMES[row["target"]], row.get("clients", "one thread"), *cells])
+    return section(f"Reads of {part['rows'][0]['keys_per_call']:,} consecutive keys",
+                   ["source", "clients", "keys/s", *LOAD_HEAD], lines)
 
 
 def regions_table(part):
     found = layouts(part)
     names = [counted(count, "region") for count in sorted(found["put"])]
-    lines = [[f"{kind}s/s", *(f"{speeds[count]:,.0f}" for count in sorted(speeds))]
+    lines = [[kind, *(f"{speeds[count] / speeds[1]:.2f}" for count in sorted(speeds))]
              for kind, speeds in found.items()]
-    # The faster turn of each number of regions.
-    puts = {}
-    for row in sorted(part["rows"], key=lambda row: row["ops_per_second"]):
-        if row["kind"] == "put":
-            puts[row["layout"]] = row
-    return [*section("The same load on more and more regions", part, ["work", *names], lines),
-            *counts_table([puts[count] for count in sorted(puts)], names)]
+    return section("Throughput of 256 clients, as a ratio to one region", ["workload", *names], lines)
 
 
 def written_table(part):
@@ -158,28 +161,25 @@ def written_table(part):
     for row in part["rows"]:
         user = row["written_user_bytes"] * part["nodes"]
         written = (row.get("device_written_bytes"), row["servers"]["written_bytes"])
-        ratios = ["not counted here" if size is None else f"{size / max(user, 1):.1f}"
-                  for size in written]
-        lines.append([NAMES[row["target"]], f"{row['seconds']:.0f}",
-                      f"{row['ops_per_second']:,.0f}", *ratios])
-    return section(f"Bytes written to disk for each byte of keys and values and each replica, under "
-                   f"{part['rows'][0]['clients']} clients' puts", part,
-                   ["server", "seconds", "puts/s", "times, counted at the disk",
-                    "times, as the kernel counts them for the processes"], lines)
+        lines.append([NAMES[row["target"]], *("not available" if size is None else f"{size / max(user, 1):.1f}"
+                                              for size in written)])
+    first = part["rows"][0]
+    return section(f"Bytes written per replica for each byte of keys and values, while "
+                   f"{first['clients']} clients put for {first['seconds']:.0f} s",
+                   ["server", "counted at the device", "counted for the processes"], lines)
 
 
 def idle_table(part):
-    return section(f"Nodes with {part['regions']:,} regions and nothing to do", part,
-                   ["CPU, the largest, % of a core", "resident MiB, the largest"],
-                   [[f"{max(part['cpu_cores']) * 100:.1f}", mib(max(part["resident_bytes"]))]])
+    return [f"An idle node with {part['regions']:,} regions uses up to "
+            f"{max(part['cpu_cores']) * 100:.1f} % of a core and {mib(max(part['resident_bytes']))} MiB."]
 
 
 def restart_table(part):
     lines = [[one["killed"], *(f"{one[name]:.2f}" for name in (
         "healthy_seconds", "answered_seconds", "all_led_seconds"))] for one in part["rounds"]]
-    return section(f"Killed with -9 and started again, {part['value_bytes'] / (1 << 30):g} GiB of values "
-                   f"in {part['regions']:,} regions; seconds from the start", part,
-                   ["killed", "healthy", "gets answered", "every region led"], lines)
+    return section(f"Seconds from a restart after `kill -9`, with {part['value_bytes'] / (1 << 30):g} GiB "
+                   f"of values in {part['regions']:,} regions",
+                   ["killed", "healthy", "serving gets", "every region has a leader"], lines)
 
 
 def kills_table(part):
@@ -188,50 +188,40 @@ def kills_table(part):
         found = gaps(rounds)
         lines.append([NAMES[name], len(found),
                       *(f"{find(found):.2f}" for find in (statistics.median, min, max))])
-    return section("Longest time without an acknowledgement to 16 steady writers in one region, when the "
-                   "leader is killed with -9", part,
-                   ["server", "kills", "median s", "least s", "most s"], lines)
+    return section("The longest time without an acknowledged write when the leader of 16 writers' region "
+                   "is killed with `kill -9`",
+                   ["server", "kills", "median s", "minimum s", "maximum s"], lines)
 
 
 # Steps of a snapshot: what a table calls them, and their figure.
-SNAPSHOT_STEPS = (("sending it, s", "send_seconds"),
-                  ("installing it, at the follower, s", "install_seconds"))
+SNAPSHOT_STEPS = (("generate, s", "generate_seconds"), ("send, s", "send_seconds"),
+                  ("install, s", "install_seconds"),
+                  ("from the follower's start until it has caught up, s", "whole_seconds"))
 
 
 def snapshot_table(part):
     unlimited = median_of(part["unlimited"], snapshot_speed)
     limited = median_of(part["limited"], puts_kept)
     ways = (unlimited, limited)
-    lines = [[what, *(f"{one[name]:.1f}" for one in ways)] for what, name in (
-        ("making it, at the leader, s", "generate_seconds"), *SNAPSHOT_STEPS,
-        ("from the follower's start until it has applied what the leader had, s", "whole_seconds"))]
-    lines += [[f"memory of the {name} grew at most, MiB", *(mib(one["grew_bytes"][name]) for one in ways)]
+    lines = [[what, *(f"{one[name]:.1f}" for one in ways)] for what, name in SNAPSHOT_STEPS]
+    lines += [[f"memory growth of the {name}, MiB", *(mib(one["grew_bytes"][name]) for one in ways)]
               for name in ("sender", "receiver")]
-    before, during, after = (limited[when] for when in ("before", "during", "after"))
-    speeds = ", ".join(f"{snapshot_speed(one):.0%}" for one in part["unlimited"])
-    kept = ", ".join(f"{puts_kept(one):.0%}" for one in part["limited"])
-    return [*section(f"A follower whose log is gone gets a region of {part['value_bytes'] / (1 << 30):g} "
-                     "GiB by a snapshot", part, ["step", "without a limit", "default limit"], lines), "",
-            f"A copy of as many bytes with `cp` and `sync` on the same disk took "
-            f"{unlimited['copy_seconds']:.1f} s, the three steps without a limit "
-            f"{snapshot_seconds(unlimited):.1f} s. {before['clients']} clients put "
-            f"{before['ops_per_second']:,.0f} keys a second before the limited one, "
-            f"{during['ops_per_second']:,.0f} while it travelled, and "
-            f"{after['ops_per_second']:,.0f} afterwards. In all rounds it had {speeds} of the "
-            f"copy's speed, and puts kept {kept}."]
+    kept = ", ".join(f"{puts_kept(one) * 100:.0f} %" for one in part["limited"])
+    return [*section(f"A follower recovers a region of {part['value_bytes'] / (1 << 30):g} GiB from a "
+                     "snapshot", ["step", "no rate limit, idle", "default limit, during puts"], lines), "",
+            f"Copying as many bytes with `cp` and `sync` takes {unlimited['copy_seconds']:.1f} s. During the "
+            f"rate-limited snapshots, {limited['before']['clients']} writers kept {kept} of their throughput."]
 
 
 def recovery_table(part):
     row = part["rows"][0]
-    steps = (("making the snapshot, at the leader, s", "generate_seconds"), *SNAPSHOT_STEPS,
-             ("from the follower's start until it has caught up, s", "whole_seconds"))
-    lines = [[what, f"{part[name]:.1f}"] for what, name in steps if part[name] is not None]
-    return section(f"A follower whose log is gone comes back to a region of "
-                   f"{part['value_bytes'] / 1e9:.0f} GB while {row['clients']} clients put "
-                   f"{row['ops_per_second']:,.0f} keys a second into it", part, ["step", "figure"],
-                   [*lines, ["snapshots that it took", part["snapshots"]],
-                    ["log that the leader held at most, MiB", mib(part["log_bytes"])],
-                    ["p99 of the puts, ms", f"{row['p99_us'] / 1000:.1f}"]])
+    lines = [[what, f"{part[name]:.1f}"] for what, name in SNAPSHOT_STEPS if part[name] is not None]
+    return section(f"A follower recovers a region of {part['value_bytes'] / 1e9:.0f} GB while "
+                   f"{row['clients']} clients put {row['ops_per_second']:,.0f} values of 4 KiB per second "
+                   "into it", ["step", "result"],
+                   [*lines, ["snapshots needed", part["snapshots"]],
+                    ["peak log size on the leader, MiB", mib(part["log_bytes"])],
+                    ["p99 of the puts, ms", f"{row['p99_us'] / 1000:.0f}"]])
 
 
 def splits_table(part):
@@ -240,18 +230,17 @@ def splits_table(part):
              for what, kind in (("with a split", "split"), ("without", "quiet"))]
     one, many = part["rows"]
     back, growth = part["recovery"], part["growth"]
-    lines = [*section(f"The longest wait of 16 writers in {len(part['gaps'])} rounds of three seconds, in "
-                      "which their region is split", part, ["", "median, ms", "most, ms"], waits), "",
-             f"{one['clients']} clients put {one['ops_per_second']:,.0f} keys a second into one region, and "
-             f"{many['ops_per_second']:,.0f} after it was split into 64."]
+    lines = [*section(f"The slowest write of 16 writers in each of {len(part['gaps'])} rounds of three seconds",
+                      ["round", "median ms", "maximum ms"], waits), "",
+             f"- After one region is split into 64, {one['clients']} writers reach "
+             f"{many['ops_per_second'] / one['ops_per_second']:.2f} times their earlier throughput."]
     if growth:
-        lines += ["", f"go-ycsb loads {growth['bytes'] / 1e9:.1f} GB of rows with 64 threads: "
-                  f"{growth['speeds'][0]:,.0f} a second at first, {growth['speeds'][-1]:,.0f} in the last "
-                  f"tenth. {growth['regions_before']} regions became {growth['regions']}, the largest of "
-                  f"{mib(growth['largest_bytes'])} MiB."]
-    return lines + ["", f"A follower whose log is gone is whole {back['whole_seconds']:.0f} s after its "
-                    f"start, where the region of {back['value_bytes'] / 1e9:.0f} GB was split and is "
-                    f"written to meanwhile: {back['snapshots']} snapshots for {back['regions']} regions."]
+        lines += [f"- While go-ycsb loads {growth['bytes'] / 1e9:.1f} GB, {growth['regions_before']} regions "
+                  f"become {growth['regions']}, of up to {mib(growth['largest_bytes'])} MiB. The last tenth "
+                  f"loads at {growth['speeds'][-1] / growth['speeds'][0]:.2f} times the rate of the first."]
+    return lines + [f"- If the region of {back['value_bytes'] / 1e9:.0f} GB may split, the follower catches up "
+                    f"in {back['whole_seconds']:.0f} s, with {back['snapshots']} snapshots for "
+                    f"{back['regions']} regions."]
 
 
 def profile_table(part):
@@ -277,58 +266,76 @@ def profile_table(part):
                 if max(cells) >= 0.005]
     threads = [*dict.fromkeys(bench_profile.THREADS.values()), "other threads"]
     columns = [name(row) for row in part["rows"]]
-    return [*section("Where the processors' time of the nodes goes, sampled under load", part,
-                     ["area", *columns], lines("areas", bench_profile.AREAS)),
+    return [*section("CPU time of the nodes, sampled under load", ["area", *columns], lines("areas", bench_profile.AREAS)),
             "", *table(["threads", *columns], lines("threads", threads))]
 
 
 def startup_table(part):
-    return section("A cluster of six regions on an empty folder", part, ["what", "figure"], [
-        ["`strata up` ready", f"{part['ready_ms']} ms"],
-        ["resident memory of an idle node, the largest", f"{mib(part['idle_resident_bytes'])} MiB"],
-        ["CPU of an idle node, mean", f"{part['idle_cpu_cores'] * 100:.1f} % of a core"]])
+    return [f"`strata up` bootstraps three nodes in {part['ready_ms']} ms. An idle node then uses "
+            f"{part['idle_cpu_cores'] * 100:.1f} % of a core and {mib(part['idle_resident_bytes'])} MiB."]
 
 
+# The parts on the page: heading and text.
 TABLES = {
-    "throughput": throughput_table,
-    "engines": engines_table,
-    "ycsb": ycsb_table,
-    "batch": batch_table,
-    "scan": scan_table,
-    "regions": regions_table,
-    "written": written_table,
-    "idle": idle_table,
-    "restart": restart_table,
-    "kills": kills_table,
-    "snapshot": snapshot_table,
-    "recovery": recovery_table,
-    "splits": splits_table,
-    "startup": startup_table,
-    "profile": profile_table,
+    "throughput": ("Puts and gets", throughput_table),
+    "engines": ("Raft engines", engines_table),
+    "ycsb": ("YCSB", ycsb_table),
+    "batch": ("Batches", batch_table),
+    "scan": ("Scans", scan_table),
+    "regions": ("Many regions", regions_table),
+    "written": ("Write amplification", written_table),
+    "startup": ("Startup", startup_table),
+    "idle": ("Idle regions", idle_table),
+    "restart": ("Restart", restart_table),
+    "kills": ("Failover", kills_table),
+    "snapshot": ("Snapshots", snapshot_table),
+    "recovery": ("Recovery under load", recovery_table),
+    "splits": ("Splits", splits_table),
 }
 
 
+def measured(part):
+    return f"Measured on {part['date']} at commit `{part['commit']}`"
+
+
 def tables(results):
-    """The text between the markers: the machine, the parts, bounds and aims."""
+    """The text between the markers. A part names its date and commit only if they differ from the first."""
     parts = results["parts"]
-    last = max(parts.values(), key=lambda part: part["date"])
-    machine = last["machine"]
+    first = next(iter(parts.values()))
+    machine = first["machine"]
     lines = [
-        f"The machine: {machine['cores']} cores ({machine['cpu'] or machine['architecture']}), "
-        f"{machine['memory_bytes'] / (1 << 30):.0f} GiB of memory, Linux {machine['kernel']}, "
-        f"{machine['filesystem']}. {last['versions']['strata']}, "
-        f"{last['versions']['etcd'].lower()}."]
-    for name, make in TABLES.items():
+        f"{measured(first)} with `SECONDS={first['seconds']}`, against "
+        f"{first['versions']['etcd'].lower().replace(' version:', '')}, on {machine['cores']} cores "
+        f"({machine['cpu'] or machine['architecture']}) with {machine['memory_bytes'] / (1 << 30):.0f} GiB "
+        f"of memory, Linux {machine['kernel'].split('-')[0]} and {machine['filesystem']}."]
+    for name, (heading, make) in TABLES.items():
         if name in parts:
-            lines += ["", *make(parts[name])]
-    lines += ["", "What must hold, each within one run:", "",
-              *table(["bound", "holds"], [[line.text, "yes" if line.holds else "**no**"]
-                                          for line in bounds(results)])]
+            lines += ["", f"### {heading} (`{name}`)", "", *make(parts[name])]
+            if measured(parts[name]) != measured(first):
+                lines += ["", f"{measured(parts[name])}."]
+    return "\n".join(lines)
+
+
+def diagnostics(results):
+    """What a run prints for developers after the tables: counters, profiles, bounds and aims."""
+    parts = results["parts"]
+    lines = []
+    if "throughput" in parts:
+        puts = [row for row in parts["throughput"]["rows"] if row.get("counts")]
+        lines += counts_table(puts, [counted(row["clients"], "client") for row in puts])
+    if "regions" in parts:
+        # The faster turn of each number of regions.
+        rows = sorted(parts["regions"]["rows"], key=lambda row: row["ops_per_second"])
+        puts = sorted({row["layout"]: row for row in rows if row["kind"] == "put"}.items())
+        lines += counts_table([row for _, row in puts], [counted(count, "region") for count, _ in puts])
+    if "profile" in parts:
+        lines += ["", *profile_table(parts["profile"])]
+    lines += ["", *section("Bounds, each within one run", ["bound", "holds"],
+                           [[line.text, "yes" if line.holds else "**no**"] for line in bounds(results)])]
     wanted = aims(results)
     if wanted:
-        lines += ["", "What is wanted beyond that:", "",
-                  *table(["aim", "reached"], [[line.text, "yes" if line.holds else "no"]
-                                              for line in wanted])]
+        lines += ["", *section("Further aims", ["aim", "reached"],
+                               [[line.text, "yes" if line.holds else "no"] for line in wanted])]
     return "\n".join(lines)
 
 

@@ -121,7 +121,7 @@ class Bounds(unittest.TestCase):
 
     def test_every_part_with_a_bound_is_one_that_is_measured(self):
         self.assertLessEqual(set(bench_bounds.JUDGES), set(bench_parts.PARTS))
-        self.assertEqual(set(bench_table.TABLES), set(bench_parts.PARTS))
+        self.assertEqual({*bench_table.TABLES, "profile"}, set(bench_parts.PARTS))
         self.assertEqual(set(good()["parts"]), set(bench_parts.PARTS))
 
     def test_each_bound_is_missed_by_a_figure_just_beyond_it(self):
@@ -256,7 +256,7 @@ class Turns(unittest.TestCase):
                          [[1, 9], [1, 300]])
         self.assertEqual(found["turns"], [[5, 100], [9, 300], [7, 200]])
         self.assertEqual(bench_table.runs_of(found),
-                         "of 3 runs of 4 s the median,")
+                         "the median of 3 runs of 4 s")
 
 
 class Counts(unittest.TestCase):
@@ -277,8 +277,8 @@ class Counts(unittest.TestCase):
         for one in results["parts"]["regions"]["rows"]:
             if one["kind"] == "put":
                 one["counts"] = dict.fromkeys(bench_counts.COUNTED, one["layout"] / 100)
-        text = bench_table.tables(results)
-        self.assertIn("| what | 1 region | 8 regions | 64 regions | 512 regions |", text)
+        text = bench_table.diagnostics(results)
+        self.assertIn("| counter | 1 region | 8 regions | 64 regions | 512 regions |", text)
         self.assertIn("| entries | 0.01 | 0.08 | 0.64 | 5.12 |", text)
 
     def test_puts_of_the_own_cluster_are_read_before_and_after(self):
@@ -407,7 +407,7 @@ class Quick(unittest.TestCase):
 
 class Page(unittest.TestCase):
     def test_every_table_has_as_many_cells_in_each_row(self):
-        blocks = bench_table.tables(good()).split("\n\n")
+        blocks = f"{bench_table.tables(good())}\n{bench_table.diagnostics(good())}".split("\n\n")
         found = [block.splitlines() for block in blocks if block.startswith("|")]
         self.assertGreater(len(found), len(bench_parts.PARTS))
         for lines in found:
@@ -416,13 +416,25 @@ class Page(unittest.TestCase):
     def test_a_bound_that_does_not_hold_is_printed_with_its_figure(self):
         results = good()
         results["parts"]["idle"]["cpu_cores"] = [0.2]
-        self.assertIn("under 10% of a core (20.0%) | **no** |", bench_table.tables(results))
+        self.assertIn("under 10% of a core (20.0%) | **no** |", bench_table.diagnostics(results))
+        self.assertNotIn("**no**", bench_table.tables(results))
+
+    def test_only_a_part_from_another_commit_names_its_own(self):
+        results = good()
+        self.assertEqual(bench_table.tables(results).count("Measured on"), 1)
+        results["parts"]["idle"]["commit"] = "def5678"
+        self.assertIn("MiB.\n\nMeasured on 2026-01-02 at commit `def5678`.", bench_table.tables(results))
+
+    def test_a_workload_without_etcd_has_no_ratio(self):
+        part = good()["parts"]["ycsb"]
+        part["rows"].append(part["rows"][0] | {"workload": "e"})
+        self.assertEqual(bench_table.ycsb_table(part)[-1], "| E | 100 | 0.00 | not comparable |  |  |")
 
     def test_some_parts_alone_make_a_page(self):
         for name, part in good()["parts"].items():
             with self.subTest(name):
                 text = bench_table.tables({"parts": {name: part}})
-                self.assertIn("(measured on 2026-01-02 at commit `abc1234`)", text)
+                self.assertIn("Measured on 2026-01-02 at commit `abc1234`", text)
 
 
 class Plots(unittest.TestCase):

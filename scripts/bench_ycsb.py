@@ -49,6 +49,10 @@ def ycsb(run):
     for both in run.both():
         with both as cluster:
             for workload in ("load", *WORKLOADS):
+                # The etcd driver fails a scan unless the range has exactly the requested number of
+                # keys, so its rate would count little more than the inserts.
+                if (cluster.name, workload) == ("etcd", "e"):
+                    continue
                 rows.append(measure(*made, cluster, workload, f"recordcount={ROWS}",
                                     f"operationcount={operations}"))
     return {"rows": rows}
@@ -75,8 +79,7 @@ def measure(program, folder, cluster, workload, *properties):
     if done.returncode != 0 or not found:
         sys.exit(f"go-ycsb failed: {done.stdout[-1000:]}{done.stderr[-1000:]}")
     speed, p50, p99 = found[-1]
-    # go-ycsb counts a scan of etcd as an error if it returns more rows than requested.
-    errors = done.stdout.count("_ERROR") if cluster.name == "strata" else 0
+    errors = done.stdout.count("_ERROR")
     row = {"target": cluster.name, "workload": workload, "ops_per_second": float(speed),
            "p50_us": int(p50), "p99_us": int(p99), "errors": errors,
            "command": ["go-ycsb", *words[1:5]]}
