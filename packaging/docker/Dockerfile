@@ -8,7 +8,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-ENV STRATA_CACHE=/var/cache/strata ROCKSDB_LIB_DIR=/var/cache/strata/rocksdb ROCKSDB_STATIC=1
+ENV STRATA_CACHE=/var/cache/strata ROCKSDB_LIB_DIR=/var/cache/strata/rocksdb ROCKSDB_STATIC=1 \
+    CARGO_TARGET_DIR=/src/target
 # setup.sh compiles RocksDB unless the cache has it. Symbols are kept for backtraces.
 RUN --mount=type=cache,target=/var/cache/strata,sharing=locked \
     --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
