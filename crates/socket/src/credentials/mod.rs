@@ -25,7 +25,7 @@ pub use files::{CertificateFiles, CredentialsError};
 use files::{Configs, Loaded, Stamps};
 pub(crate) use tls_error::TlsError;
 
-/// Minimum time between two checks for changed files that new connections trigger.
+/// Minimum time between two checks for changed files that a client's new connections trigger.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives the result of each reload. After an error, the previous certificates stay in use.
@@ -37,11 +37,12 @@ pub struct Credentials {
     /// The advertised host of a node; `None` for a client.
     host: Option<String>,
     on_reload: OnReload,
-    current: Mutex<Current>,
+    /// Never locked during file I/O, because every handshake needs it.
+    in_use: Mutex<Arc<Loaded>>,
+    reloads: Mutex<Reloads>,
 }
 
-struct Current {
-    loaded: Arc<Loaded>,
+struct Reloads {
     checked: Instant,
     /// Identifies the files that were last loaded or rejected.
     stamps: Stamps,
@@ -70,22 +71,24 @@ impl Credentials {
         files: CertificateFiles,
         on_reload: impl Fn(Result<(), CredentialsError>) + Send + Sync + 'static,
     ) -> Result<Self, CredentialsError> {
-        let current = Current {
+        let reloads = Reloads {
             checked: Instant::now(),
             // Taken first, so that a change during loading is noticed later.
             stamps: files.stamps(),
-            loaded: Arc::new(files.load()?),
             rejected: None,
         };
         Ok(Credentials {
+            in_use: Mutex::new(Arc::new(files.load()?)),
             files,
             host: None,
             on_reload: Box::new(on_reload),
-            current: Mutex::new(current),
+            reloads: Mutex::new(reloads),
         })
     }
 
-    /// Also verifies the certificate as that of a server at `address`, which is `HOST:PORT`.
+    /// Also verifies the certificate as that of a server at `address`, which is `HOST:PORT`. The files
+    /// are then reloaded only by [`Credentials::check`], so that a hanging volume does not block the threads
+    /// that serve connections.
     #[must_use]
     pub fn serving_at(mut self, address: &str) -> Self {
         self.host = Some(crate::dial::host_of(address).to_owned());
@@ -97,9 +100,9 @@ impl Credentials {
     pub fn check(&self, now: Duration) -> CertificateStatus {
         let now = now.as_secs();
         let (loaded, rejected) = {
-            let mut current = self.current.lock();
-            self.reload(&mut current, now);
-            (current.loaded.clone(), current.rejected.clone())
+            let mut reloads = self.reloads.lock();
+            self.reload(&mut reloads, now);
+            (self.loaded(), reloads.rejected.clone())
         };
         let defect = self.require_none(&self.defects(&loaded, now)).err();
         CertificateStatus {
@@ -110,32 +113,38 @@ impl Credentials {
         }
     }
 
-    /// The configurations for a new connection. The files are small, so the caller reloads them.
+    /// The configurations for a new connection. A client has no thread for reloads, so it reloads here.
     pub(crate) fn current(&self) -> Configs {
-        let mut current = self.current.lock();
-        if current.checked.elapsed() >= RELOAD_INTERVAL {
-            self.reload(&mut current, UnixTime::now().as_secs());
+        if self.host.is_none()
+            && let Some(mut reloads) = self.reloads.try_lock()
+            && reloads.checked.elapsed() >= RELOAD_INTERVAL
+        {
+            self.reload(&mut reloads, UnixTime::now().as_secs());
         }
-        current.loaded.configs.clone()
+        self.in_use.lock().configs.clone()
     }
 
-    fn reload(&self, current: &mut Current, now: u64) {
-        current.checked = Instant::now();
+    fn loaded(&self) -> Arc<Loaded> {
+        self.in_use.lock().clone()
+    }
+
+    fn reload(&self, reloads: &mut Reloads, now: u64) {
+        reloads.checked = Instant::now();
         let stamps = self.files.stamps();
         // Rejected files can become usable unmodified: permissions change, or their validity begins.
-        if stamps == current.stamps && current.rejected.is_none() {
+        if stamps == reloads.stamps && reloads.rejected.is_none() {
             return;
         }
-        current.stamps = stamps;
-        match self.load_renewal(&current.loaded, now) {
+        reloads.stamps = stamps;
+        match self.load_renewal(&self.loaded(), now) {
             Ok(loaded) => {
-                current.loaded = Arc::new(loaded);
-                current.rejected = None;
+                *self.in_use.lock() = Arc::new(loaded);
+                reloads.rejected = None;
                 (self.on_reload)(Ok(()));
             }
-            Err(error) if current.rejected.as_ref() == Some(&error) => {}
+            Err(error) if reloads.rejected.as_ref() == Some(&error) => {}
             Err(error) => {
-                current.rejected = Some(error.clone());
+                reloads.rejected = Some(error.clone());
                 (self.on_reload)(Err(error));
             }
         }

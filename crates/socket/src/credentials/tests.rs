@@ -107,7 +107,7 @@ fn assert_names(message: Option<String>, file: &str, cause: &str) {
 }
 
 fn in_use(credentials: &Credentials) -> Vec<u8> {
-    credentials.current.lock().loaded.chain[0].to_vec()
+    credentials.loaded().chain[0].to_vec()
 }
 
 #[test]
@@ -235,6 +235,33 @@ fn expiry_covers_issuers_but_not_other_certificates_in_a_bundle() {
         assert_eq!(status.expires_at, Some(year(first_end).as_secs()));
         assert_names(status.expiry_warning, file, role);
     }
+}
+
+/// Reading a named pipe blocks like a file on an unresponsive volume.
+#[test]
+fn hanging_certificate_file_blocks_no_handshake() {
+    let setup = Setup::new();
+    setup.issue(&[]);
+    let credentials = Arc::new(setup.start());
+    let path = &setup.files.certificate;
+    std::fs::remove_file(path).unwrap();
+    let made = std::process::Command::new("mkfifo").arg(path).status();
+    assert!(made.unwrap().success());
+    let handshake_ends = || {
+        let (credentials, (done, wait)) = (credentials.clone(), std::sync::mpsc::channel());
+        std::thread::spawn(move || done.send(credentials.current()).is_ok());
+        wait.recv_timeout(60 * SECOND).is_ok()
+    };
+    credentials.reloads.lock().checked -= RELOAD_INTERVAL;
+    assert!(handshake_ends(), "it has read the file itself");
+
+    let monitor = credentials.clone();
+    let check = std::thread::spawn(move || monitor.check(year(NOW)));
+    // This returns when the check has opened the pipe.
+    let writer = std::fs::File::create(path).unwrap();
+    assert!(handshake_ends(), "it has waited for the check");
+    drop(writer);
+    assert!(check.join().unwrap().rejected_renewal.is_some());
 }
 
 #[test]
