@@ -33,7 +33,7 @@ use strata_txn::{GcOptions, TxnService};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout_at;
 
 use crate::cluster::Cluster;
@@ -68,6 +68,8 @@ use crate::transport::{
 
 /// Pause between two log lines that name the stores for which admission waits.
 const ADMISSION_LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause between two checks of the certificate files while the node starts.
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs a node until `shutdown` completes, then stops it in order.
 ///
@@ -107,6 +109,16 @@ async fn open_and_serve(
     let machine = Machine::detect();
     sizing::fit(&mut options.config, machine, small_disk.is_some());
     let security = security::open(&options.config.security, options.advertised(), &logger)?;
+    let certificates = security.clone().map(|security| {
+        let expiry = metrics.certificate_expiry.clone();
+        Arc::new(CertificateMonitor::new(security, expiry, logger.clone()))
+    });
+    // Joining fails until a defect of the certificate is fixed. Later, the overview checks it.
+    let mut early_checks = JoinSet::new();
+    if let Some(monitor) = certificates.clone() {
+        monitor.check(Duration::from_millis(wall_clock_ms()));
+        early_checks.spawn(keep_checking(monitor));
+    }
     let listener = listener::bind(&options.addr).await?;
     let shutdown = shutdown.shared();
     let joiner = Joiner {
@@ -137,8 +149,19 @@ async fn open_and_serve(
             warn!(logger, "store.reserve-space exceeds the disk capacity, so all writes are rejected; lower it"; "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
         }
     }
-    let node = Node::start(&options, opened, security, metrics, logger).await?;
+    let mut node = Node::start(&options, opened, security, metrics, logger).await?;
+    drop(early_checks);
+    node.start_overview(&options, certificates)?;
     node.serve(listener, shutdown).await
+}
+
+async fn keep_checking(monitor: Arc<CertificateMonitor>) {
+    loop {
+        tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL).await;
+        let monitor = monitor.clone();
+        let check = move || monitor.check(Duration::from_millis(wall_clock_ms()));
+        let _ = spawn_blocking(check).await;
+    }
 }
 
 /// A node whose store runs and whose port is not served yet.
@@ -261,7 +284,7 @@ impl Node {
             txn: txn_service(locator.clone(), pd, overview.clone(), &config),
             ident,
             data_dir: options.data_dir.clone(),
-            reports: reports.clone(),
+            reports,
             overview,
             wall_clocks: Arc::new(wall_clocks),
             disk,
@@ -283,50 +306,50 @@ impl Node {
             tasks: Vec::new(),
         };
         node.start_tasks(options);
-        let split_load = node.config.store.region_split_load;
+        Ok(node)
+    }
+
+    fn start_overview(
+        &mut self,
+        options: &NodeOptions,
+        certificates: Option<Arc<CertificateMonitor>>,
+    ) -> Result<(), NodeError> {
+        let split_load = self.config.store.region_split_load;
         let load = Load::new(
-            node.store.handle(),
-            node.cluster.clone(),
-            reports,
+            self.store.handle(),
+            self.cluster.clone(),
+            self.reports.clone(),
             split_load,
         );
-        let certificates = node.cluster.security.clone().map(|security| {
-            let expiry = node.metrics.certificate_expiry.clone();
-            Arc::new(CertificateMonitor::new(
-                security,
-                expiry,
-                node.logger.clone(),
-            ))
-        });
         let sources = Sources {
             certificates,
-            cluster: node.cluster.clone(),
-            store: node.store.handle(),
-            snapshots: node.snapshots.clone(),
-            health: node.health.clone(),
-            metrics: node.metrics.clone(),
-            disk: node.disk.clone(),
+            cluster: self.cluster.clone(),
+            store: self.store.handle(),
+            snapshots: self.snapshots.clone(),
+            health: self.health.clone(),
+            metrics: self.metrics.clone(),
+            disk: self.disk.clone(),
             load,
-            locator: node.locator.clone(),
-            wall_clocks: node.wall_clocks.clone(),
-            reserve_bytes: node.config.store.reserve_space.0,
+            locator: self.locator.clone(),
+            wall_clocks: self.wall_clocks.clone(),
+            reserve_bytes: self.config.store.reserve_space.0,
             program: options.program.clone(),
-            txn: node.txn.clone(),
+            txn: self.txn.clone(),
             gc: GcOptions {
-                life_time: node.config.gc.life_time,
+                life_time: self.config.gc.life_time,
             },
-            reports: node.reports.clone(),
+            reports: self.reports.clone(),
         };
-        let overview = node
+        let overview = self
             .overview
-            .start(sources, &node.stop.subscribe(), http::draw);
+            .start(sources, &self.stop.subscribe(), http::draw);
         let overview = overview.map_err(|error| {
             NodeError::Refused(format!(
                 "cannot start a thread: {error}; raise the process's thread limit"
             ))
         })?;
-        node.tasks.extend(overview);
-        Ok(node)
+        self.tasks.extend(overview);
+        Ok(())
     }
 
     fn start_tasks(&mut self, options: &NodeOptions) {

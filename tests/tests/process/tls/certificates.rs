@@ -53,6 +53,25 @@ async fn cluster_forms_once_a_missing_usage_is_fixed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn joining_node_names_the_defect_of_its_certificate_and_joins_once_it_is_fixed() {
+    let recipe = Recipe::new(&[]);
+    recipe.issue(&[]);
+    let mut cluster = recipe.start(1);
+    cluster.wait_ready().await;
+    recipe.issue(&[
+        ("serverAuth,clientAuth", "serverAuth"),
+        ("node1 node2 node3", "node2"),
+    ]);
+    let id = cluster.prepare_join();
+    let flags = super::flags(&recipe.files("node2"));
+    cluster.spec_mut(id).words.extend(flags);
+    cluster.start_node(id);
+    wait_for_text(&["node2.pem", "add clientAuth"], || cluster.output(id)).await;
+    recipe.issue(&[("node1 node2 node3", "node2")]);
+    cluster.wait_caught_up(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wrong_host_is_explained_at_startup_and_rejected_in_a_renewal() {
     const CAUSE: &str = "not valid for name 127.0.0.1";
     let recipe = Recipe::new(&[]);

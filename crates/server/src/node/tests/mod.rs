@@ -167,9 +167,10 @@ impl Served {
         options.check().unwrap();
         let metrics = Arc::new(ServerMetrics::new());
         let logger = Logger::root(slog::Discard, slog::o!());
-        let node = Node::start(&options, opened, None, metrics, logger)
+        let mut node = Node::start(&options, opened, None, metrics, logger)
             .await
             .unwrap();
+        node.start_overview(&options, None).unwrap();
         let cluster = node.cluster.clone();
         let store = node.store.handle();
         let (stop, stopped) = oneshot::channel::<()>();
