@@ -2,7 +2,8 @@
 //!
 //! Bounds are powers of two from 16 microseconds to about 8 seconds. That is fine enough to tell a thread
 //! switch from a sync, and the bucket of a time follows from its number of bits. Times are whole
-//! microseconds, so that the sums of successive stages add up exactly to the total.
+//! microseconds, so that the sums of successive stages add up exactly to the total. The histogram of the
+//! `prometheus` crate sums floating-point numbers, which do not.
 //!
 //! A snapshot taken while others record may have a time in a bucket but not in the sum, or the other way
 //! round. The count is computed from the buckets, so these always agree.

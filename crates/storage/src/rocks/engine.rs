@@ -211,8 +211,12 @@ impl RocksEngine {
             .db
             .ingest_external_file_cf_opts(handle, &options, vec![path]);
         taken.map_err(|error| match error.kind() {
-            // The table is refused before anything is changed.
-            ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported => {
+            // Nothing was ingested. RocksDB reports corruption in the preceding flush in the same way.
+            ErrorKind::Corruption => IngestError::Table(format!(
+                "{} (in the table, or in the data that was flushed before it)",
+                error.into_string()
+            )),
+            ErrorKind::InvalidArgument | ErrorKind::NotSupported => {
                 IngestError::Table(error.into_string())
             }
             _ => IngestError::Engine(self.inner.fail(error)),

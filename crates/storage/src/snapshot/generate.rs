@@ -9,8 +9,8 @@
 //!         has buffered is read when the table is finished.
 //! Name    The id is known once all checksums are; the tables take their final names.
 //!
-//! Nothing is synced: generated snapshots are of no use after the process ends, and the next start
-//! removes them.
+//! RocksDB syncs each finished table, but nothing relies on that: the next start removes all generated
+//! snapshots.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
