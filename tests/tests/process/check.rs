@@ -8,7 +8,8 @@ use strata_tests::{Cluster, Finished, Running, eventually, eventually_sync, stra
 /// Starts a check that runs until it is interrupted, and writes its history to a file.
 async fn start_check(cluster: &Cluster, file: &str) -> Running {
     let words = format!(
-        "check --clients 6 --seconds 3600 --seed 7 --format json --history {file} --endpoints {}",
+        "check --clients 6 --seconds 3600 --seed 7 --timeout 60 --format json --history {file} \
+         --endpoints {}",
         cluster.endpoints_flag()
     );
     let check = Running::start(&words.split(' ').collect::<Vec<_>>());

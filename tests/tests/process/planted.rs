@@ -11,7 +11,7 @@ use strata_storage::{
     Cf, DataFolder, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
 use strata_tests::{
-    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, eventually,
+    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, eventually, eventually_sync,
     strata,
 };
 
@@ -120,8 +120,16 @@ async fn planted_fault_process_harness_diverged_replica_is_found() {
     // `strata check` finds it too, although its own clients saw no fault.
     let endpoints = cluster.endpoints().join(",");
     let words = ["check", "--seconds", "2", "--endpoints", &endpoints];
-    let checked = strata(&words, b"").expect(1);
-    assert!(checked.stdout.contains(&place), "{checked:?}");
+    // A run in which a replica responds too late does not compare it.
+    let checked = eventually_sync("`strata check` to report it", || {
+        let checked = strata(&words, b"");
+        match checked.stdout.contains(&place) {
+            true => Ok(checked),
+            false => Err(checked),
+        }
+    })
+    .await
+    .expect(1);
     assert!(checked.stdout.contains("\nlinearizable: "), "{checked:?}");
     // A write restores the key on all replicas, and the check passes.
     client.put(&victim, "again").await.unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use strata_client::txn::{ApiVersion, CommitMode};
 use strata_client::{Options, Scan, TxnClient, TxnError, TxnOptions};
 use strata_storage::memcomparable;
-use strata_tests::{Cluster, DEADLINE, Finished, strata};
+use strata_tests::{Cluster, DEADLINE, Finished, eventually_sync, strata};
 
 /// With API v1, the first regions of a new cluster separate these keys.
 const SPREAD: [&str; 3] = ["a", "s", "y"];
@@ -246,14 +246,15 @@ async fn txn_runs_one_operation_or_a_whole_script() {
 async fn check_txn_passes_and_removes_its_keys() {
     let cluster = Cluster::start_stable().await;
     for (flags, api, regions) in [("", "v2", 1), (" --api v1", "v1", 6)] {
-        // A slow machine needs a longer run to complete enough transactions.
-        let check = |seconds| {
-            let words = format!("check --txn --seconds {seconds} --format json{flags}");
-            command(&cluster, &words, "")
-        };
-        let mut runs = [2, 8, 32].into_iter().map(check);
-        let run = runs.find(|run| !run.stderr.contains("too few for a verdict"));
-        let run = run.expect("the check completes transactions");
+        let words = format!("check --txn --seconds 2 --seed 7 --format json{flags}");
+        let run = eventually_sync("a committed transfer and an audit", || {
+            let run = command(&cluster, &words, "");
+            match run.stderr.contains("too few for a verdict") {
+                true => Err(run),
+                false => Ok(run),
+            }
+        })
+        .await;
         let report: Value = run.expect(0).stdout.parse().unwrap();
         assert_eq!(report["verdict"], "snapshot isolation holds");
         assert_eq!(report["regions"], regions);

@@ -40,10 +40,10 @@ use strata_sim::history::History;
 use strata_sim::linearizability;
 use verdict::{Live, Report};
 
-/// Longest time of an operation of the load. Its outcome is unknown afterwards.
+/// Timeout of an operation of the load, unless `--timeout` is raised. Its outcome is unknown afterwards.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest time for the removal of the keys.
-const REMOVAL_MAX: Duration = Duration::from_secs(5);
+/// Time for the removal of the keys, unless `--timeout` is raised.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the scheduler's list of regions at the end.
 const RANGES_MAX: Duration = Duration::from_secs(5);
 
@@ -80,6 +80,16 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
     report.finish(global.format)
 }
 
+/// A `--timeout` above the default also gives a slow cluster more time here.
+fn operation_timeout(global: &Global) -> Duration {
+    let timeout = Duration::from_secs_f64(global.timeout);
+    OPERATION_TIMEOUT.max(timeout / 4).min(timeout)
+}
+
+fn removal_timeout(global: &Global) -> Duration {
+    REMOVAL_TIMEOUT.max(Duration::from_secs_f64(global.timeout) / 2)
+}
+
 fn seed(args: &CheckArgs) -> u64 {
     args.seed.unwrap_or_else(|| {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -105,6 +115,7 @@ struct Run {
     plan: Plan,
     clients: u64,
     length: Duration,
+    removal_timeout: Duration,
     seed: u64,
 }
 
@@ -112,7 +123,7 @@ impl Run {
     async fn begin(global: &Global, args: &CheckArgs) -> Result<Run, Failure> {
         let seed = seed(args);
         let options = Options {
-            operation_timeout: OPERATION_TIMEOUT.min(Duration::from_secs_f64(global.timeout)),
+            operation_timeout: operation_timeout(global),
             // Without a session a repeated write would be a second operation.
             repeat_unknown_writes: false,
             seed,
@@ -125,6 +136,7 @@ impl Run {
             plan,
             clients: args.clients,
             length: Duration::from_secs(args.seconds),
+            removal_timeout: removal_timeout(global),
             seed,
         })
     }
@@ -141,7 +153,7 @@ impl Run {
         let compared = replicas::compare(&self.client.admin(), &self.plan.groups).await;
         let removal = workload::remove_keys(&self.client, &self.plan);
         // Keys that cannot be removed in time stay; no other check uses them.
-        let _ = tokio::time::timeout(REMOVAL_MAX, removal).await;
+        let _ = tokio::time::timeout(self.removal_timeout, removal).await;
         compared
     }
 

@@ -123,28 +123,50 @@ async fn compare_region(admin: &Admin, group: &Group) -> (u64, Look, Look) {
 type Part = (ApiVersion, (Bytes, Bytes));
 
 async fn ask_until_equal(admin: &Admin, group: &Group, parts: &[Part], began: Instant) -> Look {
-    let mut last = Look::Changing;
-    let mut same = 0;
+    let mut streak = Streak::default();
     loop {
         let left = COMPARE_MAX.saturating_sub(began.elapsed());
         let look = tokio::time::timeout(left, look(admin, group, parts)).await;
         let look = look.unwrap_or_else(|_| {
             Look::Silent(format!("not all replicas responded within {COMPARE_MAX:?}"))
         });
-        same = if look == last { same + 1 } else { 1 };
-        let patience = match &look {
-            Look::Equal { silent: None } => return look,
-            Look::Equal { silent: Some(_) } | Look::Silent(_) => SILENT_MAX,
+        if let Some(result) = streak.add(look, began.elapsed()) {
+            return result;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// The latest comparison, and how many in a row had its result.
+#[derive(Default)]
+struct Streak {
+    last: Option<Look>,
+    same: u32,
+}
+
+impl Streak {
+    /// Returns the final result, or `None` to compare again.
+    fn add(&mut self, look: Look, elapsed: Duration) -> Option<Look> {
+        let wait_max = match &look {
+            Look::Equal { silent: None } => return Some(look),
+            Look::Equal { silent: Some(_) } | Look::Silent(_) => {
+                // The silent replica may be the one that differs.
+                if matches!(self.last, Some(Look::Different(_))) {
+                    self.same = 0;
+                    return (elapsed >= DIFFERENT_MAX).then_some(look);
+                }
+                SILENT_MAX
+            }
             Look::Different(_) | Look::Changing => DIFFERENT_MAX,
         };
-        if began.elapsed() >= patience {
-            return match look {
-                Look::Different(_) if same < LOOKS_MIN => Look::Changing,
-                look => look,
-            };
-        }
-        last = look;
-        tokio::time::sleep(PAUSE).await;
+        self.same = match self.last.replace(look.clone()) == Some(look.clone()) {
+            true => self.same + 1,
+            false => 1,
+        };
+        (elapsed >= wait_max).then_some(match look {
+            Look::Different(_) if self.same < LOOKS_MIN => Look::Changing,
+            look => look,
+        })
     }
 }
 
@@ -237,6 +259,28 @@ mod tests {
         assert_eq!(compared.violations, [violation(4), violation(5)]);
         assert_eq!(compared.not_compared, ["region 6: nobody"]);
         assert_eq!(compared.silent, ["store 3: refused"]);
+    }
+
+    #[test]
+    fn one_late_response_does_not_hide_a_difference() {
+        let different = Look::Different("sums".into());
+        let late = Look::Equal {
+            silent: Some("store 3".into()),
+        };
+        let result_after = |looks_again: u32| {
+            let mut streak = Streak::default();
+            for _ in 0..LOOKS_MIN {
+                assert_eq!(streak.add(different.clone(), SILENT_MAX), None);
+            }
+            assert_eq!(streak.add(late.clone(), SILENT_MAX), None);
+            for _ in 1..looks_again {
+                assert_eq!(streak.add(different.clone(), SILENT_MAX), None);
+            }
+            streak.add(different.clone(), DIFFERENT_MAX)
+        };
+        assert_eq!(result_after(LOOKS_MIN), Some(different.clone()));
+        // A replica that was paused may merely lag.
+        assert_eq!(result_after(1), Some(Look::Changing));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 mod bank;
 mod history;
 
-use super::{OPERATION_TIMEOUT, REMOVAL_MAX};
+use super::{operation_timeout, removal_timeout};
 use crate::args::{Api, CheckArgs, Global};
 use crate::exit::{Failure, Outcome};
 use crate::{connect, output};
@@ -23,7 +23,7 @@ const PRINTED_MAX: usize = 10;
 pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
     let seed = super::seed(args);
     let options = Options {
-        operation_timeout: OPERATION_TIMEOUT.min(Duration::from_secs_f64(global.timeout)),
+        operation_timeout: operation_timeout(global),
         seed,
         ..connect::options(global)
     };
@@ -32,7 +32,7 @@ pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
     let length = Duration::from_secs(args.seconds);
     let (records, length) = bank.run(args.clients, length, seed).await;
     // Keys that cannot be removed in time stay; no other check uses them.
-    let _ = tokio::time::timeout(REMOVAL_MAX, bank.close()).await;
+    let _ = tokio::time::timeout(removal_timeout(global), bank.close()).await;
 
     let violations = history::violations(&records);
     let count = |has: fn(&Record) -> bool| records.iter().filter(|record| has(record)).count();
