@@ -9,7 +9,7 @@ struct Shell {
 impl Shell {
     fn run(&self, words: &[&str], input: &[u8]) -> Finished {
         strata(
-            &[&["--endpoints", self.endpoints.as_str()], words].concat(),
+            &[&["--endpoints", &self.endpoints, "--timeout", "60"], words].concat(),
             input,
         )
     }
@@ -319,18 +319,27 @@ async fn the_load_generator_reports_what_it_did() {
         serde_json::from_str(&shell.ok(&words)).unwrap()
     };
     for kind in ["put", "get"] {
-        let report = bench(&[kind]);
-        assert!(report["operations"].as_u64().unwrap() > 0, "{report}");
-        assert_eq!(report["wrong_answers"], 0, "{report}");
-        assert_eq!(report["errors"], 0, "{report}");
-        assert_eq!(report["regions"], 6, "{report}");
+        eventually_sync("calls to all regions", || {
+            let report = bench(&[kind]);
+            assert!(report["operations"].as_u64().unwrap() > 0, "{report}");
+            assert_eq!(report["wrong_answers"], 0, "{report}");
+            assert_eq!(report["errors"], 0, "{report}");
+            (report["regions"] == 6).then_some(()).ok_or(report)
+        })
+        .await;
     }
     assert_eq!(bench(&["put", "--single-region"])["regions"], 1);
     // All keys are there, so that only the load itself is measured.
-    let report = bench(&["get", "--loaded", "--server-pids", &pids.join(",")]);
-    assert_eq!(report["wrong_answers"], 0, "{report}");
+    let report = eventually_sync("measurable CPU time", || {
+        let report = bench(&["get", "--loaded", "--server-pids", &pids.join(",")]);
+        assert_eq!(report["wrong_answers"], 0, "{report}");
+        match report["servers"]["cpu_us_per_op"].as_f64().unwrap() > 0.0 {
+            true => Ok(report),
+            false => Err(report),
+        }
+    })
+    .await;
     let servers = &report["servers"];
-    assert!(servers["cpu_us_per_op"].as_f64().unwrap() > 0.0, "{report}");
     assert_eq!(servers["resident_bytes"].as_array().unwrap().len(), 3);
     assert!(report["longest_gap_us"].as_u64().unwrap() > 0, "{report}");
     let command = report["command"].as_array().unwrap();

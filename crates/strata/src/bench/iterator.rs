@@ -69,7 +69,9 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
     fill(&engine, &plan).map_err(|error| Failure::error(error.to_string()))?;
     let started = Instant::now();
     let until = started + Duration::from_secs(args.seconds);
-    let visited = iterate(&engine, &plan, args.limit, || Instant::now() < until)
+    let is_first = std::cell::Cell::new(true);
+    let is_due = || is_first.replace(false) || Instant::now() < until;
+    let visited = iterate(&engine, &plan, args.limit, is_due)
         .map_err(|error| Failure::error(error.to_string()))?;
     let seconds = started.elapsed().as_secs_f64();
     print(global, args, &visited, seconds)?;

@@ -39,8 +39,13 @@ impl Schedule {
     /// of the load.
     pub async fn turn(&self) -> Option<Instant> {
         let Some(rate) = self.rate else {
+            // The first call is made however late it is, so that a stall does not leave a run empty.
+            let is_first = self.next.load(Ordering::Relaxed) == 0;
+            if is_first {
+                self.next.store(1, Ordering::Relaxed);
+            }
             let now = Instant::now();
-            return (now < self.started + self.length).then_some(now);
+            return (is_first || now < self.started + self.length).then_some(now);
         };
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         if number >= calls(rate, self.length) {
@@ -130,6 +135,7 @@ mod tests {
         let schedule = Schedule::new(started, Duration::from_secs(86_400), None);
         assert!(schedule.turn().await.unwrap() >= started);
         let over = Schedule::new(started, Duration::ZERO, None);
+        assert!(over.turn().await.is_some(), "the first call is always made");
         assert_eq!(over.turn().await, None);
         assert_eq!(over.unsent(), 0);
     }
