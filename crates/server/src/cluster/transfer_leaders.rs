@@ -27,7 +27,7 @@ use crate::rpc::store_call::call;
 
 /// Pause before the other stores are asked. If the whole cluster is being stopped, they report that by then.
 const ASK_DELAY: Duration = Duration::from_millis(50);
-/// Time for a store to say whether it serves.
+/// Time for a store to say whether it serves, unless a long shutdown time allows more.
 const ASK_TIME: Duration = Duration::from_millis(500);
 /// Leader transfers under way at a time.
 const TRANSFERS_AT_ONCE: usize = 64;
@@ -47,7 +47,8 @@ pub(crate) async fn transfer_leaders(
         return;
     }
     sleep(ASK_DELAY).await;
-    let serving = timeout_at(end, serving_stores(cluster)).await;
+    let time = ASK_TIME.max(end.saturating_duration_since(Instant::now()) / 6);
+    let serving = timeout_at(end, serving_stores(cluster, time)).await;
     let serving = serving.unwrap_or_default();
     let fit = &serving - unfit;
     let targets = if fit.is_empty() { serving } else { fit };
@@ -99,22 +100,22 @@ fn led_regions(own: u64, store: &StoreHandle) -> Vec<RegionSummary> {
 }
 
 /// The other stores that serve.
-async fn serving_stores(cluster: &Cluster) -> BTreeSet<u64> {
+async fn serving_stores(cluster: &Cluster, time: Duration) -> BTreeSet<u64> {
     let others = cluster.others();
     stream::iter(others)
-        .map(|id| async move { serves(cluster, id).await.then_some(id) })
+        .map(|id| async move { serves(cluster, id, time).await.then_some(id) })
         .buffer_unordered(TRANSFERS_AT_ONCE)
         .filter_map(std::future::ready)
         .collect()
         .await
 }
 
-async fn serves(cluster: &Cluster, store_id: u64) -> bool {
+async fn serves(cluster: &Cluster, store_id: u64, time: Duration) -> bool {
     let Some(channel) = cluster.channel(store_id) else {
         return false;
     };
     let mut client = HealthClient::new(channel);
-    match timeout(ASK_TIME, client.check(HealthCheckRequest::default())).await {
+    match timeout(time, client.check(HealthCheckRequest::default())).await {
         Ok(Ok(answer)) => answer.into_inner().status() == ServingStatus::Serving,
         // An earlier version, which lives and cannot say more.
         Ok(Err(status)) => status.code() == Code::Unimplemented,
