@@ -276,6 +276,12 @@ impl Nemesis {
         .await;
     }
 
+    /// How many writes were refused because a disk was nearly full.
+    pub fn writes_refused_for_space(&self) -> usize {
+        let errors = self.recorder.errors();
+        errors.get("disk nearly full").copied().unwrap_or(0)
+    }
+
     /// The store that leads a region that is drawn now.
     ///
     /// # Panics

@@ -1,13 +1,13 @@
 //! Small disks that run full under load.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use strata_tests::eventually_sync;
 use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
-/// Space that must stay free. With less, leaders refuse writes. The node's followers still write, and half of
-/// this must last until the test frees the disk, even if the test stalls.
+/// Space that must stay free. With less, leaders refuse writes. The node's followers still write, and three
+/// quarters of this must last until the test frees the disk, even if the test stalls.
 const RESERVE: u64 = 128 * MIB;
 /// Responses after which a node must have used up the space that its files had preallocated.
 const ANSWERS_MAX: usize = 100_000;
@@ -31,8 +31,8 @@ fn small_disks() -> NemesisOptions {
     }
 }
 
-/// A full disk ends one node; the others go on, and it starts again when there is space. Then a disk is
-/// nearly full: its leaders refuse writes, and accept them again without a restart.
+/// A full disk ends one node; the others go on, and it starts again when there is space. Then the disks are
+/// nearly full: leaders refuse writes, and accept them again without a restart.
 #[test]
 fn nemesis_disk_full_under_load() {
     run_nemesis(small_disks(), async |nemesis| {
@@ -52,10 +52,20 @@ fn nemesis_disk_full_under_load() {
             nemesis.start_all();
             nemesis.cluster.wait_ready().await;
 
-            let leader = nemesis.leader().await;
-            nemesis.fill_disk(leader, RESERVE / 2);
-            nemesis.last(Duration::from_millis(700)).await;
-            nemesis.disk(leader).empty();
+            // On all nodes, because leaders move away from a single full one.
+            let refused = nemesis.writes_refused_for_space();
+            for id in nemesis.ids() {
+                nemesis.fill_disk(id, RESERVE * 3 / 4);
+            }
+            eventually_sync("a refused write", || {
+                (nemesis.writes_refused_for_space() > refused).then_some(()).ok_or(refused)
+            })
+            .await;
+            for id in nemesis.ids() {
+                nemesis.disk(id).empty();
+            }
+            let probe = nemesis.probe().await;
+            nemesis.write_probe(&probe).await;
             nemesis.progress(100).await;
         }
         nemesis.finish().await;

@@ -5,6 +5,7 @@ use strata_client::{RegionInfo, Scan};
 use strata_tests::{
     Cluster, ClusterOptions, DEADLINE, Load, LoadOptions, Splits, eventually, strata,
 };
+use tokio::task::JoinSet;
 
 /// Every region begins where the one before it ends, and is found there.
 async fn assert_no_hole(cluster: &Cluster) -> usize {
@@ -149,17 +150,19 @@ async fn regions_split_by_themselves_as_they_grow() {
     cluster.assert_replicas_equal().await;
 }
 
-/// One request for each key, all at once, and a pause that leaves the processors to other tests.
-async fn get_each(client: &strata_client::RawClient, keys: impl Iterator<Item = &bytes::Bytes>) {
-    let mut gets = tokio::task::JoinSet::new();
-    for key in keys {
-        let (client, key) = (client.clone(), key.clone());
-        gets.spawn(async move { assert!(client.get(&key).await.unwrap().is_some()) });
-    }
-    tokio::join!(
-        gets.join_all(),
-        tokio::time::sleep(Duration::from_millis(50))
-    );
+/// Gets these keys repeatedly until the result is dropped. A pause leaves the processors to other tests.
+fn keep_getting(client: &strata_client::RawClient, keys: Vec<bytes::Bytes>) -> JoinSet<()> {
+    let getter = |key: bytes::Bytes| {
+        let client = client.clone();
+        async move {
+            loop {
+                // An error shows as a lack of load.
+                let _ = client.get(&key).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    };
+    keys.into_iter().map(getter).collect()
 }
 
 /// A region that is busier than all others is split between its busy keys. A single busy key is named.
@@ -174,16 +177,18 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
     let keys: Vec<bytes::Bytes> = (0..1000).map(|n| format!("user{n:03}").into()).collect();
     let pairs = keys.iter().map(|key| (key.clone(), "value".into()));
     client.batch_put(pairs.collect(), 0).await.unwrap();
-    let until = std::time::Instant::now() + DEADLINE;
-    while assert_no_hole(&cluster).await == before {
-        assert!(std::time::Instant::now() < until, "no region was split");
-        get_each(&client, keys.iter().step_by(10)).await;
-    }
+    let load = keep_getting(&client, keys.iter().step_by(10).cloned().collect());
+    eventually("a split", async || {
+        (assert_no_hole(&cluster).await > before).then_some(()).ok_or(before)
+    })
+    .await;
+    drop(load);
     let first = client.scheduler().region(&keys[0]).await.unwrap();
     let last = client.scheduler().region(&keys[999]).await.unwrap();
     assert_ne!(first.region.id, last.region.id);
 
     // No cut makes the load of one key smaller.
+    let _load = keep_getting(&client, vec![keys[500].clone(); 100]);
     let until = std::time::Instant::now() + DEADLINE * 2;
     let is_told = || {
         let page = cluster.page(1, "/").unwrap().body;
@@ -196,9 +201,7 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
             std::time::Instant::now() < until,
             "the busy key is not named"
         );
-        for _ in 0..5 {
-            get_each(&client, std::iter::repeat_n(&keys[500], 100)).await;
-        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
     }
 }
 

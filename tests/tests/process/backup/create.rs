@@ -71,6 +71,8 @@ async fn backup_during_transfers_and_a_node_failure_restores_the_total_into_anot
         nodes: 4,
         ..ClusterOptions::default()
     };
+    // The test moves a region itself.
+    let options = options.with("STRATA_SCHEDULER_BALANCE_DELAY", "24h");
     let mut source = Cluster::start_with(options.with("STRATA_GC_LIFE_TIME", "1s")).await;
     let raw = source.client().await;
     let client = transactions(&raw, ApiVersion::V1);
@@ -109,18 +111,7 @@ async fn backup_during_transfers_and_a_node_failure_restores_the_total_into_anot
 
         // The backup is blocked within the bulk, before the first account.
         let boundary = Bytes::from(encode(b"0bulk/40"));
-        eventually("a split", async || {
-            let region = raw.scheduler().region(&boundary).await?.region;
-            match region.start_key == boundary {
-                true => Ok(()),
-                false => raw
-                    .admin()
-                    .split_region(region.id, std::slice::from_ref(&boundary))
-                    .await
-                    .map(drop),
-            }
-        })
-        .await;
+        split_at(&raw, &boundary).await;
         let region = source.region_of(&raw, &boundary).await;
         let from = region.leader.unwrap().store_id;
         let to = (1..=4).find(|id| region.region.peers.iter().all(|peer| peer.store_id != *id));
@@ -240,10 +231,11 @@ async fn bad_input_backup_fails_if_its_hold_lapses_and_keeps_the_earlier_file() 
     };
     let (service, held) = new_hold(&prefix).await;
     eventually("GC to pass the snapshot", async || {
-        let _ = raw
-            .scheduler()
-            .hold_timestamp(&service, held, Duration::ZERO)
-            .await;
+        // The first backup releases its own hold only if that is quick.
+        for service in [&prefix, &service] {
+            let release = raw.scheduler().hold_timestamp(service, held, Duration::ZERO);
+            let _ = release.await;
+        }
         match client.snapshot(held).get(b"key").await {
             Err(TxnError::Refused(_)) => Ok(()),
             other => Err(other.map(drop)),

@@ -151,3 +151,16 @@ fn copy_directory(from: &Path, to: &Path) {
             .success()
     );
 }
+
+/// Splits the region that contains `boundary`. A request that failed may have been executed.
+async fn split_at(client: &RawClient, boundary: &Bytes) {
+    eventually("a split", async || {
+        let region = client.scheduler().region(boundary).await?.region;
+        if region.start_key == boundary {
+            return Ok(());
+        }
+        let keys = std::slice::from_ref(boundary);
+        client.admin().split_region(region.id, keys).await.map(drop)
+    })
+    .await;
+}

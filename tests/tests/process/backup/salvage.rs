@@ -56,12 +56,7 @@ async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
     }
     source.start_all();
     source.wait_ready().await;
-    let region = source.region_of(&raw, b"logged").await.region;
-    let boundary = strata_storage::memcomparable::encode(b"k").into();
-    raw.admin()
-        .split_region(region.id, &[boundary])
-        .await
-        .unwrap();
+    split_at(&raw, &strata_storage::memcomparable::encode(b"k").into()).await;
     for key in ["child", "logged"] {
         eventually("a put", || raw.put(key.as_bytes(), "in the log")).await;
         commit(&v1, key.as_bytes(), "in the log").await;

@@ -106,10 +106,12 @@ async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
     let puts = (0..80).map(|number| (number, Asked::RawPut(put(&context, number % 8, &value))));
     let sent = std::time::Instant::now();
     batch.send(puts).await;
+    let mut written = 0;
     for (id, answer) in batch.answers(80).await {
         let Some(Told::RawPut(response)) = answer else {
             panic!("{id}: {answer:?}");
         };
+        written += usize::from(response == RawPutResponse::default());
         // On a slow machine a command waits so long that it must be refused.
         let busy = response
             .region_error
@@ -122,6 +124,7 @@ async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
             "{id}: {response:?}"
         );
     }
+    assert!(written > 0, "every put was refused");
 
     // On one connection, whose window the waiting calls must not use up.
     let calls = (0..100).map(async |number| {
