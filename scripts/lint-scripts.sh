@@ -32,4 +32,7 @@ print(yaml.safe_load(sys.stdin)["spec"]["template"]["spec"]["containers"][0]["co
 
 scripts/test-tools.sh go
 # The client tests use the same cache.
-cd tests/clients/go && GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache go vet ./...
+export GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache
+cd tests/clients/go
+go vet ./...
+go vet -modfile=../seaweedfs/go.mod -tags=v207 ./txn
