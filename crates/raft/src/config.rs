@@ -98,20 +98,20 @@ impl Config {
     /// Refuses settings under which the protocol cannot work.
     pub fn check(&self) -> Result<(), Error> {
         let rules = [
-            (self.id != NO_PEER, "the id is 0"),
+            (self.id != NO_PEER, "the ID must not be 0"),
             (self.heartbeat_ticks > 0, "heartbeat_ticks is 0"),
             (
                 self.election_ticks > self.heartbeat_ticks,
-                "election_ticks is not above heartbeat_ticks",
+                "election_ticks must be greater than heartbeat_ticks",
             ),
             (
                 self.election_ticks_max > self.election_ticks,
-                "election_ticks_max is not above election_ticks",
+                "election_ticks_max must be greater than election_ticks",
             ),
             (self.max_inflight_messages > 0, "max_inflight_messages is 0"),
             (
                 self.max_clock_drift_percent < 100,
-                "max_clock_drift_percent is not below 100",
+                "max_clock_drift_percent must be less than 100",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
@@ -136,7 +136,7 @@ mod tests {
     fn defaults_need_only_an_id() {
         assert_eq!(
             Config::default().check(),
-            Err(Error::InvalidConfig("the id is 0"))
+            Err(Error::InvalidConfig("the ID must not be 0"))
         );
         let config = Config {
             id: 1,

@@ -39,11 +39,11 @@ pub enum Error {
         term: Term,
     },
     /// More reads wait for their round than the leader keeps.
-    #[error("too many reads wait")]
+    #[error("too many pending reads")]
     TooManyReads,
     /// An election now could break a promise: this replica has heard from a leader, or has
     /// started, less than one election timeout ago.
-    #[error("no campaign before {until:?}")]
+    #[error("cannot campaign before {until:?}")]
     CampaignTooEarly {
         /// Driver time from which on a campaign is allowed.
         until: Duration,
@@ -59,7 +59,7 @@ pub enum Error {
         msg_type: i32,
     },
     /// An answer from a peer that is no member of the group.
-    #[error("answer from peer {from}, which is no member")]
+    #[error("response from peer {from}, which is not a member")]
     UnknownPeer {
         /// The sender named in the message.
         from: PeerId,
@@ -87,7 +87,7 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfChangeError {
     /// Peer id 0, or an unknown kind of change.
-    #[error("change {position} names no valid peer or kind")]
+    #[error("change {position} has an invalid peer or type")]
     Invalid {
         /// Which of the changes, counted from 0.
         position: usize,
@@ -103,7 +103,7 @@ pub enum ConfChangeError {
     NotJoint,
     /// A stored or received conf state names a peer in two parts that exclude each other,
     /// or names no voter.
-    #[error("the conf state contradicts itself")]
+    #[error("the conf state is inconsistent")]
     InvalidConfState,
     /// The membership is not known: a replica without one waits for a snapshot.
     #[error("the membership is unknown")]

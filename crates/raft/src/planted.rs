@@ -58,7 +58,7 @@ faults! {
     /// A snapshot is made without the region's sessions.
     SnapshotWithoutSessions = "skip the session table in a snapshot",
     /// Compacted entries go before the kv engine holds durably where the log begins.
-    LogDeletedBeforeDurable = "delete log before the kv engine is durable",
+    LogDeletedBeforeDurable = "delete the log before the data engine is durable",
     /// A leader commits an entry of an earlier term because a quorum has it.
     OldTermCommittedByCounting = "commit an old-term entry by counting",
     /// A snapshot at or before the commit index replaces the log.
@@ -74,7 +74,7 @@ faults! {
     /// A replica votes at once after its start, whatever lease it supports.
     LeaseForgottenAfterRestart = "forget the lease after a restart",
     /// The lease runs from the answers of a quorum, not from the sending of the round.
-    LeaseFromAnswer = "lease measured from the answer's time",
+    LeaseFromAnswer = "lease measured from the response time",
     /// Missed ticks are made up for in a burst, and promises are counted in ticks.
     TickBurst = "burst of missed ticks",
     /// A replica campaigns at the request of a leader of an earlier term.
@@ -84,15 +84,15 @@ faults! {
     /// Requests wait, and are proposed, whatever their deadline.
     ProposedPastDeadline = "propose a parked request past its deadline",
     /// A compare-and-swap does not see what its batch holds already.
-    CasPastPendingBatch = "CAS reads past the pending batch",
+    CasPastPendingBatch = "CAS ignores the pending batch",
     /// Commands judge and set expiry by their store's clock.
     ExpiryByLocalClock = "expiry by the local clock",
     /// An operation of a session that is gone opens it again.
     UnknownSessionAsNew = "unknown session treated as new",
     /// A change of peers is acted on before its commit index is synced.
-    ConfChangeNotSynced = "kv state of a conf change not synced",
+    ConfChangeNotSynced = "conf change applied before its commit index is synced",
     /// An install leaves the raft engine as it was.
-    SnapshotMetaInOneEngine = "snapshot meta in one engine only",
+    SnapshotMetaInOneEngine = "snapshot metadata in only one engine",
     /// A peer that a message creates begins without term and vote.
     VoteForgottenAtCreation = "vote forgotten when a peer is created by a message",
     /// The kv engine flushes its state records ahead of its data.
@@ -100,9 +100,9 @@ faults! {
     /// A snapshot's index is older than the data in it.
     SnapshotIndexFromMemory = "snapshot's index taken from memory",
     /// A stream goes on behind the parts of another snapshot, and the whole is not compared.
-    ResumeOntoForeignParts = "resume onto another snapshot's parts",
+    ResumeOntoForeignParts = "resume from another snapshot's partial files",
     /// The worker reports a clear before it runs it.
-    LateClear = "late clear over a new peer",
+    LateClear = "late clear deletes a new peer's data",
     /// A leader gives out read indices before it has committed an entry of its term.
     ReadIndexBeforeOwnTerm = "ReadIndex before the current term's entry",
     /// A store with a new folder takes part before it is admitted.

@@ -82,7 +82,7 @@ impl<S: Storage> RawNode<S> {
         let quiet = self.replica.idle_ticks();
         assert!(
             ticks <= quiet,
-            "{ticks} ticks were passed over, {quiet} would have done nothing"
+            "{ticks} ticks were skipped, but only {quiet} are idle"
         );
         self.replica.skip_ticks(ticks);
     }
@@ -464,7 +464,7 @@ impl<S: Storage> RawNode<S> {
 fn check_hard_state(saved: &HardState, new: &HardState) {
     assert!(
         new.term >= saved.term && new.commit >= saved.commit,
-        "hard state goes back: {saved:?} -> {new:?}"
+        "hard state regression: {saved:?} -> {new:?}"
     );
     let keeps_vote = new.term > saved.term || saved.vote == NO_PEER || new.vote == saved.vote;
     assert!(

@@ -64,7 +64,7 @@ impl ReadQueue {
         let before = from.checked_sub(1).and_then(|at| self.waiting[at].round);
         assert!(
             before < Some(round),
-            "reads wait for round {round} behind round {before:?}"
+            "reads for round {round} are queued after round {before:?}"
         );
         for read in self.waiting.range_mut(from..) {
             read.round = Some(round);

@@ -156,7 +156,7 @@ fn a_follower_rests_until_its_election_is_due() {
 }
 
 #[test]
-#[should_panic(expected = "would have done nothing")]
+#[should_panic(expected = "ticks were skipped, but only")]
 fn a_tick_that_does_something_cannot_be_passed_over() {
     let mut node = Node::new(&[1, 2, 3], false, 1);
     let quiet = node.raft.idle_ticks();

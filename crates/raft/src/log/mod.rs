@@ -210,7 +210,7 @@ impl<S: Storage> RaftLog<S> {
         };
         assert!(
             !entries.is_empty() && entries[0].index == low,
-            "storage gave {} entries for [{low}, {stored_end})",
+            "storage returned {} entries for [{low}, {stored_end})",
             entries.len()
         );
         if high > offset && entries.len() as u64 == stored_end - low {
@@ -274,7 +274,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     fn truncate_behind(&mut self, index: Index) {
-        let term = must(self.term(index), "term before a cut");
+        let term = must(self.term(index), "term at the truncation point");
         self.unstable.truncate_behind(EntryId { term, index });
         self.persisted = self.persisted.min(index);
         self.writes.truncate_behind(index);
@@ -287,7 +287,7 @@ impl<S: Storage> RaftLog<S> {
         }
         assert!(
             index <= self.last_index(),
-            "commit {index} is behind the last index {}",
+            "commit {index} is beyond the last index {}",
             self.last_index()
         );
         self.committed = index;
@@ -299,7 +299,7 @@ impl<S: Storage> RaftLog<S> {
         let id = snapshot_id(&snapshot);
         assert!(
             id.index > self.committed,
-            "snapshot at {} is not behind commit {}",
+            "snapshot at {} is not after commit {}",
             id.index,
             self.committed
         );
@@ -544,7 +544,7 @@ impl<S: Storage> RaftLog<S> {
 fn must<T>(answer: Result<T, StorageError>, what: &str) -> T {
     match answer {
         Ok(value) => value,
-        Err(error) => panic!("storage cannot give the {what}: {error}"),
+        Err(error) => panic!("cannot read the {what} from storage: {error}"),
     }
 }
 

@@ -59,7 +59,10 @@ impl SyncedCommit {
         match self.withheld {
             Some((change, before)) if !self.covers(change) => {
                 let told = before.max(self.synced);
-                assert!(told <= committed, "told commit {told}, commit {committed}");
+                assert!(
+                    told <= committed,
+                    "reported commit {told} exceeds commit {committed}"
+                );
                 told
             }
             _ => committed,

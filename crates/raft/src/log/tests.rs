@@ -194,7 +194,7 @@ fn conflict_search_skips_whole_terms() {
 }
 
 #[test]
-#[should_panic(expected = "commit 9 is behind the last index 1")]
+#[should_panic(expected = "commit 9 is beyond the last index 1")]
 fn commit_behind_the_end_is_a_broken_invariant() {
     stored(&[1], 0, 0).1.commit_to(9);
 }

@@ -99,12 +99,12 @@ impl Unstable {
         assert_eq!(
             entry.index,
             last + 1,
-            "entry {} behind last index {last}",
+            "entry {} does not follow last index {last}",
             entry.index
         );
         assert!(
             entry.term >= term,
-            "entry {} of term {} behind one of term {term}",
+            "entry {} of term {} follows one of term {term}",
             entry.index,
             entry.term
         );
@@ -120,12 +120,12 @@ impl Unstable {
         assert_eq!(
             first.index,
             last + 1,
-            "entries from {} on behind last index {last}",
+            "entries from {} do not follow last index {last}",
             first.index
         );
         assert!(
             first.term >= term,
-            "entries from {} on of term {} behind one of term {term}",
+            "entries from {} of term {} follow one of term {term}",
             first.index,
             first.term
         );
@@ -161,7 +161,7 @@ impl Unstable {
         if let Some(id) = self.snapshot_id() {
             assert!(
                 last.index >= id.index,
-                "log cut behind {}, its snapshot is at {}",
+                "log truncated after {}, but its snapshot is at {}",
                 last.index,
                 id.index
             );
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic = "entry 7 of term 1 behind one of term 2"]
+    #[should_panic = "entry 7 of term 1 follows one of term 2"]
     fn terms_never_fall() {
         from_5(&[1, 2, 1]);
     }
@@ -350,13 +350,13 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "entries from 7 on behind last index 5")]
+    #[should_panic(expected = "entries from 7 do not follow last index 5")]
     fn a_gap_before_several_is_a_broken_invariant() {
         from_5(&[1]).extend(vec![entry(1, 7), entry(1, 8)]);
     }
 
     #[test]
-    #[should_panic(expected = "entry 9 behind last index 5")]
+    #[should_panic(expected = "entry 9 does not follow last index 5")]
     fn a_gap_is_a_broken_invariant() {
         from_5(&[1]).push(entry(1, 9));
     }

@@ -202,7 +202,7 @@ impl Progress {
             ProgressState::Probe => {
                 assert!(
                     !self.paused,
-                    "a second append from {} on, the first is not answered",
+                    "a second append from {} before the first was acknowledged",
                     self.next
                 );
                 self.paused = true;
@@ -219,7 +219,7 @@ impl Progress {
                 }
             }
             ProgressState::Snapshot => {
-                unreachable!("an append was sent while a snapshot is on its way")
+                unreachable!("an append was sent while a snapshot is in flight")
             }
         }
     }

@@ -62,7 +62,7 @@ impl<S: Storage> Replica<S> {
     pub(super) fn on_heartbeat(&mut self, message: &Message) -> Result<(), Error> {
         if message.commit > self.log.last_index() {
             // The leader knows these entries to be here: this log has lost some.
-            return Err(self.malformed(message, "commit index behind the end of this log"));
+            return Err(self.malformed(message, "commit index beyond the end of this log"));
         }
         self.follow(message);
         self.log.commit_to(message.commit);
@@ -79,7 +79,7 @@ impl<S: Storage> Replica<S> {
             return Ok(());
         }
         if message.index > self.rounds.current() {
-            return Err(self.malformed(message, "answer to a round that was never sent"));
+            return Err(self.malformed(message, "response to a round that was never sent"));
         }
         let last = self.log.last_index();
         let Some(progress) = self.tracker.progress_mut(message.from) else {

@@ -275,7 +275,11 @@ impl<S: Storage> Replica<S> {
     /// Becomes leader and appends an empty entry of its term, so that entries of earlier terms can
     /// be committed (section 5.4.2).
     fn become_leader(&mut self) {
-        assert_eq!(self.role, Role::Candidate, "only a candidate wins");
+        assert_eq!(
+            self.role,
+            Role::Candidate,
+            "only a candidate can become leader"
+        );
         assert_eq!(
             self.vote, self.id,
             "term {}: a leader votes for itself",
@@ -320,7 +324,7 @@ impl<S: Storage> Replica<S> {
         assert_eq!(
             self.role,
             Role::Leader,
-            "term {}: only a leader makes entries",
+            "term {}: only a leader creates entries",
             self.term
         );
         Entry {
@@ -423,7 +427,7 @@ impl<S: Storage> Replica<S> {
             own.maybe_update(persisted);
             assert!(
                 own.matched == persisted || planted!(OwnLogCountedBeforeSync),
-                "the leader's own log counts up to {}, persisted {persisted}",
+                "the leader's own match index is {}, persisted {persisted}",
                 own.matched
             );
         }

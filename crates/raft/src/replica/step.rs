@@ -60,7 +60,7 @@ impl<S: Storage> Replica<S> {
             | MessageType::MsgPropose
             | MessageType::MsgUnreachable
             | MessageType::MsgSnapStatus
-            | MessageType::MsgCheckQuorum => unreachable!("local messages stop at the gate"),
+            | MessageType::MsgCheckQuorum => unreachable!("local messages are rejected earlier"),
         }
     }
 
@@ -70,7 +70,7 @@ impl<S: Storage> Replica<S> {
             return Err(self.malformed(message, "unknown type"));
         };
         if message.from == NO_PEER || message.from == self.id {
-            return Err(self.malformed(message, "sender is nobody or this replica"));
+            return Err(self.malformed(message, "sender is 0 or this replica"));
         }
         if message.to != NO_PEER && message.to != self.id {
             return Err(self.malformed(message, "addressed to another replica"));
@@ -112,7 +112,7 @@ impl<S: Storage> Replica<S> {
 
     fn check_term(&self, message: &Message) -> Result<(), Error> {
         if message.term == 0 {
-            return Err(self.malformed(message, "nobody leads or campaigns in term 0"));
+            return Err(self.malformed(message, "term 0 has no leader or candidate"));
         }
         Ok(())
     }
@@ -123,7 +123,7 @@ impl<S: Storage> Replica<S> {
         for entry in &message.entries {
             let follows = index.checked_add(1) == Some(entry.index) && entry.term >= term;
             if !follows {
-                return Err(self.malformed(message, "entries do not follow one another"));
+                return Err(self.malformed(message, "entries are not consecutive"));
             }
             (index, term) = (entry.index, entry.term);
         }
@@ -144,7 +144,7 @@ impl<S: Storage> Replica<S> {
         let id = snapshot_id(snapshot);
         let in_range = (1..=INDEX_MAX).contains(&id.index);
         if !in_range || id.term == 0 || id.term > message.term {
-            return Err(self.malformed(message, "snapshot without a valid place in the log"));
+            return Err(self.malformed(message, "snapshot without a valid log position"));
         }
         Ok(())
     }
@@ -239,7 +239,7 @@ impl<S: Storage> Replica<S> {
             Role::PreCandidate | Role::Candidate => {
                 self.become_follower(self.term, Some(message.from));
             }
-            Role::Leader => unreachable!("a second leader stops at the gate"),
+            Role::Leader => unreachable!("a second leader is rejected earlier"),
         }
         self.election_elapsed = 0;
         self.heard_at = Some(self.now);

@@ -214,14 +214,14 @@ fn time(world: &mut World, name: &str, args: &[&str]) {
 
 /// Times in errors, counted from the beginning of the script.
 fn relative(text: &str) -> String {
-    match text.split_once("no campaign before ") {
+    match text.split_once("cannot campaign before ") {
         Some((before, time)) => {
             let seconds: f64 = time
                 .trim_end_matches('s')
                 .parse()
                 .expect("a time in seconds");
             let millis = ((seconds - START.as_secs_f64()) * 1000.0).round();
-            format!("{before}no campaign before {millis} ms")
+            format!("{before}cannot campaign before {millis} ms")
         }
         None => text.to_string(),
     }
