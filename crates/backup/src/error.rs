@@ -27,7 +27,8 @@ pub enum Error {
     OldCluster(u64),
     /// The snapshot is no longer protected.
     #[error(
-        "the hold on garbage collection has lapsed, so the snapshot may be incomplete: start the backup again"
+        "the backup's service safe point has expired, so the snapshot may \
+         be incomplete: start the backup again"
     )]
     HoldLapsed,
     /// The cluster holds a part of this archive.
@@ -36,7 +37,7 @@ pub enum Error {
     )]
     IncompleteRestore(u64),
     /// A restore failed after it had recorded its marker.
-    #[error("the restore is incomplete, and repeating it resumes it: {0}")]
+    #[error("the restore is incomplete (repeat the command to resume it): {0}")]
     Unfinished(Box<Error>),
     /// Another run has resumed or abandoned the restore.
     #[error("another command has taken over or abandoned this restore: see `strata status`")]

@@ -242,7 +242,7 @@ impl Scheduler {
                 async move { client.get_prev_region(lookup(request, time)).await }
             })
             .await?;
-        region_info(answer, || format!("a region left of key {key:02x?}"))
+        region_info(answer, || format!("a region before key {key:02x?}"))
     }
 
     /// One region by its id.

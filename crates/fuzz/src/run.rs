@@ -21,7 +21,7 @@ pub fn run(name: &str, cases: u64, mut case: impl FnMut(&mut Mutator)) {
         let mut mutator = Mutator::new(seed);
         let outcome = catch_unwind(AssertUnwindSafe(|| case(&mut mutator)));
         if let Err(panic) = outcome {
-            eprintln!("fuzz {name}: seed {seed} failed; repeat it with {SEED_VARIABLE}={seed}");
+            eprintln!("fuzz {name}: seed {seed} failed; reproduce it with {SEED_VARIABLE}={seed}");
             resume_unwind(panic);
         }
     };
@@ -57,7 +57,7 @@ pub fn is_whole_run() -> bool {
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     let number = text.parse();
-    Some(number.unwrap_or_else(|_| panic!("{variable}={text} is no number")))
+    Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
 /// FNV-1a: the same on every machine and in every version.

@@ -83,7 +83,7 @@ impl fmt::Display for Update {
                 write!(f, "regions {ids:?}")
             }
             Update::Store(store) => write!(f, "store {}", store.id),
-            Update::Version1(_) => f.write_str("what keys of API v1 are"),
+            Update::Version1(_) => f.write_str("the API v1 mode"),
             Update::Stores(list) => write!(f, "version {} of the store list", list.version),
             Update::PeerIds(_) => f.write_str("peer ids"),
         }
@@ -335,7 +335,7 @@ impl Lead {
                 // There is only one write of it at a time, and none after it succeeded.
                 assert!(
                     self.writing_v1 && self.v1 == Version1Use::Undecided,
-                    "keys of API v1 are {:?}, and {requested:?} was written",
+                    "the API v1 mode is {:?}, but {requested:?} was written",
                     self.v1
                 );
                 self.writing_v1 = false;

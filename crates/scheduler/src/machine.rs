@@ -39,7 +39,7 @@ impl SchedulerMachine {
         writes: &mut SystemWrites,
     ) -> Result<SystemResponse, SystemViewError> {
         let Ok(request) = SystemRequest::decode(request) else {
-            return Ok(refused("the command does not decode"));
+            return Ok(refused("cannot decode the command"));
         };
         match request.body {
             None => Err(SystemViewError(
@@ -147,11 +147,11 @@ fn allocate_ids(
     writes: &mut SystemWrites,
 ) -> Result<SystemResponse, SystemViewError> {
     if count == 0 {
-        return Ok(refused("a run of ids must hold at least one"));
+        return Ok(refused("at least one ID must be requested"));
     }
     let first_id = read_number(view, NEXT_ID_KEY)?.unwrap_or(FIRST_ID);
     let Some(next) = first_id.checked_add(u64::from(count)) else {
-        return Ok(refused("all ids are used"));
+        return Ok(refused("all IDs are used"));
     };
     writes.put(NEXT_ID_KEY, next.to_be_bytes().to_vec());
     Ok(SystemResponse {
@@ -229,7 +229,7 @@ fn put_store(store: Option<Store>, writes: &mut SystemWrites) -> SystemResponse 
         return refused("the command holds no store");
     };
     if store.id == 0 || store.address.is_empty() {
-        return refused("a store needs an id and an address");
+        return refused("a store needs an ID and an address");
     }
     if StoreState::try_from(store.state).is_err() {
         return refused(format!("store {}: unknown state {}", store.id, store.state));

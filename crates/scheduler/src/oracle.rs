@@ -46,10 +46,10 @@ enum Grant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OracleError {
     /// This store does not lead region 1, or its lease does not hold.
-    #[error("this store does not hold the lease of the scheduler")]
+    #[error("this store does not hold the scheduler's lease")]
     NotLeading,
     /// A batch holds 1 to 2^18 - 1 timestamps.
-    #[error("{0} timestamps cannot be given out at once")]
+    #[error("{0} timestamps cannot be allocated at once")]
     BadCount(u32),
 }
 
@@ -168,7 +168,7 @@ impl TimestampOracle {
             (self.physical_ms, self.logical),
             (physical_ms, used + needed),
         );
-        assert!(next > last, "the timestamp {next:?} is not behind {last:?}");
+        assert!(next > last, "the timestamp {next:?} is not after {last:?}");
         assert!(
             physical_ms < self.reserved_until_ms && next.1 < LOGICAL_END,
             "the timestamp {next:?} is beyond the mark {} or the {LOGICAL_BITS} bits of a logical part",

@@ -125,7 +125,7 @@ pub(crate) fn read_version1(view: &dyn SystemView) -> Result<Version1Use, System
     let known = i32::try_from(found)
         .ok()
         .and_then(|found| Version1Use::try_from(found).ok());
-    known.ok_or_else(|| SystemViewError(format!("keys of API v1 are of unknown kind {found}")))
+    known.ok_or_else(|| SystemViewError(format!("unknown API v1 mode {found}")))
 }
 
 pub(crate) fn read_restore(
@@ -262,7 +262,9 @@ fn load_ranges(
             }
             None => {
                 let key = key.escape_ascii();
-                outcome = Err(SystemViewError(format!("the record \"{key}\" is no range")));
+                outcome = Err(SystemViewError(format!(
+                    "the record \"{key}\" is not a range"
+                )));
                 ControlFlow::Break(())
             }
         }

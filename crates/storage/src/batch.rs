@@ -114,7 +114,7 @@ impl WriteBatch {
     pub fn supersede(&mut self, place: usize) {
         let change = &mut self.changes[place];
         let Change::Put { cf, key, value } = change else {
-            panic!("change {place} of a batch is superseded and is no put: {change:?}");
+            panic!("change {place} of a batch is superseded but is not a put: {change:?}");
         };
         self.bytes -= value.len();
         *change = Change::Delete {

@@ -81,16 +81,19 @@ impl EntryCache {
         };
         self.evicted.take_if(|(index, _)| *index >= first_new);
         while self.end().is_some_and(|end| end > first_new) {
-            let entry = self.entries.pop_back().expect("entries end behind a first");
+            let entry = self
+                .entries
+                .pop_back()
+                .expect("a cache with an end has entries");
             self.bytes -= entry_bytes(&entry);
             if self.entries.is_empty() {
                 self.first = None;
             }
         }
         let end = *self.first.get_or_insert(first_new) + self.entries.len() as u64;
-        assert_eq!(end, first_new, "hole in the entry cache");
+        assert_eq!(end, first_new, "gap in the entry cache");
         for (entry, index) in new.iter().zip(end..) {
-            assert_eq!(entry.index, index, "hole in what the entry cache takes");
+            assert_eq!(entry.index, index, "gap in the entries added to the cache");
             self.bytes += entry_bytes(entry);
             self.entries.push_back(entry.clone());
         }

@@ -7,7 +7,7 @@ use crate::record::RecordKind;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFault {
     /// Shorter than its checksum.
-    #[error("{0} bytes are too short")]
+    #[error("too short ({0} bytes)")]
     TooShort(usize),
     /// The checksum does not match.
     #[error("checksum {found:08x}, expected {expected:08x}")]

@@ -326,7 +326,7 @@ pub fn may_be_boundary(compared: &[u8]) -> bool {
 /// If the keys are not in ascending order.
 #[must_use]
 pub fn boundary_between(before: &[u8], behind: &[u8]) -> Option<Vec<u8>> {
-    assert!(before < behind, "{before:?} is not in front of {behind:?}");
+    assert!(before < behind, "{before:?} does not precede {behind:?}");
     if memcomparable::is_encoding(behind) {
         return Some(behind.to_vec());
     }

@@ -70,7 +70,7 @@ pub fn encode<M: Message>(key: &[u8], message: &M) -> Bytes {
     let mut out = BytesMut::with_capacity(message.encoded_len() + CHECKSUM_BYTES);
     message
         .encode(&mut out)
-        .expect("a growing buffer has room for a message");
+        .expect("a growable buffer has space for a message");
     let sum = checksum(key, &out);
     out.put_u32(sum);
     out.freeze()

@@ -33,7 +33,7 @@ pub enum ArchiveError {
     #[error("the archive is empty")]
     Empty,
     /// The input does not begin like an archive.
-    #[error("this is not a StrataKV archive; if it is compressed or encrypted, undo that first")]
+    #[error("this is not a StrataKV archive; decompress or decrypt it first, if necessary")]
     NotAnArchive,
     /// A later release wrote it.
     #[error(

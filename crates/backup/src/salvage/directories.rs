@@ -108,7 +108,7 @@ impl Directories {
                 };
                 let (old, new) = (old.path.display(), path.display());
                 return Err(Error::Salvage(format!(
-                    "{old} and {new} {conflict}: leave one of them out"
+                    "{old} and {new} {conflict}: omit one of them"
                 )));
             }
             all.push(new);

@@ -66,7 +66,7 @@ pub(super) fn replay<E: SnapshotEngine>(
                 error @ (SnapshotError::FilesMissing { .. }
                 | SnapshotError::FileChecksum { .. }
                 | SnapshotError::FileLength { .. }),
-            ) => warn(region.id, "is left out", &error),
+            ) => warn(region.id, "is skipped", &error),
             Err(error) => return Err(error.into()),
         }
     }

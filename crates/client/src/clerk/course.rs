@@ -158,7 +158,7 @@ impl Sessions {
         // Its number would be given to the next operation, which would get its answer.
         assert!(
             self.bound.is_some(),
-            "{met:?} answers an operation without a session"
+            "{met:?} is a response to an operation without a session"
         );
         match met {
             Met::Executed => {

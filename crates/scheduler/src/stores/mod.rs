@@ -128,7 +128,7 @@ impl Stores {
     pub(crate) fn put(&mut self, store: Store) {
         assert!(
             !self.has_list(),
-            "store {} was written beside {:?}",
+            "store {} was written despite the store list {:?}",
             store.id,
             self.list
         );

@@ -78,7 +78,7 @@ impl Lead {
                 .find(|id| !self.stores().contains_key(id))
                 .unwrap_or(FIRST_ID),
             (None, id) if self.stores().contains_key(&id) => refuse!(
-                "store id {id} is taken, and ids are never reused: omit --id to get a new one"
+                "store ID {id} is taken, and IDs are never reused: omit --id to get a new one"
             ),
             (None, id) => id,
         };

@@ -87,7 +87,7 @@ impl Decisions {
         let next = together(&known, told)?;
         assert!(
             next.level >= known.level && (known.v1 == 0 || next.v1 == known.v1),
-            "decisions are taken back: {known:?} -> {next:?}"
+            "cluster decisions regressed: {known:?} -> {next:?}"
         );
         (self.persist)(&next)?;
         self.in_use.raise(next.in_use);

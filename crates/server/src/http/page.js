@@ -8,7 +8,7 @@ setInterval(async () => {
     const answer = await fetch(location.href, { signal: AbortSignal.timeout(4000) });
     const next = new DOMParser().parseFromString(await answer.text(), "text/html");
     const main = next.querySelector("main");
-    if (!main) throw new Error("the answer is no page of a node");
+    if (!main) throw new Error("the response is not a status page");
     const open = [...shown().querySelectorAll("details")].map((part) => part.open);
     const focused = focusable().indexOf(document.activeElement);
     shown().replaceWith(main);

@@ -65,7 +65,7 @@ pub(crate) fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
     thinned.extend(gathered);
     assert!(
         thinned.len() <= ranges_max,
-        "{} ranges are left of {ranges_max}",
+        "{} ranges remain, above the limit of {ranges_max}",
         thinned.len()
     );
     thinned

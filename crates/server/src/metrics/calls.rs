@@ -102,7 +102,7 @@ impl CallMetrics {
         );
         CallMetrics {
             calls: calls.expect("the histogram of calls is well-formed"),
-            released: released.expect("its description, too"),
+            released: released.expect("the released histogram is well-formed"),
         }
     }
 

@@ -82,7 +82,7 @@ const ENGINE_GAUGES: [(&str, &str); 4] = [
 
 fn place_of(gauges: &[(&str, &str)], name: &str) -> usize {
     let place = gauges.iter().position(|(known, _)| *known == name);
-    place.unwrap_or_else(|| panic!("{name} is no gauge"))
+    place.unwrap_or_else(|| panic!("{name} is not a gauge"))
 }
 
 /// A single call.
@@ -157,7 +157,7 @@ impl ServerMetrics {
         let register = |collector: Box<dyn prometheus::core::Collector>| {
             registry
                 .register(collector)
-                .expect("each metric has a name of its own");
+                .expect("metric names are unique");
         };
         register(Box::new(calls.clone()));
         register(Box::new(ProcessCollector::for_self()));
@@ -166,14 +166,14 @@ impl ServerMetrics {
                 IntCounter::with_opts(Opts::new(name, help)).expect("the counter is well-formed");
             registry
                 .register(Box::new(counter.clone()))
-                .expect("each counter has a name of its own");
+                .expect("counter names are unique");
             counter
         };
         let gauge = |name: &str, help: &str| {
             let gauge = Gauge::new(name, help).expect("the gauge is well-formed");
             registry
                 .register(Box::new(gauge.clone()))
-                .expect("each metric has a name of its own");
+                .expect("metric names are unique");
             gauge
         };
         let wall_clock_ahead = gauge(

@@ -173,7 +173,7 @@ impl Leadership {
         let written = write_system(&self.store, allocate_ids(count), time);
         let response = timeout_at(deadline, written)
             .await
-            .map_err(|_| Status::unavailable("no id was allocated in time; try again"))?
+            .map_err(|_| Status::unavailable("no ID was allocated in time; try again"))?
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let response = read_response(response)
             .map_err(|error| Status::resource_exhausted(error.to_string()))?;

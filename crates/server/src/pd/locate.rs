@@ -235,7 +235,9 @@ impl Locator {
                 // The answer names the last id.
                 let first =
                     (answer.id.checked_add(1)).and_then(|end| end.checked_sub(count.into()));
-                first.ok_or_else(|| Status::internal(format!("{} is no {count}th id", answer.id)))
+                first.ok_or_else(|| {
+                    Status::internal(format!("{} cannot be the last of {count} IDs", answer.id))
+                })
             },
         )
         .await

@@ -106,7 +106,7 @@ async fn respond(
             |_, channel, _| ask(channel, look_ups.clone()),
         )
         .await?;
-    assert_eq!(found.len(), look_ups.len(), "one place for each look-up");
+    assert_eq!(found.len(), look_ups.len(), "one slot for each lookup");
     Ok(response(cluster_id, found, keys, previous))
 }
 

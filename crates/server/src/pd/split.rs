@@ -44,7 +44,7 @@ pub(super) async fn split(
 ) -> Result<SplitRegionsResponse, Status> {
     if keys.len() > KEYS_MAX {
         return Err(Status::invalid_argument(format!(
-            "{} split keys are above the limit of {KEYS_MAX} a call",
+            "{} split keys exceed the limit of {KEYS_MAX} per call",
             keys.len()
         )));
     }

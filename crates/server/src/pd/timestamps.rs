@@ -97,7 +97,7 @@ where
             () = answers.closed() => None,
         };
         if let Some(status) = status {
-            debug!(logger, "a stream of timestamps ends"; "reason" => status.message());
+            debug!(logger, "timestamp stream ended"; "reason" => status.message());
             let _ = answers.send(Err(status)).await;
         }
     });

@@ -68,7 +68,7 @@ pub(crate) fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
     into.reserve(bytes);
     message
         .encode(into)
-        .expect("a buffer that grows has room for any message");
+        .expect("a growable buffer has space for any message");
 }
 
 /// Appends a frame with raft messages, each with its encoded length.
@@ -80,7 +80,7 @@ pub(crate) fn put_messages(into: &mut Vec<u8>, messages: &[(RaftMessage, usize)]
     for (message, _) in messages {
         message
             .encode_length_delimited(into)
-            .expect("a buffer that grows has room for any message");
+            .expect("a growable buffer has space for any message");
     }
     assert!(
         into.len() == end,

@@ -135,7 +135,7 @@ impl Family {
         while let Some((version, _)) = self.superseded.front()
             && *version <= oldest
         {
-            let (version, key) = self.superseded.pop_front().expect("front was there");
+            let (version, key) = self.superseded.pop_front().expect("the front entry exists");
             let Some(cell) = self.cells.get_mut(&key) else {
                 continue;
             };

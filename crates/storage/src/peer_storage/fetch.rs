@@ -158,7 +158,7 @@ impl<E: Engine> PeerStorage<E> {
         let mut fetches = self.fetches.borrow_mut();
         assert!(
             fetches.readers.remove(&fetch.reader),
-            "{fetch:?} has ended, in flight are those of {:?}",
+            "{fetch:?} is not in flight; pending readers: {:?}",
             fetches.readers
         );
         let low = fetch.range.0;

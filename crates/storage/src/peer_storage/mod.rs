@@ -158,7 +158,7 @@ impl<E: Engine> PeerStorage<E> {
             [&self.region, &region].map(|region| region.region_epoch.unwrap_or_default());
         assert!(
             new.conf_ver >= old.conf_ver && new.version >= old.version,
-            "region {}: epoch goes back, {old:?} -> {new:?}",
+            "region {}: epoch regression {old:?} -> {new:?}",
             region.id
         );
         self.region = region;
@@ -294,7 +294,7 @@ impl<E: Engine> PeerStorage<E> {
             new.applied_index >= old.applied_index
                 && new.truncated_index >= old.truncated_index
                 && new.region_clock_ms >= old.region_clock_ms,
-            "region {}: apply state goes back, {old:?} -> {new:?}",
+            "region {}: apply state regression {old:?} -> {new:?}",
             self.region.id
         );
         assert!(
@@ -357,7 +357,7 @@ impl<E: Engine> PeerStorage<E> {
             assert_eq!(
                 entry.index,
                 first.index + at as u64,
-                "region {region_id}: hole in appended entries"
+                "region {region_id}: gap in appended entries"
             );
             let value = entry.encode_to_vec();
             batch.put(Cf::RaftLog, keys::raft_log(region_id, entry.index), value);

@@ -80,7 +80,7 @@ impl<E: Engine> PeerStorage<E> {
         let state = self.snapshot.get_mut();
         assert!(
             matches!(state.phase, Phase::Relaxed),
-            "region {}: a snapshot is to be made in state {:?}",
+            "region {}: snapshot generation requested in state {:?}",
             self.region.id,
             state.phase
         );
@@ -167,7 +167,7 @@ impl<E: Engine> PeerStorage<E> {
         );
         assert!(
             self.unpersisted.is_empty(),
-            "region {region_id}: {} writes are under way, the next is a snapshot",
+            "region {region_id}: a snapshot follows {} writes that are still in flight",
             self.unpersisted.len()
         );
         *self.snapshot.get_mut() = SnapshotState {

@@ -163,7 +163,7 @@ impl RaftDbEngine {
         let last = *self.shared.last.lock();
         assert!(
             last >= number,
-            "the marker would say {last}, batch {number} is to be synced"
+            "the marker would record {last}, but batch {number} must be synced"
         );
         self.db.make_durable()?;
         self.shared.synced.store(last, Ordering::Release);

@@ -133,7 +133,7 @@ impl<D: LogFolder> Log<D> {
         };
         assert!(
             point.sequence >= sequence,
-            "the marker would say {}, record {sequence} is to be synced",
+            "the marker would record {}, but record {sequence} must be synced",
             point.sequence
         );
         if let Some(newest) = unsynced {
@@ -298,7 +298,7 @@ fn file_of(item: &Item) -> Option<u32> {
 fn file_in<F>(files: &[(u32, Arc<F>)], number: u32) -> &F {
     let found = files.iter().find(|(found, _)| *found == number);
     &found
-        .unwrap_or_else(|| panic!("file {number} is in the index and not held"))
+        .unwrap_or_else(|| panic!("file {number} is in the index but not open"))
         .1
 }
 

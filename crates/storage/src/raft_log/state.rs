@@ -236,7 +236,7 @@ impl<D: LogFolder> State<D> {
     /// If it is not in use.
     pub fn file(&self, number: u32) -> Arc<D::File> {
         let live = self.live.iter().find(|live| live.number == number);
-        let live = live.unwrap_or_else(|| panic!("file {number} is in the index and not in use"));
+        let live = live.unwrap_or_else(|| panic!("file {number} is in the index but not in use"));
         live.file.clone()
     }
 
@@ -272,7 +272,7 @@ impl<D: LogFolder> State<D> {
     fn append(&mut self, mut builder: RecordBuilder) -> io::Result<u64> {
         self.make_room(builder.len() as u64)?;
         let sequence = self.next_sequence;
-        let current = self.live.back_mut().expect("room was made in a file");
+        let current = self.live.back_mut().expect("space was reserved in a file");
         let record = builder.finish(current.mark, sequence, self.synced);
         let at = current.end;
         current.file.write_at(at, record)?;
@@ -280,7 +280,7 @@ impl<D: LogFolder> State<D> {
         fill(current, self.file_bytes);
         let payload = &record[RECORD_HEADER_BYTES..];
         let taken = self.index.take_record(current.number, at, payload);
-        taken.expect("a record that was just made");
+        taken.expect("a record that was just built");
         self.next_sequence += 1;
         self.scan_credit += SCANNED_PER_WRITTEN * record.len() as u64;
         Ok(sequence)
@@ -421,7 +421,7 @@ impl<D: LogFolder> State<D> {
             } = self.spare.remove(found);
             assert!(
                 generation < header.oldest_generation,
-                "file {number} of generation {generation} is used again, {} counts",
+                "file {number} of generation {generation} is reused, but the oldest live one is {}",
                 header.oldest_generation
             );
             file.write_at(0, &header.encode())?;
@@ -445,7 +445,7 @@ impl<D: LogFolder> State<D> {
             if is_newest || self.index.live_of(oldest.number).values > 0 {
                 return;
             }
-            let oldest = self.live.pop_front().expect("there is an oldest");
+            let oldest = self.live.pop_front().expect("an oldest file exists");
             self.spare.push(SpareFile {
                 number: oldest.number,
                 file: oldest.file,

@@ -312,7 +312,7 @@ pub enum SnapshotError {
         snapshot_term: u64,
     },
     /// An interrupted install cannot be repeated: a record of it is absent.
-    #[error("region {region_id}: installs a snapshot without its {record}")]
+    #[error("region {region_id}: a snapshot is being installed, but its {record} is missing")]
     InstallRecord {
         /// The region.
         region_id: u64,

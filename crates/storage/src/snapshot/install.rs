@@ -310,7 +310,11 @@ impl<E: SnapshotEngine> Installer<E> {
     /// After the first step.
     pub fn add(&mut self, snapshot: SnapshotRef<E::Files>) {
         let region_id = snapshot.region().id;
-        assert_eq!(self.phase, Phase::Verify(0), "region {region_id} is late");
+        assert_eq!(
+            self.phase,
+            Phase::Verify(0),
+            "region {region_id} was added after the install began"
+        );
         self.snapshots.push(snapshot);
     }
 

@@ -430,7 +430,7 @@ impl<F: FileStore> SnapshotManager<F> {
         let mut state = self.shared.state.lock();
         let complete = state.complete.get_mut(key);
         let uses = &mut complete.expect("a snapshot in use is known").uses;
-        assert!(*uses > 0, "{key:?} is released and not in use");
+        assert!(*uses > 0, "{key:?} is released but not in use");
         *uses -= 1;
     }
 

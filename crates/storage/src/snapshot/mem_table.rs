@@ -36,7 +36,7 @@ impl TableWriter for MemTableWriter {
         for part in [key, value] {
             let length = u32::try_from(part.len()).map_err(|_| SnapshotError::Table {
                 path: self.files.display(&self.name),
-                detail: format!("{} bytes are too long", part.len()),
+                detail: format!("too long ({} bytes)", part.len()),
             })?;
             self.buffer.extend_from_slice(&length.to_be_bytes());
         }
@@ -71,7 +71,7 @@ impl SnapshotEngine for MemEngine {
         let length = files.length(name)?.unwrap_or(0);
         let cut = || SnapshotError::Table {
             path: files.display(name),
-            detail: format!("an entry goes on behind the end at {length}"),
+            detail: format!("an entry extends beyond the end at {length}"),
         };
         let mut batch = WriteBatch::new();
         let mut offset = 0;

@@ -242,7 +242,7 @@ async fn bad_input_backup_fails_if_its_hold_lapses_and_keeps_the_earlier_file() 
         }
     })
     .await;
-    assert_fails(backup.wait(), "has lapsed");
+    assert_fails(backup.wait(), "safe point has expired");
 
     let backup = start(&cluster, &slow);
     new_hold(&service).await;

@@ -96,7 +96,11 @@ impl Answers {
     /// # Errors
     /// [`Overflow`], from then on.
     pub(super) fn take(&self, waker: &Waker, answers: &mut Vec<Answer>) -> Result<(), Overflow> {
-        assert!(answers.is_empty(), "{} answers get lost", answers.len());
+        assert!(
+            answers.is_empty(),
+            "{} responses would be lost",
+            answers.len()
+        );
         // Answers are large, so that growing lists would cost more than all else here.
         if answers.capacity() > KEPT_MAX {
             *answers = Vec::new();

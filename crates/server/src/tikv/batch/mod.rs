@@ -453,7 +453,7 @@ impl<M> CommandStream<M> {
             && let Some(answer) = self.unsent.pop()
         {
             let command = self.commands.remove(&answer.id);
-            let command = command.expect("a command is under way until its answer is taken");
+            let command = command.expect("a command is in flight until its response is taken");
             self.bytes -= command.bytes;
             self.started_bytes -= command.bytes;
             if let Some(memory) = &command.memory {
@@ -461,7 +461,7 @@ impl<M> CommandStream<M> {
             }
             assert!(
                 self.bytes == 0 || !self.commands.is_empty(),
-                "{} bytes are under way without a command",
+                "{} bytes are in flight without a command",
                 self.bytes
             );
             if let Work::Write(token) = command.work {
