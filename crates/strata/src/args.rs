@@ -159,7 +159,7 @@ pub enum Command {
     Region(RegionArgs),
     /// Inspect, drain or remove stores.
     Store(StoreArgs),
-    /// Change settings of the cluster.
+    /// Change cluster-wide settings.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Inspect or pause the scheduler's moves of replicas and leaders.

@@ -221,7 +221,7 @@ fn print_sums(global: &Global, sums: &Sums, threads: u64, wall: Duration) -> Out
     output::print(global.format, &line, || {
         format!(
             "{table}\n\n{}, {} failed: {simulated:.0} simulated seconds in {:.1} s on {}, \
-             {speed:.0} a second and thread\n{} acknowledged, {rate:.0} a simulated second; \
+             {speed:.0} per second per thread\n{} acknowledged, {rate:.0} per simulated second; \
              {}, one every {:.1} simulated seconds",
             output::count(sums.runs, "seed"),
             sums.failed,

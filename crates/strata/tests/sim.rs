@@ -104,7 +104,7 @@ fn sim_trace_is_written_compared_and_refused_in_another_version() {
     let done = sim(&["--replay", file]);
     let line = text(&done.stderr);
     assert_eq!(done.status.code(), Some(3), "{line}");
-    assert!(line.contains("cut short behind 500 events"), "{line}");
+    assert!(line.contains("truncated after 500 events"), "{line}");
     assert_eq!(line.lines().count(), 1, "{line}");
 
     let later = written.replacen("version 1", "version 99", 1);
@@ -113,7 +113,7 @@ fn sim_trace_is_written_compared_and_refused_in_another_version() {
     let line = text(&done.stderr);
     assert_eq!(done.status.code(), Some(3), "{line}");
     assert!(
-        line.contains("of version 99, this program compares version 1"),
+        line.contains("has version 99; this binary supports version 1"),
         "{line}"
     );
     assert_eq!(line.lines().count(), 1, "{line}");
@@ -127,7 +127,7 @@ fn bad_input_sim_plan_that_is_none_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("plan.json");
     let file = path.to_str().expect("a path of plain letters");
-    for (plan, said) in [("{}", "not a plan"), ("{\"version\":9}", "of version 9")] {
+    for (plan, said) in [("{}", "not a plan"), ("{\"version\":9}", "has version 9")] {
         std::fs::write(&path, plan).expect("a file");
         let done = sim(&["--plan", file]);
         let line = text(&done.stderr);
@@ -147,6 +147,6 @@ fn bad_input_sim_plan_that_is_none_is_refused() {
     let line = text(&done.stderr);
     assert_eq!(done.status.code(), Some(3), "{line}");
     assert!(line.contains("raft_shards is 10000000"), "{line}");
-    assert!(line.contains("not 1 to 16"), "{line}");
+    assert!(line.contains("must be 1 to 16"), "{line}");
     assert_eq!(line.lines().count(), 1, "{line}");
 }

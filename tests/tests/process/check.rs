@@ -248,7 +248,7 @@ fn strata_check_offline_history_with_a_planted_violation_exits_with_one() {
     let bad = good.replace("{\"value\":\"b\"}", "{\"value\":\"a\"}");
     let finished = verify(&whole(&bad)).expect(1);
     for part in [
-        "3 operations (3 answered, 0 of unknown outcome) on 1 key",
+        "3 operations (3 completed, 0 with unknown outcome) on 1 key",
         "not linearizable: key \"k\"",
         "not explained: client 1 get -> \"a\"",
     ] {
@@ -282,19 +282,19 @@ fn bad_input_history_of_another_version_or_with_a_damaged_line() {
         (text.replace("\"at\":[1]", "\"at\":1"), "line 2 is damaged"),
         (
             whole(&[&good[..], &good].concat()),
-            "line 3 is damaged: place 1 is used twice",
+            "line 3 is damaged: position 1 is used twice",
         ),
         // Cut within the closing line, before it, within an operation, before all of them.
         (
             text[..text.len() - 5].to_owned(),
-            "cut short behind 1 operations",
+            "truncated after 1 operations",
         ),
-        ([HEAD, &good].concat(), "cut short behind 1 operations"),
+        ([HEAD, &good].concat(), "truncated after 1 operations"),
         (
             text[..HEAD.len() + 9].to_owned(),
-            "cut short behind 0 operations",
+            "truncated after 0 operations",
         ),
-        (HEAD.to_owned(), "cut short behind 0 operations"),
+        (HEAD.to_owned(), "truncated after 0 operations"),
         (whole(""), "contains no operations"),
         (
             text.replace("{\"operations\":1}", "{\"operations\":2}"),

@@ -77,7 +77,9 @@ fn missing_value(operations: &[Operation], value: Option<&Bytes>) -> Option<Stri
         wrote(operation) == Some(value) && over >= last_begun.invoked
     });
     (!explained).then(|| {
-        format!("{last_begun}; the value is {value:?}, which no write as late as this one left")
+        format!(
+            "{last_begun}; the value is {value:?}, which neither this write nor a later one wrote"
+        )
     })
 }
 

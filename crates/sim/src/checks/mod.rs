@@ -99,18 +99,19 @@ impl Cluster {
         let leaderless = self.wait_out(leaders_max, Cluster::leaderless);
         found.extend(leaderless.map(|region| {
             Violation::NoProgress(format!(
-                "region {region} has no leader {LEADER_TICKS_MAX} ticks after all was healed: {}",
+                "region {region} has no leader {LEADER_TICKS_MAX} ticks after all faults \
+                 were healed: {}",
                 self.replicas_of(region)
             ))
         }));
         if !self.run_until(CLIENTS_MAX, Cluster::clients_are_idle) {
             found.push(Violation::NoProgress(
-                "a client waits for its last answer".to_owned(),
+                "a client is still waiting for its last response".to_owned(),
             ));
         }
         found.extend(self.finish_transactions());
         if !self.run_until(CLIENTS_MAX, Cluster::splits_are_idle) {
-            found.push(Violation::NoProgress("a split does not end".to_owned()));
+            found.push(Violation::NoProgress("a split does not finish".to_owned()));
         }
         found.extend(self.finish_scheduling().map(Violation::Scheduling));
         // The remaining checks need regions that stay where they are.
@@ -337,7 +338,7 @@ impl Cluster {
             if required != own {
                 return Some(format!(
                     "region {id} on store {store}: (term, leader, last, applied) is {own:?} \
-                     and shall be {required:?}"
+                     but should be {required:?}"
                 ));
             }
         }

@@ -212,7 +212,7 @@ fn region_states(batch: &WriteBatch) -> impl Iterator<Item = (u64, RegionLocalSt
             let region_id = keys::parse_region_state(key)?;
             let kind = RecordKind::RegionLocalState;
             let state: RegionLocalState = record::decode(kind, key, value)
-                .unwrap_or_else(|error| panic!("a batch with a broken record: {error}"));
+                .unwrap_or_else(|error| panic!("a batch with a corrupt record: {error}"));
             Some((region_id, state))
         }
         _ => None,

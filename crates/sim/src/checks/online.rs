@@ -165,7 +165,7 @@ impl OnlineChecker {
                 first,
                 second: store_id,
                 index,
-                detail: format!("their data sum up to {expected:08x} and {sum:08x}"),
+                detail: format!("their checksums are {expected:08x} and {sum:08x}"),
             });
         }
     }

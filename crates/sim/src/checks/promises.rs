@@ -204,15 +204,17 @@ fn check(
 ) -> Result<(), Violation> {
     let HardState { term, vote, .. } = recovered.hard_state;
     let detail = if term < promise.term {
-        format!("was in term {}, is in term {term}", promise.term)
+        format!("was in term {}, but is now in term {term}", promise.term)
     } else if term > promise.term {
         return Ok(());
     } else if promise.vote != 0 && vote != promise.vote {
         let given = promise.vote;
-        format!("voted for {given} in term {term}, remembers a vote for {vote}")
+        format!("voted for {given} in term {term}, but recovered a vote for {vote}")
     } else if recovered.last_index < promise.acknowledged {
         let (acknowledged, last) = (promise.acknowledged, recovered.last_index);
-        format!("had taken entries up to {acknowledged} in term {term}, its log ends at {last}")
+        format!(
+            "acknowledged entries up to {acknowledged} in term {term}, but its log ends at {last}"
+        )
     } else {
         return Ok(());
     };

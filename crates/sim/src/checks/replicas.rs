@@ -200,7 +200,7 @@ pub fn check_logs(cluster: &Cluster) -> Vec<Violation> {
                         .iter()
                         .find(|(index, data)| expected.get(index).is_some_and(|e| e != *data));
                     if let Some((index, _)) = differs {
-                        let detail = format!("entry {index} is not that of store {other}");
+                        let detail = format!("entry {index} differs from that of store {other}");
                         found.push(report(detail));
                     }
                     if log.len() > expected.len() {
@@ -385,7 +385,9 @@ fn whole_log(region_id: u64, engines: &Engines<MemEngine>) -> Result<BTreeMap<u6
                 ControlFlow::Continue(())
             }
             None => {
-                fault = Some(format!("the entry under {index:?} is another one"));
+                fault = Some(format!(
+                    "the entry stored at {index:?} has a different index"
+                ));
                 ControlFlow::Break(())
             }
         }

@@ -18,7 +18,7 @@ pub enum Violation {
     #[error("garbage collection: {0}")]
     GarbageCollection(String),
     /// An acknowledged write is missing in the final value.
-    #[error("key \"{}\": acknowledged write is gone: {detail}", .key.escape_ascii())]
+    #[error("key \"{}\": acknowledged write is lost: {detail}", .key.escape_ascii())]
     AcknowledgedWriteLost {
         /// The key.
         key: Bytes,
@@ -76,7 +76,8 @@ pub enum Violation {
     /// A crash has permanently reverted a change of a region that the store had already published
     /// (rule `change-committed-for-good`).
     #[error(
-        "region {region_id} on store {store_id}: had shown conf_ver {shown}, starts with {found}"
+        "region {region_id} on store {store_id}: published conf_ver {shown}, but \
+         restarted with {found}"
     )]
     MembershipTakenBack {
         /// The region.
@@ -180,7 +181,7 @@ pub enum Violation {
         file: bool,
     },
     /// A peer has lost a term, a vote or log entries that its messages had promised (Raft paper, figure 2).
-    #[error("region {region_id} on store {store_id}: peer {peer_id} forgot: {detail}")]
+    #[error("region {region_id} on store {store_id}: peer {peer_id} lost durable state: {detail}")]
     PromiseBroken {
         /// The region.
         region_id: u64,
@@ -192,7 +193,9 @@ pub enum Violation {
         detail: String,
     },
     /// A leader committed an entry that is not on the disks of a majority.
-    #[error("region {region_id}: {index} is committed in term {term}, the voters have {disks}")]
+    #[error(
+        "region {region_id}: entry {index} is committed in term {term}, but the voters have {disks}"
+    )]
     CommitNotHeld {
         /// The region.
         region_id: u64,
@@ -204,7 +207,7 @@ pub enum Violation {
         disks: String,
     },
     /// A leader's commit index has moved to an entry of an earlier term (Raft paper, 5.4.2).
-    #[error("region {region_id}: {index} of term {entry_term} is committed in term {term}")]
+    #[error("region {region_id}: entry {index} of term {entry_term} is committed in term {term}")]
     CommitOfEarlierTerm {
         /// The region.
         region_id: u64,
@@ -217,8 +220,8 @@ pub enum Violation {
     },
     /// A leader committed an entry that a later leader may lack (Raft paper, figure 8).
     #[error(
-        "region {region_id}: {index} is committed in term {term}, and store {store_id} can be \
-         elected without it, the voters have {disks}"
+        "region {region_id}: entry {index} is committed in term {term}, but store {store_id} \
+         can be elected without it; the voters have {disks}"
     )]
     CommitNotSafe {
         /// The region.
@@ -261,8 +264,8 @@ pub enum Violation {
     },
     /// A read missed entries that some replica had applied before the read arrived.
     #[error(
-        "region {region_id}: store {store_id} serves a read at index {applied}, {required} was \
-         applied before"
+        "region {region_id}: store {store_id} serves a read at index {applied}, but {required} \
+         was already applied"
     )]
     StaleRead {
         /// The region.
@@ -275,7 +278,7 @@ pub enum Violation {
         required: u64,
     },
     /// A read was served although the peer was destroyed before, or was installing a snapshot.
-    #[error("region {region_id}: store {store_id} serves a read from data that were given up")]
+    #[error("region {region_id}: store {store_id} serves a read from discarded data")]
     ReadOfGivenUpData {
         /// The region.
         region_id: u64,
@@ -283,7 +286,7 @@ pub enum Violation {
         store_id: u64,
     },
     /// A write still waits to be proposed after its deadline.
-    #[error("store {store_id} still holds call {call} behind its deadline")]
+    #[error("store {store_id} still holds call {call} after its deadline")]
     KeptPastDeadline {
         /// The store.
         store_id: u64,
@@ -291,7 +294,7 @@ pub enum Violation {
         call: u64,
     },
     /// A write was proposed after its deadline.
-    #[error("store {store_id} has proposed call {call} behind its deadline")]
+    #[error("store {store_id} proposed call {call} after its deadline")]
     ProposedPastDeadline {
         /// The store.
         store_id: u64,
@@ -309,7 +312,7 @@ pub enum Violation {
         detail: String,
     },
     /// Two regions of a store overlap.
-    #[error("store {store_id}: regions {first} and {second} share keys")]
+    #[error("store {store_id}: regions {first} and {second} overlap")]
     RangesOverlap {
         /// The store.
         store_id: u64,
@@ -347,7 +350,7 @@ pub enum Violation {
     #[error("no progress: {0}")]
     NoProgress(String),
     /// A store received a request and never answered it.
-    #[error("store {store_id} never answered call {call}")]
+    #[error("store {store_id} never responded to call {call}")]
     NeverAnswered {
         /// The store.
         store_id: u64,
@@ -358,6 +361,6 @@ pub enum Violation {
     #[error("the run stopped: {0}")]
     RunStopped(String),
     /// A client got an answer that a correct store never gives.
-    #[error("unexpected answer: {0}")]
+    #[error("unexpected response: {0}")]
     UnexpectedAnswer(String),
 }

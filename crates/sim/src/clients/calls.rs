@@ -165,9 +165,9 @@ impl Cluster {
         };
         assert!(
             self.run_until(Duration::from_secs(30), has),
-            "{call:?} was never answered"
+            "{call:?} never got a response"
         );
-        self.take_result(call).expect("a result was there")
+        self.take_result(call).expect("a result exists")
     }
 
     /// Cancels a call's request.
@@ -340,7 +340,7 @@ impl Cluster {
             let Some(call) = self.calls.get_mut(&id) else {
                 continue;
             };
-            assert!(!call.answered, "call {id} was answered twice");
+            assert!(!call.answered, "call {id} got two responses");
             call.answered = true;
             if let (Some(epoch), Ok(Answer::Region(region))) = (call.next_epoch, &result)
                 && region.region_epoch != Some(epoch)

@@ -160,7 +160,7 @@ fn in_session(body: RequestBody, operation: SessionOperation) -> RequestBody {
             commands[0].session = Some(operation);
             RequestBody::Write(commands)
         }
-        other => panic!("{other:?} is no operation of a session"),
+        other => panic!("{other:?} is not a session operation"),
     }
 }
 

@@ -99,7 +99,7 @@ impl Cluster {
         let id = self.start_client(client);
         let done = |cluster: &Cluster| cluster.clients[&id].is_idle();
         let finished = self.run_until(limit, done);
-        let client = self.clients.get_mut(&id).expect("it was entered above");
+        let client = self.clients.get_mut(&id).expect("it was inserted above");
         if !finished {
             // The last attempt stays in the history with unknown outcome.
             client.operation = None;
@@ -124,7 +124,7 @@ impl Cluster {
     pub fn get(&mut self, key: &str) -> Option<Bytes> {
         match self.must(ClientOperation::Get(key.to_owned().into())) {
             Answer::Value(value) => value,
-            other => panic!("{other:?} answers a get"),
+            other => panic!("{other:?} is not a response to a get"),
         }
     }
 

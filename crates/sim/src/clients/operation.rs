@@ -346,9 +346,6 @@ fn seen(
         .collect();
     match values.into_keys().next() {
         None => Ok(outcomes),
-        Some(key) => Err(format!(
-            "key \"{}\" was never asked for",
-            key.escape_ascii()
-        )),
+        Some(key) => Err(format!("key \"{}\" was not requested", key.escape_ascii())),
     }
 }

@@ -72,7 +72,7 @@ impl Cluster {
         };
         assert!(
             !quiet || effects.is_empty(),
-            "store {id} did not wait for its log, and does this when it hears of it: {effects:?}"
+            "store {id} was not waiting for its log, but the sync had effects: {effects:?}"
         );
         self.trace
             .note(now, "step", [id, count, effects.len() as u64, 0]);

@@ -379,7 +379,7 @@ impl Cluster {
             Some(entry) => entry.region.clone(),
             None => {
                 let region = self.regions.iter().find(|region| region.id == region_id);
-                Arc::new(region.expect("a region that was shown").clone())
+                Arc::new(region.expect("a known region").clone())
             }
         }
     }

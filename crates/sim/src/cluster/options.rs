@@ -97,6 +97,6 @@ impl ClusterOptions {
             self.regions,
             self.replicas,
         )
-        .unwrap_or_else(|error| panic!("a cluster that cannot be: {error}"))
+        .unwrap_or_else(|error| panic!("invalid cluster options: {error}"))
     }
 }

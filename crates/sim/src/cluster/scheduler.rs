@@ -328,7 +328,7 @@ impl Cluster {
     /// How the scheduler's directory differs from the regions as their leaders have them.
     pub(crate) fn directory_fault(&self) -> Option<String> {
         let Some((lead, _)) = self.lead() else {
-            return Some("nobody leads the scheduler".to_owned());
+            return Some("the scheduler has no leader".to_owned());
         };
         let regions = self.regions.iter();
         let mut regions = regions.filter(|region| region.id != SYSTEM_REGION_ID);
@@ -341,8 +341,9 @@ impl Cluster {
         };
         let (own, known): (&Region, _) = (&entry.region, directory.by_id(region_id));
         let found = directory.find(&own.start_key);
-        (known != Some(own) || found != Some(own))
-            .then(|| format!("{known:?} is known, {found:?} is found, and the leader has {own:?}"))
+        (known != Some(own) || found != Some(own)).then(|| {
+            format!("lookup by ID returns {known:?}, by key {found:?}, but the leader has {own:?}")
+        })
     }
 }
 

@@ -132,7 +132,7 @@ impl Cluster {
         let before = self.timestamps.batches.range(..=last).next_back();
         let bound = before.map_or(floor, |(_, end)| floor.max(*end));
         if first <= bound {
-            let detail = format!("store {store} gives out {first:?} after {bound:?}");
+            let detail = format!("store {store} allocated {first:?} after {bound:?}");
             self.checker.report(Violation::Timestamps(detail));
         }
         self.timestamps.batches.insert(first, last);

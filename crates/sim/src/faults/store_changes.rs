@@ -164,7 +164,7 @@ impl Cluster {
             .lead()
             .zip(self.options.scheduling)
             .and_then(|((lead, now), settings)| lead.scheduling(now, &settings));
-        let status = status.ok_or("nobody leads the scheduler")?;
+        let status = status.ok_or("the scheduler has no leader")?;
         let Some(list) = &status.stores else {
             // Such a store blocks the level until a user forgets it.
             let is_blocked = (1..=self.options.stores)

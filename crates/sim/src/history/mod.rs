@@ -126,7 +126,7 @@ impl History {
         let distinct: BTreeSet<&Bytes> = actions.iter().map(|(key, _)| key).collect();
         assert!(
             !actions.is_empty() && distinct.len() == actions.len(),
-            "an operation touches {} keys, {} of them different",
+            "an operation touches {} keys, {} of them distinct",
             actions.len(),
             distinct.len()
         );
@@ -169,18 +169,18 @@ impl History {
             .unwrap_or_else(|| panic!("operation {id:?} was retracted"));
         assert!(
             operation.returned.is_none(),
-            "operation {id:?} answered twice: at {:?}, then {outcomes:?}",
+            "operation {id:?} completed twice: at {:?}, then {outcomes:?}",
             operation.returned
         );
         assert_eq!(
             operation.touches.len(),
             outcomes.len(),
-            "operation {id:?}: keys and outcomes"
+            "operation {id:?}: one outcome per key"
         );
         for (touch, outcome) in operation.touches.iter_mut().zip(outcomes) {
             assert!(
                 outcome.is_some() || !touch.action.writes(),
-                "operation {id:?}: nothing is said of the write of {:?}",
+                "operation {id:?}: no outcome for the write of {:?}",
                 touch.key
             );
             touch.outcome = outcome;
@@ -201,7 +201,7 @@ impl History {
         let operation = self.operations.remove(&id.0);
         assert!(
             operation.is_some_and(|operation| operation.returned.is_none()),
-            "operation {id:?} retracted after its answer"
+            "operation {id:?} retracted after its response"
         );
     }
 

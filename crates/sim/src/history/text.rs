@@ -46,13 +46,13 @@ pub enum TextError {
     )]
     NotAHistory,
     /// A history of another version.
-    #[error("the history has version {found}; this program reads version {TEXT_VERSION}")]
+    #[error("the history has version {found}; this binary supports version {TEXT_VERSION}")]
     Version {
         /// The version in the first line.
         found: u64,
     },
     /// The closing line is missing.
-    #[error("the history is cut short behind {operations} operations: its closing line is missing")]
+    #[error("the history is truncated after {operations} operations: its closing line is missing")]
     CutShort {
         /// Number of complete operations.
         operations: usize,
@@ -121,7 +121,7 @@ impl History {
             };
             for place in std::iter::once(operation.invoked).chain(operation.returned) {
                 if !places.insert(place) {
-                    return Err(damaged(format!("place {place} is used twice")));
+                    return Err(damaged(format!("position {place} is used twice")));
                 }
                 history.next_place = history.next_place.max(place);
             }
@@ -224,14 +224,14 @@ impl Fields {
     fn of(value: Value, what: &str) -> Result<Self, String> {
         match value {
             Value::Object(fields) => Ok(Fields(fields)),
-            other => Err(format!("{what} is no object: {other}")),
+            other => Err(format!("{what} is not an object: {other}")),
         }
     }
 
     fn take(&mut self, name: &str) -> Result<Value, String> {
         self.0
             .remove(name)
-            .ok_or_else(|| format!("there is no \"{name}\""))
+            .ok_or_else(|| format!("missing field \"{name}\""))
     }
 
     fn number(&mut self, name: &str) -> Result<u64, String> {
@@ -241,7 +241,7 @@ impl Fields {
     fn end(self) -> Result<(), String> {
         match self.0.keys().next() {
             None => Ok(()),
-            Some(name) => Err(format!("nothing is known of \"{name}\" here")),
+            Some(name) => Err(format!("unknown field \"{name}\"")),
         }
     }
 }
@@ -249,7 +249,7 @@ impl Fields {
 fn number(value: &Value, name: &str) -> Result<u64, String> {
     value
         .as_u64()
-        .ok_or_else(|| format!("\"{name}\" is no number: {value}"))
+        .ok_or_else(|| format!("\"{name}\" is not a number: {value}"))
 }
 
 fn operation_from_json(line: &str) -> Result<Operation, String> {
@@ -270,18 +270,18 @@ fn operation_from_json(line: &str) -> Result<Operation, String> {
             [began, ended] => (number(began, "at")?, Some(number(ended, "at")?)),
             _ => return Err("\"at\" is not one or two numbers".into()),
         },
-        other => return Err(format!("\"at\" is no list: {other}")),
+        other => return Err(format!("\"at\" is not a list: {other}")),
     };
     let touches = match fields.take("keys")? {
         Value::Array(keys) if !keys.is_empty() => keys
             .into_iter()
             .map(|key| touch_from_json(key, returned.is_some()))
             .collect::<Result<Vec<Touch>, String>>()?,
-        other => return Err(format!("\"keys\" is no list of keys: {other}")),
+        other => return Err(format!("\"keys\" is not a list of keys: {other}")),
     };
     let distinct: BTreeSet<&Bytes> = touches.iter().map(|touch| &touch.key).collect();
     if distinct.len() < touches.len() {
-        return Err("a key is named twice".into());
+        return Err("a key appears twice".into());
     }
     fields.end()?;
     Ok(Operation {
@@ -306,7 +306,7 @@ fn touch_from_json(value: Value, answered: bool) -> Result<Touch, String> {
             expected: value_from_json(fields.take("expected")?)?,
             new: value_from_json(fields.take("new")?)?,
         },
-        _ => return Err(format!("{name} is no action")),
+        _ => return Err(format!("{name} is not an action")),
     };
     let outcome = match (answered, fields.0.remove("outcome")) {
         (true, Some(outcome)) => Some(outcome_from_json(&action, outcome)?),
@@ -327,7 +327,7 @@ fn outcome_from_json(action: &Action, value: Value) -> Result<Outcome, String> {
         return match action {
             Action::Put(_) | Action::Delete | Action::Append(_) => Ok(Outcome::Done),
             Action::Get | Action::CompareAndSwap { .. } => {
-                Err(format!("\"done\" is no outcome of {action}"))
+                Err(format!("\"done\" is not a valid outcome of {action}"))
             }
         };
     }
@@ -372,9 +372,9 @@ fn bytes_from_json(value: Value) -> Result<Bytes, String> {
                 .as_str()
                 .and_then(|digits| hex::decode(digits).ok())
                 .map(Bytes::from)
-                .ok_or_else(|| format!("{digits} are no hexadecimal digits"))
+                .ok_or_else(|| format!("{digits} is not hexadecimal"))
         }
-        other => Err(format!("{other} is no key or value")),
+        other => Err(format!("{other} is not a key or value")),
     }
 }
 
@@ -521,11 +521,11 @@ mod tests {
             ),
             (
                 get(",\"outcome\":\"done\"}],\"invoked\":90,\"returned\":91}"),
-                "no outcome of get",
+                "not a valid outcome of get",
             ),
             (
                 get(",\"outcome\":{\"value\":1}}],\"invoked\":90,\"returned\":91}"),
-                "no key or value",
+                "not a key or value",
             ),
             (
                 get(",\"outcome\":{\"value\":{\"hex\":\"0\"}}}],\"invoked\":90,\"returned\":91}"),

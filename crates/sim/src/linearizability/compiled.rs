@@ -121,7 +121,7 @@ impl Step {
     fn new(touch: &Touch, keys: &[Bytes], alone: bool, values: &mut Values) -> Self {
         let key = keys
             .binary_search(&touch.key)
-            .unwrap_or_else(|_| panic!("{:?} is no key of the component", touch.key));
+            .unwrap_or_else(|_| panic!("{:?} is not a key of the component", touch.key));
         let (need, effect) = match (&touch.action, &touch.outcome) {
             (Action::Get, Some(Outcome::Value(value))) => {
                 (Need::Equals(values.id_of(value.clone())), Effect::Keep)

@@ -271,7 +271,7 @@ impl fmt::Display for Violation {
             keys.join(", ")
         )?;
         if self.left_out > 0 {
-            writeln!(f, "  ({} operations that do not matter)", self.left_out)?;
+            writeln!(f, "  ({} irrelevant operations)", self.left_out)?;
         }
         let hidden = self.operations.len().saturating_sub(SHOWN_MAX);
         if hidden > 0 {

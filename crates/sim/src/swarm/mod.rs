@@ -135,13 +135,13 @@ pub enum PlanError {
     #[error("this is not a plan: {0}")]
     Form(String),
     /// A plan of another version.
-    #[error("the plan is of version {found}, this program plays version {PLAN_VERSION}")]
+    #[error("the plan has version {found}; this binary supports version {PLAN_VERSION}")]
     Version {
         /// The version of the plan.
         found: u64,
     },
     /// Numbers out of bounds.
-    #[error("a plan that cannot be played: {0}")]
+    #[error("invalid plan: {0}")]
     Numbers(String),
 }
 
@@ -178,7 +178,7 @@ impl Plan {
         let value: serde_json::Value = serde_json::from_str(text).map_err(form)?;
         let version = value.get("version").and_then(serde_json::Value::as_u64);
         match version {
-            None => return Err(PlanError::Form("it names no version".to_owned())),
+            None => return Err(PlanError::Form("it has no version".to_owned())),
             Some(found) if found != u64::from(PLAN_VERSION) => {
                 return Err(PlanError::Version { found });
             }
@@ -194,7 +194,7 @@ impl Plan {
         for (name, value, bounds) in self.numbers() {
             if !bounds.contains(&value) {
                 let (least, most) = bounds.into_inner();
-                return Err(format!("{name} is {value}, not {least} to {most}"));
+                return Err(format!("{name} is {value}, but must be {least} to {most}"));
             }
         }
         let ascending = self.strikes.is_sorted_by_key(|strike| strike.at_ms);
@@ -202,15 +202,15 @@ impl Plan {
         let rules = [
             (
                 matches!(self.replicas, 3 | 5) && u64::from(self.replicas) <= self.stores,
-                "replicas are 3 or 5, and no more than stores",
+                "replicas must be 3 or 5, and at most the number of stores",
             ),
             (
                 (1..=CLIENTS_MAX).contains(&(self.clients.plain + self.clients.clerks)),
-                "clients are 1 to 64, both kinds together",
+                "clients must number 1 to 64, including clerks",
             ),
             (
                 self.mix.is_possible(),
-                "the mix holds operations, each weight up to 1000",
+                "the mix must contain operations, with weights of at most 1000",
             ),
             (
                 self.txn.is_none_or(|txn| txn.v1.or(txn.v2).is_some()),
@@ -222,7 +222,7 @@ impl Plan {
             ),
             (
                 ascending && last <= self.length_ms,
-                "strikes come in the order of their times, within the length",
+                "strikes must be in time order and within the length of the run",
             ),
         ];
         if let Some((_, line)) = rules.iter().find(|(holds, _)| !holds) {
@@ -382,7 +382,7 @@ mod tests {
                     }
                     let line = refused(&format!("{part}/{name}"), large.into());
                     let of_type = line.contains(&format!("invalid value: integer `{large}`"));
-                    let by_name = line.contains(&format!("{name} is {large}, not "));
+                    let by_name = line.contains(&format!("{name} is {large}, but must be "));
                     assert!(of_type || by_name || name == "replicas", "{line}");
                 }
             }
@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(seen, 23, "numbers of a plan");
         assert_eq!(
             refused("/settings/raft_shards", 100_000_000.into()),
-            "a plan that cannot be played: raft_shards is 100000000, not 1 to 16"
+            "invalid plan: raft_shards is 100000000, but must be 1 to 16"
         );
         // Their sum is 1 when it wraps around.
         let mut plan = Plan::draw(1);
@@ -407,7 +407,7 @@ mod tests {
             assert!(
                 plan.check()
                     .expect_err("wrong times")
-                    .starts_with("strikes come")
+                    .starts_with("strikes must be")
             );
         }
         let mut plan = Plan::draw(1);

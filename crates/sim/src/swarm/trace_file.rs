@@ -23,13 +23,13 @@ pub enum TraceError {
     #[error("this is not a trace of `strata sim`")]
     Form,
     /// A trace of another version.
-    #[error("the trace is of version {found}, this program compares version {TRACE_VERSION}")]
+    #[error("the trace has version {found}; this binary supports version {TRACE_VERSION}")]
     Version {
         /// The version of the trace.
         found: String,
     },
     /// The closing line is missing.
-    #[error("the trace is cut short behind {events} events: its closing line is missing")]
+    #[error("the trace is truncated after {events} events: its closing line is missing")]
     CutShort {
         /// Number of complete events.
         events: usize,

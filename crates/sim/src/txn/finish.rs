@@ -68,7 +68,7 @@ impl Cluster {
         if !self.run_until(PROGRESS_MAX, |cluster| {
             cluster.journal().running_clients == 0
         }) {
-            let detail = "a transaction does not end".to_owned();
+            let detail = "a transaction does not finish".to_owned();
             return Err(Violation::NoProgress(detail));
         }
         let last_ts = self.visit_spaces(true)?;

@@ -61,7 +61,7 @@ pub enum StoreCommand {
   strata cluster set replicas 3
   strata cluster set api-v1 transactional")]
 pub enum ClusterCommand {
-    /// Change a setting of the whole cluster.
+    /// Change a cluster-wide setting.
     #[command(subcommand)]
     Set(Setting),
 }
@@ -87,7 +87,7 @@ pub enum Setting {
     #[command(after_help = "Examples:
   strata cluster set api-v1 transactional")]
     ApiV1 {
-        /// What API v1 keys are.
+        /// API v1 mode.
         #[arg(value_parser = api_v1())]
         mode: Version1Use,
     },
@@ -105,11 +105,11 @@ fn api_v1() -> impl TypedValueParser<Value = Version1Use> {
   strata operator list
   strata operator pause")]
 pub enum OperatorCommand {
-    /// List the running operators, and what is left or stuck.
+    /// List the running operators, and any pending or stuck changes.
     #[command(after_help = "Examples:
   strata operator list --format json")]
     List,
-    /// Start no more operators, not even repairs. Running ones finish.
+    /// Pause all scheduling, including repairs. Running operators finish.
     #[command(after_help = "Examples:
   strata operator pause")]
     Pause,

@@ -43,7 +43,7 @@ pub struct NodeArgs {
     /// Nodes that bootstrap the cluster, including this one.
     #[arg(long, value_name = "1=HOST:PORT,...", value_delimiter = ',', required_unless_present = "join", value_parser = member)]
     pub initial_cluster: Vec<(u64, String)>,
-    /// Nodes of a running cluster to join. Later starts use the same command.
+    /// Nodes of a running cluster to join. Use the same command for restarts.
     #[arg(
         long,
         value_name = "HOST:PORT,...",
@@ -51,7 +51,7 @@ pub struct NodeArgs {
         conflicts_with = "initial_cluster"
     )]
     pub join: Vec<String>,
-    /// Where the node runs. The replicas of a region are kept in distinct zones, then hosts.
+    /// Location of the node. The replicas of a region are kept in distinct zones, then hosts.
     #[arg(long, value_name = "zone=NAME,host=NAME", value_delimiter = ',', value_parser = label)]
     pub labels: Vec<StoreLabel>,
     /// Token that distinguishes clusters with the same initial nodes (default: `strata`).

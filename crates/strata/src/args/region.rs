@@ -82,10 +82,10 @@ pub enum RegionCommand {
     MovePeer {
         /// Region ID.
         id: u64,
-        /// ID of the store that gives up the replica.
+        /// ID of the source store.
         #[arg(long, value_name = "STORE")]
         from: u64,
-        /// ID of the store that gets the replica.
+        /// ID of the target store.
         #[arg(long, value_name = "STORE")]
         to: u64,
     },
@@ -98,7 +98,7 @@ pub enum RegionCommand {
     AddPeer {
         /// Region ID.
         id: u64,
-        /// ID of the store that gets the replica.
+        /// ID of the target store.
         #[arg(long, value_name = "STORE")]
         to: u64,
     },
@@ -108,7 +108,7 @@ pub enum RegionCommand {
     RemovePeer {
         /// Region ID.
         id: u64,
-        /// ID of the store that gives up the replica.
+        /// ID of the source store.
         #[arg(long, value_name = "STORE")]
         from: u64,
     },

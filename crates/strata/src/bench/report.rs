@@ -89,9 +89,9 @@ impl Report {
     pub fn to_text(&self) -> String {
         let milliseconds = |percentile| self.percentile_us(percentile) as f64 / 1000.0;
         let mut text = format!(
-            "{}: {:.0} {}/s  p50 {:.3} ms  p99 {:.3} ms  p99.9 {:.3} ms  {} errors  {} wrong answers\n\
+            "{}: {:.0} {}/s  p50 {:.3} ms  p99 {:.3} ms  p99.9 {:.3} ms  {} errors  {} wrong responses\n\
              {} operations in {:.1} s by {} clients, values of {} bytes, \
-             longest time without an answer {:.0} ms",
+             longest time without a response {:.0} ms",
             self.name(),
             self.operations_per_second(),
             if self.kind.keys_per_call() > 1 {
@@ -112,7 +112,7 @@ impl Report {
         );
         if let Some(rate) = self.args.rate {
             text.push_str(&format!(
-                ", {rate} calls/s by schedule, {} not sent",
+                ", {rate} calls/s scheduled, {} not sent",
                 self.seen.unsent
             ));
         }
@@ -128,7 +128,7 @@ impl Report {
                 .map(|bytes| output::bytes(bytes.as_u64().unwrap_or_default()))
                 .collect();
             text.push_str(&format!(
-                "\nservers: {:.1} us of CPU for each operation, resident {}",
+                "\nservers: {:.1} us of CPU per operation, resident {}",
                 usage["cpu_us_per_op"].as_f64().unwrap_or_default(),
                 resident.join(", ")
             ));

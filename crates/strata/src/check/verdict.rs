@@ -158,7 +158,7 @@ impl Report {
 
     fn to_text(&self) -> String {
         let mut counted = format!(
-            "{} ({} answered, {} of unknown outcome) on {}",
+            "{} ({} completed, {} with unknown outcome) on {}",
             output::count(self.history.len() as u64, "operation"),
             self.answered(),
             self.unknown(),
@@ -194,7 +194,7 @@ impl Live {
                 output::count(self.leaders.terms() as u64, "term")
             ),
             format!(
-                "replicas equal in {} of {} ({} as a whole)",
+                "replicas equal in {} of {} ({} compared in full)",
                 compared.equal,
                 output::count(self.regions as u64, "region"),
                 compared.whole
@@ -204,7 +204,7 @@ impl Live {
         let mut silent = compared.silent.clone();
         silent.sort();
         silent.dedup();
-        lines.extend(silent.iter().map(|why| format!("not asked: {why}")));
+        lines.extend(silent.iter().map(|why| format!("skipped: {why}")));
         let not_compared = compared.not_compared.iter();
         lines.extend(not_compared.map(|why| format!("not compared: {why}")));
         lines

@@ -83,7 +83,7 @@ fn parse_line(line: &[u8], hex: bool) -> Result<Operation, String> {
 
 fn limit(word: &[u8]) -> Result<usize, String> {
     let number = String::from_utf8_lossy(word).parse();
-    number.map_err(|_| "LIMIT is not a whole number".into())
+    number.map_err(|_| "LIMIT is not a non-negative integer".into())
 }
 
 /// Splits a trimmed line at white space outside quotes, and removes the quotes.

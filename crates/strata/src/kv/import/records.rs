@@ -77,7 +77,7 @@ fn next_tsv(input: &mut Input, is_guessed: bool, hex: bool) -> Result<Option<Fou
             }
             // An export has all other bytes as escapes.
             Ok(line) if is_guessed && !hex && std::str::from_utf8(&line).is_err() => {
-                let reason = "it is not UTF-8 text; give --encoding, or --rows tsv for bytes";
+                let reason = "it is not UTF-8 text; specify --encoding, or --rows tsv for bytes";
                 return Ok(Some((number, Err(reason.into()))));
             }
             Ok(line) => return Ok(Some((number, rows::parse_tsv(&line, hex)))),
@@ -140,7 +140,7 @@ fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Foun
     let line = input.line();
     match first {
         None if in_array => {
-            let reason = "the array of rows is not closed; was the file cut?";
+            let reason = "the array of rows is not closed; is the file truncated?";
             Ok(Some((line, Err(reason.into()))))
         }
         None => Ok(None),
