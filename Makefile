@@ -44,7 +44,7 @@ SEEDS ?= 0..2000
 help: ## show this list
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
-setup: ## install what is missing; compile RocksDB once
+setup: ## install missing dependencies; compile RocksDB once
 	@scripts/setup.sh
 
 build: setup ## build the strata binary
@@ -99,21 +99,21 @@ lint: setup ## formatting, clippy, docs and scripts, warnings denied
 	cargo clippy $(WORKSPACE) $(PLANTED) --example planted_table -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(WORKSPACE) --no-deps -q
 
-planted: setup ## how many seeds find each fault that is planted on purpose
+planted: setup ## show how many seeds it takes to detect each planted fault
 	cargo build $(ALL) --features strata-sim/planted-faults --example planted_table
 	$(CARGO_TARGET_DIR)/release/examples/planted_table
 
-package: setup ## make a Debian package of a program that is built for speed
+package: setup ## build a Debian package with a fully optimized binary
 	cargo build --profile dist --locked --workspace --bin strata
 	@STRATA_BIN=$(CARGO_TARGET_DIR)/dist/strata scripts/package.sh
 
-test-package: build ## install the package into a root of its own, run it and remove it
+test-package: build ## install the package into a temporary root, run it and remove it
 	scripts/test-package.sh
 
 test-containers: build ## run the commands of the Docker and Kubernetes files as local processes
 	STRATA_BIN=$(STRATA_BIN) scripts/test-containers.sh
 
-bench: build ## measure StrataKV and etcd side by side; SECONDS=10 a run, QUICK=1 writes nothing
+bench: build ## measure StrataKV and etcd side by side; SECONDS=10 per run, QUICK=1 writes nothing
 	$(if $(ONLY),,@$(MAKE) --no-print-directory bench-data)
 	scripts/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
@@ -121,11 +121,11 @@ bench-data: build ## measure large data, slow disks, queues, expiry, scheduling 
 	@cargo build $(ALL) -q --example count --example queue --example versions
 	scripts/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
-bench-quick: build ## the key ratios, and what hot-paths does; UPDATE=1 writes docs/benchmarks.json
+bench-quick: build ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
 	@cargo build $(ALL) -q --bin hot-paths
 	@scripts/bench_quick.py $(if $(UPDATE),--update)
 
-hot-paths: build ## count instructions of the hot paths; 10 % more than docs/benchmarks.json fails
+hot-paths: build ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
 	@cargo build $(ALL) -q --bin hot-paths
 	@scripts/hot_paths.py $(if $(UPDATE),--update)
 

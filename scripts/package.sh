@@ -5,10 +5,10 @@ cd "$(dirname "$0")/.."
 
 fail() { printf 'package: %s\n' "$*" >&2; exit 1; }
 for tool in dpkg-deb readelf objdump strip; do
-    command -v "$tool" >/dev/null || fail "$tool is missing: apt-get install dpkg binutils"
+    command -v "$tool" >/dev/null || fail "$tool is missing; run: apt-get install dpkg binutils"
 done
 program=${STRATA_BIN:-$CARGO_TARGET_DIR/release/strata}
-[ -x "$program" ] || fail "$program is missing: make build"
+[ -x "$program" ] || fail "$program is missing; run: make build"
 
 # Later commits have later versions.
 number=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)

@@ -48,13 +48,13 @@ if [ "$(id -u)" = 0 ]; then
 elif command -v sudo >/dev/null && sudo -n true 2>/dev/null; then
     as_root=(sudo)
 elif [ ${#missing[@]} -gt 0 ]; then
-    fail "please install these packages and run again: apt-get install ${missing[*]}"
+    fail "install the missing packages and try again: apt-get install ${missing[*]}"
 else
-    [ ${#optional[@]} -eq 0 ] || say "going on without ${optional[*]}; to install: apt-get install ${optional[*]}"
+    [ ${#optional[@]} -eq 0 ] || say "continuing without ${optional[*]}; to install: apt-get install ${optional[*]}"
     optional=()
 fi
 if [ ${#missing[@]} -gt 0 ] || { [ ${#optional[@]} -gt 0 ] && command -v apt-get >/dev/null; }; then
-    command -v apt-get >/dev/null || fail "no apt-get here; please install: ${missing[*]}"
+    command -v apt-get >/dev/null || fail "apt-get not found; install these packages manually: ${missing[*]}"
     say "installing ${missing[*]} ${optional[*]}"
     "${as_root[@]}" apt-get update -qq </dev/null || [ ${#missing[@]} -eq 0 ]
     if [ ${#missing[@]} -gt 0 ]; then
@@ -62,14 +62,14 @@ if [ ${#missing[@]} -gt 0 ] || { [ ${#optional[@]} -gt 0 ] && command -v apt-get
     fi
     if [ ${#optional[@]} -gt 0 ]; then
         DEBIAN_FRONTEND=noninteractive "${as_root[@]}" apt-get install -y -qq "${optional[@]}" </dev/null >/dev/null ||
-            say "could not install ${optional[*]}; going on without"
+            say "could not install ${optional[*]}; continuing without them"
     fi
 fi
 
 # 2. Rust --------------------------------------------------------------------
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 command -v cargo >/dev/null ||
-    fail "no Rust toolchain; install Rust $rust_needed or newer with rustup, then run again"
+    fail "no Rust toolchain; install Rust $rust_needed or newer with rustup, then try again"
 have=$(rustc --version | cut -d' ' -f2)
 oldest=$(printf '%s\n%s\n' "$rust_needed" "$have" | sort -V | head -n 1)
 [ "$oldest" = "$rust_needed" ] ||
@@ -78,7 +78,7 @@ oldest=$(printf '%s\n%s\n' "$rust_needed" "$have" | sort -V | head -n 1)
 # 3. RocksDB -----------------------------------------------------------------
 # Named by the version in Cargo.lock: bindings and library must come from one source.
 version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version = "\(.*\)"$/\1/p')
-[ -n "$version" ] || fail "Cargo.lock names no librocksdb-sys"
+[ -n "$version" ] || fail "Cargo.lock does not list librocksdb-sys"
 library=$cache/rocksdb
 build=$version
 [ "$(uname -m)" != x86_64 ] || build="$version sse4.2"
