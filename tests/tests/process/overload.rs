@@ -88,6 +88,45 @@ async fn overload_five_thousand_connections_are_served_and_their_excess_is_refus
     assert_excess_is_refused(clients_that_fit()).await;
 }
 
+/// The table of retries in `docs/clients.md` warns of this.
+#[tokio::test(flavor = "multi_thread")]
+async fn overload_published_rust_client_returns_busy_without_a_retry() {
+    let directory = tempfile::tempdir().unwrap();
+    let stall = directory.path().join("stall");
+    let options = ClusterOptions {
+        nodes: 1,
+        environment: SyncShim::build().stalling_environment(&stall),
+        ..ClusterOptions::default()
+    };
+    let options = options.with("STRATA_STORE_MAX_WRITE_WAIT", "100ms");
+    let cluster = Cluster::start_with(options.stable()).await;
+    let puts = direct_puts(&cluster, b"overload", 8, DEADLINE).await;
+    let config = tikv_client::Config::default().with_timeout(DEADLINE);
+    let client = tikv_client::RawClient::new_with_config(cluster.endpoints(), config);
+    let client = client.await.unwrap();
+    assert_acknowledged(&puts, 0..8).await;
+
+    std::fs::write(&stall, "").unwrap();
+    let (mut load, mut deletes) = (JoinSet::new(), JoinSet::new());
+    load.extend((8..8 + 2 * ALWAYS_ACCEPTED).map(|number| puts.put(number)));
+    // Deletes, so that the node counts them separately. Those that it accepts wait for the disk.
+    let first = eventually_sync("a response while the disk is stalled", || {
+        let client = client.clone();
+        deletes.spawn(async move { client.delete(b"overload".to_vec()).await });
+        deletes.try_join_next().ok_or("none")
+    });
+    let first = first.await.unwrap();
+    std::fs::remove_file(&stall).unwrap();
+    let results = deletes.join_all().await.into_iter().chain([first]);
+    let errors: Vec<_> = results.filter_map(Result::err).collect();
+    for error in &errors {
+        assert!(format!("{error:?}").contains("ServerIsBusy"), "{error:?}");
+    }
+    let refusals = "strata_request_duration_seconds_count{call=\"raw_delete\",outcome=\"busy\"}";
+    assert_eq!(cluster.metric(1, refusals), errors.len() as f64);
+    assert!(!errors.is_empty());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn overload_largest_values_fail_no_small_write() {
     let options = ClusterOptions::default().with("STRATA_STORE_MAX_WRITE_WAIT", "1m");
