@@ -63,7 +63,7 @@ def main():
         hot_paths.write_part("ratios", found)
     wrong = sum(row["errors"] + row["wrong_answers"] for row in part["rows"])
     if wrong:
-        print(f"{wrong} errors and wrong answers", file=sys.stderr)
+        print(f"{wrong} errors and incorrect responses", file=sys.stderr)
     words = [str(TOP / "scripts" / "hot_paths.py"), *(["--update"] * options.update)]
     counted = subprocess.run(words, check=False).returncode
     return 1 if wrong else counted

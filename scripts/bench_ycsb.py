@@ -26,7 +26,7 @@ DRIVERS = {"strata": ("tikv", "tikv.pd"), "etcd": ("etcd", "etcd.endpoints")}
 def program_and_folder():
     """Builds go-ycsb. Returns the program and the folder with its workloads, or None without Go."""
     if shutil.which("go") is None:
-        say("  no Go: go-ycsb is left out")
+        say("  Go is missing: skipping go-ycsb")
         return None
     go = {"cwd": MODULE, "check": True, "stdin": subprocess.DEVNULL}
     program = pathlib.Path(TARGET) / "clients/ycsb-bench"
