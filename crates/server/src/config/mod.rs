@@ -29,8 +29,8 @@ pub use value::{ApiV1, LogFormat, LogLevel, RaftEngine, ReadMode, Setting, Size,
 /// Begins every environment variable that sets a key.
 pub const ENVIRONMENT_PREFIX: &str = "STRATA_";
 
-/// Variables with our beginning that are no settings of a node.
-const OTHER_VARIABLES: &[&str] = &["STRATA_ENDPOINTS", "STRATA_BIN"];
+/// Variables of the CLI and the build scripts, which have the same prefix as settings.
+const OTHER_VARIABLES: &[&str] = &["STRATA_ENDPOINTS", "STRATA_BIN", "STRATA_CACHE"];
 
 /// Most bytes that the commands of one shared entry may write or answer with.
 const REWRITES_MAX_BYTES: u64 = 1 << 30;
