@@ -58,7 +58,9 @@ fn nemesis_disk_full_under_load() {
                 nemesis.fill_disk(id, RESERVE * 3 / 4);
             }
             eventually_sync("a refused write", || {
-                (nemesis.writes_refused_for_space() > refused).then_some(()).ok_or(refused)
+                (nemesis.writes_refused_for_space() > refused)
+                    .then_some(())
+                    .ok_or(refused)
             })
             .await;
             for id in nemesis.ids() {

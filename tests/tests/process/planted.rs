@@ -11,8 +11,8 @@ use strata_storage::{
     Cf, DataFolder, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
 use strata_tests::{
-    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, eventually, eventually_sync,
-    strata,
+    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, eventually,
+    eventually_sync, strata,
 };
 
 /// The violation in a run, if any. There must be none before a fault is planted, or the test proves nothing.

@@ -179,7 +179,9 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
     client.batch_put(pairs.collect(), 0).await.unwrap();
     let load = keep_getting(&client, keys.iter().step_by(10).cloned().collect());
     eventually("a split", async || {
-        (assert_no_hole(&cluster).await > before).then_some(()).ok_or(before)
+        (assert_no_hole(&cluster).await > before)
+            .then_some(())
+            .ok_or(before)
     })
     .await;
     drop(load);

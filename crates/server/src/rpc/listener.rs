@@ -358,7 +358,8 @@ impl<T: Tikv> PortServer<T> {
             };
             // hyper closes an idle HTTP/1.1 connection with a timeout error.
             if let Err(error) = ended
-                && (first == PREFACE[0] || !error.downcast_ref().is_some_and(hyper::Error::is_timeout))
+                && (first == PREFACE[0]
+                    || !error.downcast_ref().is_some_and(hyper::Error::is_timeout))
             {
                 metrics.connections_failed.inc();
                 debug!(logger, "connection failed"; "reason" => %error);

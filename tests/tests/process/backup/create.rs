@@ -233,7 +233,9 @@ async fn bad_input_backup_fails_if_its_hold_lapses_and_keeps_the_earlier_file() 
     eventually("GC to pass the snapshot", async || {
         // The first backup releases its own hold only if that is quick.
         for service in [&prefix, &service] {
-            let release = raw.scheduler().hold_timestamp(service, held, Duration::ZERO);
+            let release = raw
+                .scheduler()
+                .hold_timestamp(service, held, Duration::ZERO);
             let _ = release.await;
         }
         match client.snapshot(held).get(b"key").await {
