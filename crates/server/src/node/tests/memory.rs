@@ -14,9 +14,13 @@ use tonic::{Code, Status};
 use super::batch::Batch;
 use super::*;
 use crate::rpc::forwarded_host::pass_on;
-use crate::tikv::batch::MEMORY_WAIT_MAX;
+use crate::tikv::batch::{BACKLOG_AGE_MAX, MEMORY_WAIT_MAX};
 
 const MIB: usize = 1 << 20;
+const MEMORY_WAITS: &str = "strata_request_memory_waits_total";
+const STALLED: u64 = 13;
+
+type Stalled = Vec<(http::Response<tonic::body::Body>, oneshot::Sender<Bytes>)>;
 
 /// It has 16 MiB for requests and 32 MiB for responses.
 async fn small_node() -> (Served, Context) {
@@ -77,15 +81,20 @@ async fn wait_for_count(served: &Served, counter: &str, least: u64) {
     .await;
 }
 
-/// Uses up the memory for requests until the result is dropped. Twelve messages then wait for it.
-async fn stall_requests(served: &Served, channel: &Channel) -> impl Sized + use<> {
+/// Starts `STALLED` messages that stop after their length, until the result is dropped.
+async fn announce_requests(channel: &Channel) -> Stalled {
     // Each announces 16 MiB, and holds its reservation until it lapses: a minute in all.
     let announce = async || {
         let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
         (response.await, sender)
     };
-    let stalled = join_all((0..13).map(|_| announce())).await;
-    wait_for_count(served, "strata_request_memory_waits_total", 12).await;
+    join_all((0..STALLED).map(|_| announce())).await
+}
+
+/// Uses up the memory for requests until the result is dropped. All but one of its messages then wait.
+async fn stall_requests(served: &Served, channel: &Channel) -> Stalled {
+    let stalled = announce_requests(channel).await;
+    wait_for_count(served, MEMORY_WAITS, STALLED - 1).await;
     stalled
 }
 
@@ -161,39 +170,59 @@ async fn bad_input_client_that_stops_within_a_message_holds_up_only_large_reques
     served.stop().await;
 }
 
-/// Its client may have given it up and written the key again since.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_behind_a_message_that_has_waited_too_long_is_not_executed() {
+/// Sends `waits` large puts and a small one, and keeps each large one waiting for `wait`. The client of the small one
+/// may have given it up and written the key again since.
+async fn put_behind_waits_is_not_executed(waits: u64, wait: Duration) {
     let (served, context) = small_node().await;
     let channel = served.channel().await;
-    let stalled = stall_requests(&served, &channel).await;
+    let mut stalled = stall_requests(&served, &channel).await;
     let mut batch = Batch::open(channel.clone()).await;
-    for (number, bytes) in [(0, 64 << 10), (1, 1)] {
-        batch
-            .send([(
-                number,
-                Asked::RawPut(put(&context, number, &vec![0; bytes].into())),
-            )])
-            .await;
+    for number in 0..=waits {
+        let value = vec![0; if number < waits { 48 << 10 } else { 1 }].into();
+        let put = Asked::RawPut(put(&context, number, &value));
+        batch.send([(number, put)]).await;
     }
-    wait_for_count(&served, "strata_request_memory_waits_total", 13).await;
-    tokio::time::sleep(MEMORY_WAIT_MAX).await;
+    let mut counted = STALLED - 1;
+    let ended = batch.end();
+    let holding = async {
+        for _ in 0..waits {
+            counted += 1;
+            wait_for_count(&served, MEMORY_WAITS, counted).await;
+            // These queue behind the put that waits now, and so ahead of the next one.
+            let next = announce_requests(&channel).await;
+            counted += STALLED;
+            wait_for_count(&served, MEMORY_WAITS, counted).await;
+            tokio::time::sleep(wait).await;
+            drop(std::mem::replace(&mut stalled, next));
+        }
+        std::future::pending().await
+    };
+    // On a slow machine an earlier wait may already end the stream.
+    let status: Status = tokio::select! {
+        biased;
+        status = ended => status,
+        never = holding => never,
+    };
     drop(stalled);
-    assert_eq!(batch.end().await.code(), Code::Unavailable);
+    assert_eq!(status.code(), Code::Unavailable);
     let get = RawGetRequest {
+        key: put(&context, waits, &Bytes::new()).key,
         context: Some(context),
-        key: "k001".into(),
         ..Default::default()
     };
-    assert!(
-        TikvClient::new(channel)
-            .raw_get(get)
-            .await
-            .unwrap()
-            .into_inner()
-            .not_found
-    );
+    let response = TikvClient::new(channel).raw_get(get).await.unwrap();
+    assert!(response.into_inner().not_found);
     served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn put_behind_a_message_that_has_waited_too_long_is_not_executed() {
+    put_behind_waits_is_not_executed(1, MEMORY_WAIT_MAX).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn put_behind_several_shorter_waits_is_not_executed() {
+    put_behind_waits_is_not_executed(3, BACKLOG_AGE_MAX / 3 + Duration::from_millis(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,14 +9,15 @@ use std::time::Instant;
 
 use flate2::Compression;
 use flate2::write::{GzDecoder, GzEncoder};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use strata_proto::codec::BatchDecoder;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 
-use super::{CommandStream, MEMORY_WAIT_MAX, MESSAGE_BYTES_MAX};
+use super::backlog::Backlog;
+use super::{BACKLOG_AGE_MAX, CommandStream, MEMORY_WAIT_MAX, MESSAGE_BYTES_MAX};
 use crate::rpc::request_body::{PREFIX_BYTES, RequestBody};
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::holding;
@@ -55,6 +56,7 @@ pub(crate) fn serve(service: Arc<TikvService>, request: Request<Body>) -> Respon
     let compresses = accepted.any(|name| name.trim_ascii() == GZIP.as_bytes());
     let reader = Reader {
         body: RequestBody::new(request.into_body()),
+        backlog: Backlog::new(service.memory.windows().0.into()),
         service: service.clone(),
         is_gzip,
     };
@@ -88,13 +90,21 @@ fn encode(message: &BatchCommandsResponse, compresses: bool) -> Vec<u8> {
 
 struct Reader {
     body: RequestBody<Body>,
+    backlog: Backlog,
     service: Arc<TikvService>,
     is_gzip: bool,
 }
 
 impl Reader {
     async fn next(&mut self) -> Result<Option<Received>, Status> {
-        let Some(prefix) = self.body.peek().await? else {
+        let peeked = match self.body.peek().now_or_never() {
+            Some(buffered) => buffered,
+            None => {
+                self.backlog.clear();
+                self.body.peek().await
+            }
+        };
+        let Some(prefix) = peeked? else {
             return Ok(None);
         };
         let bytes_max = MESSAGE_BYTES_MAX.max(self.service.config.max_message_size.bytes());
@@ -110,17 +120,23 @@ impl Reader {
         self.body.skip_prefix();
         let arrived = Instant::now();
         let memory = self.service.memory.reserve(prefix.length).await;
-        let is_late = arrived.elapsed() >= MEMORY_WAIT_MAX;
+        let now = Instant::now();
+        let is_late = now - arrived >= MEMORY_WAIT_MAX || self.backlog.age(now) >= BACKLOG_AGE_MAX;
         let message = match prefix.flag {
             0 => self.read_plain(prefix.length).await?,
             _ => Box::pin(self.read_gzip(prefix.length, bytes_max)).await?,
         };
         if is_late {
-            // The messages behind this one may have waited as long, in buffers where their age is unknown.
+            // The messages behind this one may have waited as long.
             return Err(Status::unavailable(
                 "server is busy: the stream has waited too long for the memory for requests",
             ));
         }
+        let (bytes, held) = (
+            PREFIX_BYTES + prefix.length,
+            memory.as_ref().map(|_| arrived),
+        );
+        self.backlog.advance(bytes as u64, held, Instant::now());
         Ok(Some(Received {
             message,
             memory,

@@ -17,9 +17,10 @@
 //!         [`BYTES_MAX`], a message by the same before it is decoded.
 //!
 //! Elsewhere: what each call asks and answers (`tikv::raw_calls`, `tikv::txn_calls`), answers that wait (`answers`),
-//! messages on the wire (`framing`), commands that are not served (`tikv::unserved`).
+//! messages on the wire (`framing`) and their age (`backlog`), commands that are not served (`tikv::unserved`).
 
 mod answers;
+mod backlog;
 mod framing;
 
 use std::collections::hash_map::Entry;
@@ -69,6 +70,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command that has waited this long for memory is refused as busy. Its client might otherwise give it up, or notice
 /// a broken connection, and have later writes overwritten by it.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// A stream ends if a message may have waited this long behind others, which is still less than a Go client waits.
+pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
 /// Timeout of a command that states none: Go clients wait for 30 s.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest timeout that a client can request.

@@ -1,0 +1,78 @@
+//! How long the messages of a stream may have been buffered behind others that needed memory.
+//!
+//! The node sees a message only when it has read the ones before it. By then the message may have been in the
+//! stream's HTTP/2 window through several waits, each of them short.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+pub(super) struct Backlog {
+    window: u64,
+    /// Bytes read so far.
+    position: u64,
+    /// The end of each message that needed memory within the last window, and since when it has held up the stream.
+    /// Such messages are large, so a window has at most 128 of them.
+    holds: VecDeque<(u64, Instant)>,
+}
+
+impl Backlog {
+    pub(super) fn new(window: u64) -> Self {
+        Backlog {
+            window,
+            position: 0,
+            holds: VecDeque::new(),
+        }
+    }
+
+    /// The node has read all that it has received.
+    pub(super) fn clear(&mut self) {
+        self.holds.clear();
+    }
+
+    /// Records a message that has been read. `arrived` is given if it needed memory.
+    pub(super) fn advance(&mut self, bytes: u64, arrived: Option<Instant>, now: Instant) {
+        self.position += bytes;
+        while let Some((end, _)) = self.holds.front()
+            && self.position - end >= self.window
+        {
+            self.holds.pop_front();
+        }
+        if let Some(arrived) = arrived {
+            // Nothing is received behind a message that fills the window until it has been read.
+            let since = if bytes < self.window { arrived } else { now };
+            self.holds.push_back((self.position, since));
+        }
+    }
+
+    /// The longest that the next message can have been held up.
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        let oldest = self.holds.front();
+        oldest.map_or(Duration::ZERO, |(_, since)| now - *since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_add_up_within_a_window_until_the_node_catches_up() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut backlog = Backlog::new(100);
+        let mut age_after = |bytes, arrived: Option<u64>, now| {
+            backlog.advance(bytes, arrived.map(at), at(now));
+            backlog.age(at(now)).as_secs()
+        };
+        assert_eq!(age_after(1, None, 50), 0);
+        assert_eq!(age_after(40, Some(50), 59), 9);
+        assert_eq!(age_after(40, Some(59), 68), 18);
+        assert_eq!(age_after(59, None, 69), 19);
+        // The next message did not fit the window during the first wait.
+        assert_eq!(age_after(1, None, 70), 11);
+        assert_eq!(age_after(100, Some(70), 79), 0);
+        assert_eq!(backlog.age(at(85)).as_secs(), 6);
+        backlog.clear();
+        assert_eq!(backlog.age(at(85)), Duration::ZERO);
+    }
+}
