@@ -58,6 +58,8 @@ PROFILES = (("put", 1, None, VALUE_BYTES), ("put", 64, None, VALUE_BYTES),
 MANY_REGIONS = 2000
 RESTART_KEYS = 1 << 19
 RESTART_VALUE_BYTES = 4096
+# Seconds for one batch of that load. It writes to every region, which can outlast the default.
+RESTART_FILL_TIMEOUT = 120
 # First bytes of the keys that are read after a restart.
 RESTART_PROBES = (0x00, 0x20, 0x40, 0x60, 0x80, 0xa0, 0xc0, 0xe0)
 
@@ -276,8 +278,8 @@ def restart(run):
     with run.strata(regions=MANY_REGIONS) as cluster:
         for probe in RESTART_PROBES:
             strata("--endpoints", cluster.endpoints(), "kv", "--hex", "put", probe_key(probe), "01")
-        fill = run_bench(cluster.bench_words("get", 64, 1, keys=keys,
-                                             value_bytes=RESTART_VALUE_BYTES))[0]
+        fill = run_bench(cluster.bench_words("get", 64, 1, "--timeout", str(RESTART_FILL_TIMEOUT),
+                                             keys=keys, value_bytes=RESTART_VALUE_BYTES))[0]
         found = {"regions": MANY_REGIONS, "value_bytes": keys * RESTART_VALUE_BYTES,
                  "fill_command": fill["command"], "rounds": []}
         for name, nodes in (("one node", [1]), ("all nodes", list(range(1, NODES + 1)))):
