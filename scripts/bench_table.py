@@ -217,11 +217,13 @@ def recovery_table(part):
     row = part["rows"][0]
     lines = [[what, f"{part[name]:.1f}"] for what, name in SNAPSHOT_STEPS if part[name] is not None]
     return section(f"A follower recovers a region of {part['value_bytes'] / 1e9:.0f} GB while "
-                   f"{row['clients']} clients put {row['ops_per_second']:,.0f} values of 4 KiB per second "
-                   "into it", ["step", "result"],
+                   f"{row['clients']} clients offer it {row['rate']:,} puts of 4 KiB per second",
+                   ["step", "result"],
                    [*lines, ["snapshots needed", part["snapshots"]],
                     ["peak log size on the leader, MiB", mib(part["log_bytes"])],
-                    ["p99 of the puts, ms", f"{row['p99_us'] / 1000:.0f}"]])
+                    ["puts completed per second", f"{row['ops_per_second']:,.0f}"],
+                    ["longest time without a completed put, s", f"{row['longest_gap_us'] / 1e6:.1f}"],
+                    ["p99 of the puts from their scheduled time, s", f"{row['p99_us'] / 1e6:.1f}"]])
 
 
 def splits_table(part):

@@ -83,7 +83,7 @@ def good():
                                             "during": puts | {"ops_per_second": 700}}]},
         "recovery": limited | {"value_bytes": 3_000_000_000, "log_bytes": 1 << 30, "snapshots": 1,
                                "whole_seconds": 120.0,
-                               "rows": [row("strata", "put", 64, 2441,
+                               "rows": [row("strata", "put", 64, 2441, rate=2441, longest_gap_us=400_000,
                                             written_user_bytes=95_000_000)]},
         "splits": {"rows": [row("strata", "put", 256, speed) for speed in (100, 90)],
                    "gaps": [{"split": {"max_us": 50_000}, "quiet": {"max_us": 1}}] * 3,
