@@ -1,3 +1,5 @@
+//! Archives round-trip, format 1 stays readable, and truncated or corrupted input is rejected.
+
 use std::io::Write;
 
 use prost::Message;

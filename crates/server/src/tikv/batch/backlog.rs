@@ -2,6 +2,9 @@
 //!
 //! The node sees a message only when it has read the ones before it. By then the message may have been in the
 //! stream's HTTP/2 window through several waits, each of them short.
+//!
+//! `framing` records every message that it reads, and checks the age before it accepts the next one. Time that a
+//! message spends in the client's own buffers is not visible here.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

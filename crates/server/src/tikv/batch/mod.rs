@@ -70,7 +70,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command that has waited this long for memory is refused as busy. Its client might otherwise give it up, or notice
 /// a broken connection, and have later writes overwritten by it.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A stream ends if a message may have waited this long behind others, which is still less than a Go client waits.
+/// A stream ends if a message may have waited this long behind others. Go clients give up after 30 s.
 pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
 /// Timeout of a command that states none: Go clients wait for 30 s.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
