@@ -76,7 +76,12 @@ fn clear(path: &Path) {
 
 /// Damages one of the files.
 fn damage(mutator: &mut Mutator, file: &Path) {
-    let whole = fs::read(file).unwrap_or_else(|_| b"strata 2\n".to_vec());
+    // A case may pick a file twice, and reading the pipe from the first time would block.
+    let whole = if file.is_file() {
+        fs::read(file).unwrap()
+    } else {
+        b"strata 2\n".to_vec()
+    };
     clear(file);
     let bytes = match mutator.number() % 10 {
         0 => return,
