@@ -1,5 +1,6 @@
 //! A cluster of node processes in a temporary folder.
 
+mod bootstrap;
 mod join;
 mod options;
 

@@ -3,7 +3,7 @@
 use crate::snapshot::number;
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use strata_client::RawClient;
@@ -114,12 +114,15 @@ async fn debug_reads_the_folder_of_a_stopped_node() {
 async fn debug_reads_a_killed_node_as_of_its_last_flush() {
     // Prevents a periodic flush just before the kill.
     let (mut cluster, client) = filled(("STRATA_STORAGE_FLUSH_INTERVAL", "1h")).await;
+    // The bootstrap flushes too, and may outlast the writes. Nothing flushes a write that follows it.
+    cluster.wait_bootstrapped().await;
+    client.put(b"debug-late", "v").await.unwrap();
     let sum = client.checksum(b"", b"").await.unwrap();
     let region = cluster.region_of(&client, b"debug-").await.region.id;
     // Read before the kill: any later change of leader adds an entry that node 3 cannot have.
     let committed = |id| number(&cluster, id, region, "committed_index");
     let written = cluster.ids().into_iter().map(committed).max().unwrap();
-    assert!(written >= KEYS, "{written} entries");
+    assert!(written > KEYS, "{written} entries");
     let region = region.to_string();
     cluster.assert_replicas_equal().await;
     cluster.kill(3);
@@ -141,9 +144,23 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
     assert!(last >= written, "{last} of {written}");
     let flushed = applied(3, "apply-state", "applied_index");
     assert!(flushed < last, "{flushed} of {last} were flushed");
-    let found = json_lines(&cluster.spec(3).folder, &["checksum", "--region", &region]);
-    let keys = found[0]["keys"].as_u64().unwrap();
-    assert!(keys <= KEYS, "{keys}");
+    // The data engine has exactly the keys of the entries up to its applied index.
+    let folder = &cluster.spec(3).folder;
+    let limit = last.to_string();
+    let log = json_lines(
+        folder,
+        &["raft-log", "--region", &region, "--limit", &limit],
+    );
+    let expected: BTreeSet<&str> = log
+        .iter()
+        .filter(|entry| entry["index"].as_u64().unwrap() <= flushed)
+        .flat_map(|entry| entry["content"].as_array().into_iter().flatten())
+        .flat_map(|command| command["puts"].as_array().into_iter().flatten())
+        .map(|key| key.as_str().unwrap())
+        .collect();
+    assert!(!expected.contains("debug-late"), "flushed to {flushed}");
+    let found = json_lines(folder, &["checksum", "--region", &region]);
+    assert_eq!(found[0]["keys"], expected.len(), "flushed to {flushed}");
 
     cluster.start_all();
     cluster.wait_ready().await;

@@ -191,12 +191,14 @@ async fn status(State(state): Shared) -> Response {
         })
         .count();
     let disk = state.disk.usage();
+    let decisions = state.cluster.decisions().known();
     answer(json!({
         "store_id": state.store_id,
         "cluster_id": state.cluster_id,
         "address": state.address,
         "members": state.cluster.addresses(),
-        "removed": state.cluster.decisions().known().left_out,
+        "removed": decisions.left_out,
+        "store_list_version": decisions.stores.as_ref().map(|list| list.version),
         "version": env!("CARGO_PKG_VERSION"),
         "level": state.cluster.decisions().in_use().get(),
         "supported_level": KNOWN_LEVEL,

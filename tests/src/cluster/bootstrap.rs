@@ -1,0 +1,35 @@
+//! The end of a cluster's bootstrap, which continues in the background after the nodes have begun to serve.
+
+use super::Cluster;
+use crate::{eventually, eventually_sync};
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+impl Cluster {
+    /// Waits until the cluster is at its highest level and every node has persisted the complete store list.
+    /// Each step towards that flushes the data engines. All nodes must be running.
+    ///
+    /// # Panics
+    /// When that takes too long.
+    pub async fn wait_bootstrapped(&self) {
+        let client = self.client().await;
+        let version = eventually("the complete store list", || async {
+            let list = client.admin().scheduling().await?.stores;
+            let list = list.context("there is no store list")?;
+            let reported = list.records.iter().filter(|record| record.incarnation != 0);
+            ensure!(reported.count() == self.specs.len(), "{list:?}");
+            Ok(list.version)
+        })
+        .await;
+        for id in self.ids() {
+            eventually_sync(&format!("node {id} to persist the store list"), || {
+                let status: Value = serde_json::from_str(&self.page(id, "/status")?.body)?;
+                let has_list = status["store_list_version"].as_u64() >= Some(version);
+                let has_level = status["level"] == status["supported_level"];
+                ensure!(has_list && has_level, "{status}");
+                Ok(())
+            })
+            .await;
+        }
+    }
+}
