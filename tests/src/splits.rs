@@ -149,12 +149,8 @@ impl crate::Cluster {
     /// # Panics
     /// If that does not add exactly `count` regions.
     pub async fn assert_adds_regions(&self, count: usize, split: impl Future) {
+        self.wait_bootstrapped().await;
         let client = self.client().await;
-        eventually("the cluster's level", || async {
-            let stores = client.admin().scheduling().await?.stores;
-            stores.ok_or_else(|| anyhow::anyhow!("there is no store list"))
-        })
-        .await;
         let regions = || eventually("regions", || client.scheduler().all_regions());
         let expected = regions().await.len() + count;
         split.await;

@@ -1,5 +1,6 @@
 //! A store that is lost for good is left out: the others go on, and refuse it if it returns.
 
+use serde_json::{Value, json};
 use strata_tests::{Cluster, eventually_sync, strata};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,6 +31,12 @@ async fn store_that_is_lost_is_left_out_and_refused_when_it_returns() {
     client.put(b"after", "2").await.unwrap();
 
     // The decision survives a restart of store 1, which has no other node to ask.
+    eventually_sync("store 1 to persist the decision", || {
+        let status: Value = serde_json::from_str(&cluster.page(1, "/status")?.body)?;
+        anyhow::ensure!(status["removed"] == json!([3]), "{status}");
+        Ok(())
+    })
+    .await;
     cluster.kill_all();
     cluster.start_node(1);
     cluster.start_node(3);

@@ -18,6 +18,8 @@ use strata_tests::{
 const BLOCK_BYTES: u64 = 32 << 10;
 /// Bytes of one value.
 const VALUE_BYTES: usize = 20_000;
+/// Values that [`one_node_with`] writes. Each repeats its number.
+const VALUES: u8 = 10;
 
 /// The data engine writes a log of its own.
 const DATA_LOG: (&str, &str) = ("STRATA_STORAGE_DATA_LOG", "on");
@@ -42,7 +44,7 @@ async fn one_node_with(settings: &[(&str, &str)]) -> (Cluster, Acknowledged) {
     let client = cluster.client().await;
     let mut acknowledged = Acknowledged::default();
     // More than two blocks.
-    for number in 0..10 {
+    for number in 0..VALUES {
         let key = bytes::Bytes::from(format!("key-{number}"));
         let value = bytes::Bytes::from(vec![number; VALUE_BYTES]);
         client.put(&key, value.clone()).await.unwrap();
@@ -236,9 +238,12 @@ async fn bad_input_cut_raft_wal_of_a_node() {
         cluster.kill(1);
         let folder = cluster.spec(1).raft_folder();
         let (wal, whole) = (wal(&folder), files_of(&folder));
-        let filled = whole[&wal].iter().rposition(|byte| *byte != 0).unwrap();
-        // The end of the last record, and many of them.
-        for length in [filled as u64, BLOCK_BYTES] {
+        // Later records may be unsynced, and a node may lose those.
+        let last_value = [VALUES - 1; 64];
+        let mut windows = whole[&wal].windows(last_value.len());
+        let found = windows.rposition(|bytes| bytes == last_value).unwrap();
+        // The end of the last acknowledged record, and many records.
+        for length in [(found + last_value.len() - 1) as u64, BLOCK_BYTES] {
             let file = OpenOptions::new().write(true).open(&wal).unwrap();
             file.set_len(length).unwrap();
             let line = refusal(&mut cluster).await;

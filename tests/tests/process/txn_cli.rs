@@ -15,13 +15,17 @@ use strata_tests::{Cluster, DEADLINE, Finished, eventually_sync, strata};
 /// With API v1, the first regions of a new cluster separate these keys.
 const SPREAD: [&str; 3] = ["a", "s", "y"];
 
-async fn client(cluster: &Cluster) -> TxnClient {
-    let options = Options {
+/// Timeouts that only detect a hang.
+fn long_timeouts() -> Options {
+    Options {
         operation_timeout: DEADLINE,
         attempt_timeout: DEADLINE,
         ..Options::default()
-    };
-    let client = TxnClient::connect(&cluster.endpoints(), options).await;
+    }
+}
+
+async fn client(cluster: &Cluster) -> TxnClient {
+    let client = TxnClient::connect(&cluster.endpoints(), long_timeouts()).await;
     client.unwrap()
 }
 
@@ -177,7 +181,7 @@ async fn the_locks_of_a_client_that_has_vanished_expire() {
     let vanished = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
-            let client = TxnClient::connect(&endpoints, Options::default()).await;
+            let client = TxnClient::connect(&endpoints, long_timeouts()).await;
             let mut options = TxnOptions::pessimistic();
             options.lock_ttl = Duration::from_millis(500);
             let mut txn = client.unwrap().begin_with(options).await.unwrap();
@@ -201,6 +205,8 @@ async fn the_locks_of_a_client_that_has_vanished_expire() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_transfer_example_moves_money() {
     let cluster = Cluster::start_stable().await;
+    // The example has the default timeout, which the bootstrap could use up on a slow disk.
+    cluster.wait_bootstrapped().await;
     for expected in [(90, 110), (80, 120)] {
         let balances = example::transfer(&cluster.address(1)).await.unwrap();
         assert_eq!(balances, expected);

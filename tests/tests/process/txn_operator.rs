@@ -8,6 +8,8 @@ use strata_client::{RawClient, TxnClient, TxnError, TxnOptions};
 use strata_proto::kvrpcpb::{self, MvccInfo};
 use strata_proto::pdpb::UpdateServiceGcSafePointRequest;
 use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::stratapb::strata_client::StrataClient;
+use strata_proto::stratapb::{SetApiV1Request, Version1Use};
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_storage::memcomparable::encode;
 use strata_tests::{
@@ -127,6 +129,18 @@ async fn bad_input_raw_cluster_explains_why_v1_transactions_fail() {
     json_where(&cluster, "status", |status| status["api_v1"] == "raw").await;
     prints(&cluster, "status", "use API v2 or another cluster").await;
     commit(&transactions(&client, ApiVersion::V2), b"other", "1").await;
+    // The command does not wait long for the other nodes to persist the decision.
+    for id in cluster.ids() {
+        eventually("a node to know the decision", || async {
+            let address = format!("http://{}", cluster.address(id));
+            let request = SetApiV1Request {
+                api_v1: Version1Use::Raw.into(),
+            };
+            let mut node = StrataClient::connect(address).await?;
+            anyhow::Ok(node.set_api_v1(request).await?)
+        })
+        .await;
+    }
     let v1 = transactions(&client, ApiVersion::V1).begin().await.unwrap();
     let refused = v1.get(b"key").await.unwrap_err();
     assert!(

@@ -84,7 +84,8 @@ async fn bad_input_join_with_the_directory_of_another_cluster() {
         Cluster::start_with(one_node()).await,
         Cluster::start_with(one_node()).await,
     );
-    wait_repaired(&other).await;
+    // A node compares the directory with the store list that it has persisted.
+    other.wait_bootstrapped().await;
     cluster.kill(1);
     cluster.spec_mut(1).words = vec!["--join".into(), other.address(1)];
     cluster
