@@ -20,9 +20,11 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longest time of one step of a program, and of a whole build. A first build downloads the client and its
-/// dependencies.
+/// Longest time of one step of a program.
 pub const CLIENT_DEADLINE: Duration = Duration::from_secs(600);
+/// Longest time of a build command. A first build downloads and compiles all dependencies, which takes more than
+/// ten minutes for SeaweedFS. The timeout in `.config/nextest.toml` must be longer.
+const BUILD_DEADLINE: Duration = Duration::from_secs(1800);
 
 const PAUSE: Duration = Duration::from_millis(20);
 /// Lines at the end of a program's output that a failed test shows.
@@ -90,7 +92,7 @@ impl ClientProgram {
     /// succeeded with the same `inputs`. The caller holds [`ClientProgram::lock`].
     ///
     /// # Panics
-    /// As [`ClientProgram::run`].
+    /// As [`ClientProgram::run_build`].
     pub async fn build(language: &str, inputs: impl Hash, commands: Vec<Command>) {
         let mut hasher = DefaultHasher::new();
         inputs.hash(&mut hasher);
@@ -102,7 +104,7 @@ impl ClientProgram {
         std::fs::remove_dir_all(&folder).expect("the old build can be removed");
         std::fs::create_dir(&folder).expect("the build folder can be created");
         for command in commands {
-            Self::run(&format!("{language}-build"), command).await;
+            Self::run_build(&format!("{language}-build"), command).await;
         }
         std::fs::write(stamp, "").expect("the stamp can be written");
     }
@@ -135,12 +137,22 @@ impl ClientProgram {
         }
     }
 
-    /// Runs a command to its end, as a build does.
+    /// Runs a command to its end.
     ///
     /// # Panics
     /// When it fails or takes longer than [`CLIENT_DEADLINE`].
     pub async fn run(name: &str, command: Command) {
         Self::start(name, command).succeeded().await;
+    }
+
+    /// Runs a build command to its end.
+    ///
+    /// # Panics
+    /// When it fails or hangs.
+    pub async fn run_build(name: &str, command: Command) {
+        Self::start(name, command)
+            .succeeded_within(BUILD_DEADLINE)
+            .await;
     }
 
     /// Waits for a line that begins with `words`, and returns the rest of it. Earlier lines are skipped.
@@ -196,15 +208,19 @@ impl ClientProgram {
     ///
     /// # Panics
     /// When it fails or takes longer than [`CLIENT_DEADLINE`].
-    pub async fn succeeded(mut self) {
-        let until = Instant::now() + CLIENT_DEADLINE;
+    pub async fn succeeded(self) {
+        self.succeeded_within(CLIENT_DEADLINE).await;
+    }
+
+    async fn succeeded_within(mut self, deadline: Duration) {
+        let until = Instant::now() + deadline;
         let status = loop {
             if let Some(status) = self.process.try_wait().expect("the program is a child") {
                 break status;
             }
             assert!(
                 Instant::now() < until,
-                "{} did not end within {CLIENT_DEADLINE:?}",
+                "{} did not end within {deadline:?}",
                 self.name
             );
             tokio::time::sleep(PAUSE).await;

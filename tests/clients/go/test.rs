@@ -46,7 +46,7 @@ async fn build(module: &str, name: &str, flags: &[&str], package: &str) -> PathB
     let program = client_folder("go").join(name);
     let mut command = go(module, &["build", "-buildvcs=false", "-o"]);
     command.arg(&program).args(flags).arg(package);
-    ClientProgram::run(&format!("go-build-{name}"), command).await;
+    ClientProgram::run_build(&format!("go-build-{name}"), command).await;
     program
 }
 

@@ -36,7 +36,7 @@ async fn build() -> PathBuf {
         .args(["build", "-buildvcs=false", "-tags=tikv", "-o"])
         .arg(&program)
         .arg("github.com/seaweedfs/seaweedfs/weed");
-    ClientProgram::run("seaweedfs-build", command).await;
+    ClientProgram::run_build("seaweedfs-build", command).await;
     program
 }
 
