@@ -11,12 +11,13 @@
 //! | 3 | region 1's store list; stores join and leave, and replicas move, those of region 1 included |
 //! | 4 | transactions: `ChangesCommand`, the column families of API v2 in snapshots, region 1's GC state |
 //! | 5 | restores: `LoadCommand`, region 1's restore marker |
+//! | 6 | rollback records that point to the key's last change; the cluster ID that clients see |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this program knows.
-pub const KNOWN_LEVEL: u64 = 5;
+pub const KNOWN_LEVEL: u64 = 6;
 /// From this level on the empty key can be written: earlier stores refuse it when they apply.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// From this level on regions can be split: earlier programs do not know the command.
@@ -27,6 +28,10 @@ pub const MEMBERSHIP_LEVEL: u64 = 3;
 pub const TRANSACTION_LEVEL: u64 = strata_storage::TRANSACTION_LEVEL;
 /// From this level on backups can be restored: earlier versions cannot write absolute expiry times.
 pub const RESTORE_LEVEL: u64 = 5;
+/// From this level on a rollback record may point to the key's last change.
+pub const ROLLBACK_POINTER_LEVEL: u64 = 6;
+/// From this level on region 1 can hold a random cluster ID for clients.
+pub const CLIENT_CLUSTER_ID_LEVEL: u64 = 6;
 
 /// The level as this store has heard of it. It is shared, as it rises while the store runs.
 #[derive(Clone, Debug, Default)]

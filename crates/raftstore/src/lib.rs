@@ -44,8 +44,8 @@ pub use directory::{
 pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
-    ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, RESTORE_LEVEL, SPLIT_LEVEL,
-    TRANSACTION_LEVEL,
+    CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL,
+    RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,
