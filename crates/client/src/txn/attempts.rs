@@ -50,6 +50,8 @@ impl Item for kvrpcpb::Mutation {
 pub(super) struct Attempts<'a> {
     pub(super) client: &'a TxnClient,
     deadline: Duration,
+    /// When waiting for locks ends, if the client has a lock timeout.
+    lock_deadline: Option<Duration>,
     backoff: Duration,
     failures: u32,
     /// Most items in a request. Halved when one was too large.
@@ -65,6 +67,7 @@ impl<'a> Attempts<'a> {
         let mut attempts = Self {
             client,
             deadline: Duration::ZERO,
+            lock_deadline: None,
             backoff: Duration::ZERO,
             failures: 0,
             items_max: usize::MAX,
@@ -80,6 +83,7 @@ impl<'a> Attempts<'a> {
         let options = self.client.options();
         let now = self.client.backend().now();
         self.deadline = now.saturating_add(options.operation_timeout);
+        self.lock_deadline = (self.client.lock_timeout).map(|timeout| now.saturating_add(timeout));
         self.backoff = options.pause_min;
         self.failures = 0;
         self.ignored_locks.clear();
@@ -102,6 +106,28 @@ impl<'a> Attempts<'a> {
         let pause = self.client.next_pause(&mut self.backoff);
         self.client.backend().sleep(pause.min(self.left())).await;
         self.or_fail(error)
+    }
+
+    /// What remains of the client's lock timeout, if it has one.
+    pub(super) fn lock_time_left(&self) -> Option<Duration> {
+        let now = self.client.backend().now();
+        Some(self.lock_deadline?.saturating_sub(now))
+    }
+
+    /// Waits before the next attempt on a key that a live transaction has locked.
+    pub(super) async fn back_off_from(&mut self, lock: &kvrpcpb::LockInfo) -> TxnResult<()> {
+        let locked = self.client.api.locked(lock);
+        let left = match self.lock_time_left() {
+            None => return self.back_off(locked).await,
+            Some(Duration::ZERO) => return Err(locked),
+            Some(left) => left,
+        };
+        let (backend, options) = (self.client.backend(), self.client.options());
+        let pause = self.client.next_pause(&mut self.backoff);
+        backend.sleep(pause.min(left)).await;
+        // With only the rest of the time, the last request would time out and hide the lock.
+        self.deadline = backend.now().saturating_add(options.operation_timeout);
+        Ok(())
     }
 
     async fn on_failure(&mut self, failure: Failure) -> TxnResult<()> {

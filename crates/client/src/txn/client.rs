@@ -5,7 +5,7 @@ use super::backend::Backend;
 use super::background::Background;
 use super::grpc::Grpc;
 use super::heartbeat::Start;
-use super::{ApiVersion, Snapshot, Transaction, TxnOptions, TxnResult};
+use super::{ApiVersion, Snapshot, Transaction, TxnError, TxnOptions, TxnResult};
 use crate::{Options, Result, Scheduler, Security, Timestamp};
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
@@ -21,6 +21,7 @@ use std::time::Duration;
 pub struct TxnClient {
     shared: Arc<Shared>,
     pub(super) api: ApiVersion,
+    pub(super) lock_timeout: Option<Duration>,
 }
 
 struct Shared {
@@ -73,6 +74,7 @@ impl TxnClient {
         Self {
             shared: Arc::new(shared),
             api: ApiVersion::default(),
+            lock_timeout: None,
         }
     }
 
@@ -80,6 +82,17 @@ impl TxnClient {
     #[must_use]
     pub fn with_api_version(mut self, api: ApiVersion) -> Self {
         self.api = api;
+        self
+    }
+
+    /// This client with a limit on waiting for other transactions' locks, instead of the operation timeout.
+    ///
+    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. So does, without waiting,
+    /// a commit that must yield to a lock. [`Self::run_with`] retries after that error until `timeout` has
+    /// elapsed since it was called, regardless of [`TxnOptions::attempts`].
+    #[must_use]
+    pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
+        self.lock_timeout = Some(timeout);
         self
     }
 
@@ -147,8 +160,15 @@ impl TxnClient {
     ) -> TxnResult<T> {
         let mut backoff = self.options().pause_min;
         let mut attempt = 1;
+        let began = self.backend().now();
+        let lock_time_left = || {
+            let elapsed = self.backend().now().saturating_sub(began);
+            Some(self.lock_timeout?.saturating_sub(elapsed))
+        };
+        let mut client = self.clone();
         loop {
-            let mut transaction = self.begin_with(options.clone()).await?;
+            client.lock_timeout = lock_time_left();
+            let mut transaction = client.begin_with(options.clone()).await?;
             let result = match body(&mut transaction).await {
                 Ok(value) => transaction.commit().await.map(|_| value),
                 Err(error) => {
@@ -156,11 +176,17 @@ impl TxnClient {
                     Err(error)
                 }
             };
-            match result {
-                Err(error) if error.is_conflict() && attempt < options.attempts => attempt += 1,
-                result => return result,
-            }
-            self.backend().sleep(self.next_pause(&mut backoff)).await;
+            let pause_max = match (result, lock_time_left()) {
+                (Err(error @ TxnError::Locked { .. }), Some(Duration::ZERO)) => return Err(error),
+                (Err(TxnError::Locked { .. }), Some(left)) => left,
+                (Err(error), _) if error.is_conflict() && attempt < options.attempts => {
+                    attempt += 1;
+                    Duration::MAX
+                }
+                (result, _) => return result,
+            };
+            let pause = self.next_pause(&mut backoff);
+            self.backend().sleep(pause.min(pause_max)).await;
         }
     }
 

@@ -220,10 +220,13 @@ impl<'a> Commit<'a> {
             |lock: &&LockInfo| is_pessimistic(lock) || lock.lock_version > self.start.version;
         if let Some(lock) = alive.iter().find(conflicts) {
             let key = api.user_key(&lock.key);
-            return Err(TxnError::Conflict { key });
+            return Err(match self.client.lock_timeout {
+                Some(_) => api.locked(lock),
+                None => TxnError::Conflict { key },
+            });
         }
         match alive.first() {
-            Some(lock) => attempts.back_off(api.locked(lock)).await,
+            Some(lock) => attempts.back_off_from(lock).await,
             None => Ok(()),
         }
     }

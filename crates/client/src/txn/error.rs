@@ -23,7 +23,8 @@ pub enum TxnError {
         /// The key.
         key: Bytes,
     },
-    /// A live transaction held the key's lock for the whole operation timeout.
+    /// A live transaction held the key's lock for the whole operation timeout, or the client's
+    /// [lock timeout](super::TxnClient::with_lock_timeout).
     #[error("key \"{}\" is locked by transaction {holder}: try again later", key.escape_ascii())]
     Locked {
         /// The key.

@@ -17,6 +17,8 @@ const V2_END: &[u8] = b"x\0\0\x01";
 pub(super) const V2_ALL_END: &[u8] = b"x\x01";
 /// Bytes of a key in each group of its encoding.
 const GROUP_BYTES: usize = 8;
+/// How a store's `abort` begins if a prewrite finds its pessimistic lock gone. The protocol has no field for it.
+const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
 
 /// Keys from `start` up to, but excluding, `end`; `None`: no upper bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +113,8 @@ impl ApiVersion {
         } else if let Some(deadlock) = &error.deadlock {
             let key = self.user_key(&deadlock.lock_key);
             TxnError::Deadlock { key }
+        } else if error.abort.starts_with(LOST_PESSIMISTIC_LOCK) {
+            TxnError::RolledBack
         } else if !error.abort.is_empty() {
             TxnError::Refused(first_line(&error.abort))
         } else if error.txn_lock_not_found.is_some() || !error.retryable.is_empty() {

@@ -8,6 +8,7 @@ use super::heartbeat::{Heartbeat, Start};
 use super::{Snapshot, TxnClient, TxnError, TxnResult};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use strata_proto::kvrpcpb::{self, Mutation, Op};
 
 /// Longest wait for a lock within one request, in milliseconds. Stores allow no more.
@@ -99,7 +100,10 @@ impl Locks {
         let client = self.client.clone();
         let mut attempts = Attempts::new(&client);
         loop {
-            let request = |keys: &[Bytes]| self.request(keys, return_values);
+            // The wait must end before the request times out.
+            let wait = client.options().attempt_timeout / 2;
+            let wait = wait.min(attempts.lock_time_left().unwrap_or(wait));
+            let request = |keys: &[Bytes]| self.request(keys, return_values, wait);
             let (sent, mut response) = attempts.send_first(keys, request).await?;
             match client.api.locks(std::mem::take(&mut response.errors)) {
                 Ok(locks) if locks.is_empty() => {
@@ -114,14 +118,17 @@ impl Locks {
         }
     }
 
-    fn request(&self, keys: &[Bytes], return_values: bool) -> kvrpcpb::PessimisticLockRequest {
+    fn request(
+        &self,
+        keys: &[Bytes],
+        return_values: bool,
+        wait: Duration,
+    ) -> kvrpcpb::PessimisticLockRequest {
         let mutation = |key: &Bytes| Mutation {
             op: Op::PessimisticLock.into(),
             key: key.clone(),
             ..Default::default()
         };
-        // The wait must end before the request times out.
-        let wait = self.client.options().attempt_timeout / 2;
         let primary = self.primary.as_ref().map_or(&keys[0], |(key, _)| key);
         kvrpcpb::PessimisticLockRequest {
             mutations: keys.iter().map(mutation).collect(),

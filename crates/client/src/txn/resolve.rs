@@ -85,7 +85,7 @@ impl Attempts<'_> {
         self.or_fail(first)?;
         // Boxed, because few requests meet locks and the future is large.
         match Box::pin(self.resolve(locks, read_version)).await?.first() {
-            Some(lock) => self.back_off(api.locked(lock)).await,
+            Some(lock) => self.back_off_from(lock).await,
             None => Ok(()),
         }
     }

@@ -112,6 +112,9 @@ macro_rules! key_error {
     };
 }
 
+// After the macros, which it uses.
+mod lock_timeout;
+
 fn lost() -> Reply {
     Err(Failure::Unknown("lost".into()))
 }
@@ -269,4 +272,29 @@ async fn a_transaction_without_writes_commits_without_a_request() {
     let txn = client.begin_with(TxnOptions::pessimistic()).await.unwrap();
     assert_eq!(txn.commit().await.unwrap().version(), START);
     assert_eq!(sent(&script), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_that_has_lost_a_pessimistic_lock_is_run_again() {
+    let lost_lock = key_error!(abort: "PessimisticLockNotFound: transaction 1 has lost".into());
+    let (client, script) = scripted(vec![
+        reply!(PessimisticLock PessimisticLockResponse),
+        reply!(Prewrite PrewriteResponse, errors: vec![lost_lock]),
+        reply!(BatchRollback BatchRollbackResponse),
+        reply!(PessimisticLock PessimisticLockResponse),
+        reply!(Prewrite PrewriteResponse, one_pc_commit_ts: START + 11),
+    ]);
+    let put = async |txn: &mut Transaction| txn.put(b"a", "1").await;
+    assert_eq!(
+        client.run_with(TxnOptions::pessimistic(), put).await,
+        Ok(())
+    );
+    let expected = [
+        "lock 0",
+        "prewrite a",
+        "rollback a",
+        "lock 10",
+        "prewrite a",
+    ];
+    assert_eq!(sent(&script), expected);
 }
