@@ -124,10 +124,10 @@ pub enum Error {
         /// Region that was addressed.
         region_id: u64,
     },
-    /// The disk is nearly full; writes are refused, reads and deletes go on.
+    /// The disk is nearly full; writes are refused, but not reads, raw deletes and range deletions.
     #[error(
-        "the disk of store {store_id} is nearly full ({shortage}): reads and deletes still work, \
-         and writes resume when space is available"
+        "the disk of store {store_id} is nearly full ({shortage}): writes resume when space is \
+         available; reads, raw deletes and `strata txn delete-range` still work"
     )]
     DiskFull {
         /// This store.

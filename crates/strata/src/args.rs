@@ -107,7 +107,7 @@ pub struct Global {
         default_value_t = Format::Text
     )]
     pub format: Format,
-    /// Timeout for each operation, in seconds.
+    /// Timeout for each operation, including its waits for locks, in seconds.
     #[arg(
         long,
         global = true,
@@ -354,9 +354,11 @@ pub enum KvCommand {
         #[arg(long)]
         keys_only: bool,
     },
-    /// Delete all keys with START ≤ key < END.
+    /// Delete all raw keys with START ≤ key < END.
     #[command(after_help = "Examples:
-  strata kv delete-range user/ user0")]
+  strata kv delete-range user/ user0
+
+To delete transactional keys, use `strata txn delete-range`.")]
     DeleteRange {
         /// Start key (inclusive).
         start: String,

@@ -14,6 +14,7 @@ use std::io::{IsTerminal, Read};
 use std::path::Path;
 use strata_client::Scan;
 use strata_client::clerk::Clerk;
+use strata_proto::stratapb::Version1Use;
 
 /// Runs one operation.
 pub async fn run(global: &Global, args: KvArgs) -> Outcome {
@@ -71,8 +72,7 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             let start = text::parse(&start, hex)?;
             let end = text::parse(&end, hex)?;
             check_range(&start, &end)?;
-            connect(global).await?.delete_range(&start, &end).await?;
-            done(global)
+            delete_range(global, &start, &end).await
         }
         KvCommand::Cas {
             key,
@@ -93,6 +93,20 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
 /// Writes of single keys are executed once, however often they have to be sent.
 async fn clerk(global: &Global) -> Result<Clerk, Failure> {
     Ok(Clerk::new(connect(global).await?))
+}
+
+async fn delete_range(global: &Global, start: &[u8], end: &[u8]) -> Outcome {
+    let client = connect(global).await?;
+    client.delete_range(start, end).await?;
+    done(global)?;
+    // The deletion has succeeded even if the status is unavailable.
+    let status = client.admin().status().await;
+    if status.is_ok_and(|status| status.api_v1() == Version1Use::Transactional) {
+        output::note(
+            "only raw keys were deleted: for transactional keys, use `strata txn delete-range`",
+        );
+    }
+    Ok(())
 }
 
 async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {

@@ -4,12 +4,14 @@ pub mod script;
 
 use crate::args::{Api, Global, TxnArgs, TxnCommand};
 use crate::exit::{Failure, Outcome};
+use crate::why::locks::describe_holder;
 use crate::{connect, kv, output, text};
 use bytes::Bytes;
 use script::Operation;
 use std::io::{IsTerminal, Read};
+use std::time::Duration;
 use strata_client::txn::{Snapshot, TxnResult};
-use strata_client::{Scan, Transaction, TxnClient};
+use strata_client::{RawClient, Scan, Transaction, TxnClient, TxnError};
 
 /// Largest script. A transaction is buffered in memory.
 const SCRIPT_BYTES_MAX: u64 = 256 << 20;
@@ -35,13 +37,21 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             vec![Operation::Put(key, value)]
         }
         Some(TxnCommand::Delete { key }) => vec![Operation::Delete(parse_key(&key)?)],
+        Some(TxnCommand::DeleteRange { start, end }) => {
+            let (start, end) = (text::parse(&start, hex)?, text::parse(&end, hex)?);
+            kv::check_range(&start, &end)?;
+            let connection = Connection::open(global, api, hex).await?;
+            connection.client.destroy_range(&start, &end).await?;
+            return kv::done(global);
+        }
         Some(TxnCommand::Get { key, raw }) => {
             let key = parse_key(&key)?;
             if raw {
                 kv::check_raw_format(global)?;
             }
-            let value = snapshot(global, api).await?.get(&key).await?;
-            return match value {
+            let connection = Connection::open(global, api, hex).await?;
+            let value = connection.snapshot().await?.get(&key).await;
+            return match connection.explain(value).await? {
                 Some(value) if raw => output::write_out(&value),
                 value => kv::print_value(global, &key, value, hex, "--raw"),
             };
@@ -63,32 +73,62 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             return print_scan(global, api, scan, hex).await;
         }
     };
-    let client = client(global, api).await?;
+    let connection = Connection::open(global, api, hex).await?;
+    let client = &connection.client;
     let rows = client.run(async |txn| execute(txn, &operations).await);
     let rows = rows.await;
     // Locks that this process left behind would block other clients until they expire.
     client.flush().await;
-    for row in rows? {
+    for row in connection.explain(rows).await? {
         print_row(global, &row, hex)?;
     }
     kv::done(global)
 }
 
-async fn client(global: &Global, api: Api) -> Result<TxnClient, Failure> {
-    let raw = connect::connect(global).await?;
-    Ok(connect::transactions(raw.scheduler(), api))
+/// A client whose waits for locks end after `--timeout`.
+struct Connection {
+    client: TxnClient,
+    raw: RawClient,
+    api: Api,
+    hex: bool,
 }
 
-async fn snapshot(global: &Global, api: Api) -> Result<Snapshot, Failure> {
-    let client = client(global, api).await?;
-    Ok(client.snapshot(client.timestamp().await?))
+impl Connection {
+    async fn open(global: &Global, api: Api, hex: bool) -> Result<Self, Failure> {
+        let raw = connect::connect(global).await?;
+        let client = connect::transactions(raw.scheduler(), api)
+            .with_lock_timeout(Duration::from_secs_f64(global.timeout));
+        Ok(Self {
+            client,
+            raw,
+            api,
+            hex,
+        })
+    }
+
+    async fn snapshot(&self) -> Result<Snapshot, Failure> {
+        Ok(self.client.snapshot(self.client.timestamp().await?))
+    }
+
+    /// Adds what is known about the holder to an error about a lock.
+    async fn explain<T>(&self, result: TxnResult<T>) -> Result<T, Failure> {
+        let Err(TxnError::Locked { key, holder }) = result else {
+            return Ok(result?);
+        };
+        let details = describe_holder(&self.raw, self.api, &key, holder, self.hex).await;
+        Err(Failure::error(format!(
+            "key \"{}\" is locked by transaction {holder}{}: try again later, or raise --timeout",
+            text::show(&key, self.hex),
+            details.map_or(String::new(), |details| format!(" ({details})"))
+        )))
+    }
 }
 
 fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
     let stdin = std::io::stdin();
     if stdin.is_terminal() {
         return Err(Failure::CommandLine(
-            "specify get, put, delete or scan, or pipe operations to stdin; see --help".into(),
+            "specify get, put, delete, delete-range or scan, or pipe operations to stdin; see --help".into(),
         ));
     }
     let mut input = Vec::new();
@@ -141,6 +181,8 @@ async fn print_scan(global: &Global, api: Api, scan: Scan, hex: bool) -> Outcome
             printed = kv::print_pair(global, &key, (!keys_only).then_some(&value), hex);
         }
     };
-    snapshot(global, api).await?.scan_each(scan, print).await?;
+    let connection = Connection::open(global, api, hex).await?;
+    let scanned = connection.snapshot().await?.scan_each(scan, print).await;
+    connection.explain(scanned).await?;
     printed
 }

@@ -1,7 +1,7 @@
 //! `strata why`: the findings of the first node that answers; for a key, the stages in which the writes of
 //! its region spent their time, and its lock.
 
-mod locks;
+pub mod locks;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use strata_client::RawClient;
 use strata_tests::{
     Acknowledged, Cluster, ClusterOptions, DEADLINE, RAFT_ENGINE, SmallDisk, eventually,
-    eventually_sync,
+    eventually_sync, strata,
 };
 
 const VICTIM: u64 = 3;
@@ -336,6 +336,12 @@ async fn bad_input_disk_nearly_full_refuses_writes_and_heals() {
     let client = cluster.client().await;
     client.put(b"kept", "1").await.unwrap();
     client.put(b"gone", "1").await.unwrap();
+    let (endpoints, timeout) = (cluster.endpoints_flag(), DEADLINE.as_secs());
+    let txn = |words: &str| {
+        let line = format!("--endpoints {endpoints} --timeout {timeout} txn {words}");
+        strata(&Vec::from_iter(line.split(' ')), b"")
+    };
+    txn("put gone 1").expect(0);
     disk.fill_but(8 * MIB);
     eventually_sync("the node to see it", || {
         let output = cluster.output(1);
@@ -356,6 +362,11 @@ async fn bad_input_disk_nearly_full_refuses_writes_and_heals() {
     );
     client.delete(b"gone").await.expect("a delete goes on");
     assert_eq!(client.get(b"gone").await.unwrap(), None);
+    // A transactional deletion is a new version. Its refusal names the alternative.
+    let refused = txn("delete gone").expect(3).stderr;
+    assert!(refused.contains("`strata txn delete-range`"), "{refused}");
+    txn("delete-range g h").expect(0);
+    txn("get gone").expect(1);
     cluster.wait_finding(1, "disk-full").await;
     // Room heals it without a restart.
     disk.resize(2 * ROOM);

@@ -91,7 +91,7 @@ pub(crate) async fn watch_space(
         }
         match available.and_then(|available| reserve.measured(available)) {
             Some(true) => {
-                warn!(logger, "the disk is nearly full: rejecting writes; reads and deletes still work";
+                warn!(logger, "the disk is nearly full: rejecting writes; reads, raw deletes and range deletions still work";
                     "free_bytes" => available, "reserve_bytes" => reserve.bytes,
                     "folder" => %disk.folder.display());
                 let shortage = DiskShortage {

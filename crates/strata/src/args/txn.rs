@@ -17,6 +17,7 @@ Without a command, operations are read from stdin, one per line, and run as one 
 Quote a word that is empty or contains spaces: "two words". The escapes are \\ \t \n \r and \xNN,
 so a quote is \x22. Lines that start with # are ignored. Nothing runs unless every line is valid.
 After a conflict the transaction is retried; results are printed once it has committed.
+A wait for another transaction's lock ends after --timeout.
 
 Transactional keys are separate from the raw keys of `strata kv`."#)]
 pub struct TxnArgs {
@@ -79,6 +80,20 @@ pub enum TxnCommand {
     Delete {
         /// Key, as text (or hexadecimal with --hex).
         key: String,
+    },
+    /// Delete all keys with START ≤ key < END, with all their versions and locks.
+    #[command(after_help = "Examples:
+  strata txn delete-range log/2024 log/2025
+  strata txn delete-range --api v2 \"\" \"\"      all keys of API v2
+
+This is not a transaction. It proceeds region by region and also changes what running transactions
+read, so use it only on keys that none of them uses. It works while a disk is nearly full.
+After an error, part of the range may be deleted: repeat the command.")]
+    DeleteRange {
+        /// Start key (inclusive).
+        start: String,
+        /// End key (exclusive); an empty string means unbounded.
+        end: String,
     },
     /// Print the key-value pairs with START ≤ key < END, from one snapshot.
     #[command(after_help = "Examples:

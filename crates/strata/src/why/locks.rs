@@ -1,4 +1,4 @@
-//! The lock of a key and its waiters, for `strata why KEY`.
+//! The lock of a key and its waiters, for `strata why KEY` and the errors of `strata txn`.
 //!
 //! The key is looked up in API v1 and in the keyspace DEFAULT of API v2. A cluster that has no transactions in one of
 //! them, or runs an earlier version, has nothing to show for it.
@@ -11,6 +11,7 @@ use strata_proto::deadlock::WaitForEntry;
 use strata_proto::kvrpcpb::{ApiVersion, MvccLock, Op};
 use strata_storage::memcomparable;
 
+use crate::args::Api;
 use crate::text;
 
 /// Longest time for one API version.
@@ -52,6 +53,34 @@ pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
     Inspected(v1.into_iter().chain(v2).collect())
 }
 
+/// The primary key and remaining TTL of the transaction that started at `holder`. `None` if it no longer locks
+/// `key`, or that is not known in time.
+pub async fn describe_holder(
+    client: &RawClient,
+    api: Api,
+    key: &[u8],
+    holder: u64,
+    hex: bool,
+) -> Option<String> {
+    let (api, _, prefix) = match api {
+        Api::V1 => APIS[0],
+        Api::V2 => APIS[1],
+    };
+    let lock_of = async |key: &[u8]| {
+        let found = records(client, api, prefix, key).await.ok()??;
+        let lock = found.lock.filter(|lock| lock.start_ts == holder)?;
+        Some((lock.primary, lock.ttl.saturating_sub(found.lock_age_ms)))
+    };
+    let describe = async {
+        let (primary, own_ms) = lock_of(key).await?;
+        // Heartbeats extend only the primary lock, which may not be written yet.
+        let left_ms = lock_of(&primary).await.map_or(own_ms, |(_, ms)| ms);
+        let (primary, left) = (text::show(&primary, hex), seconds(left_ms));
+        Some(format!("primary key \"{primary}\", remaining TTL {left}"))
+    };
+    tokio::time::timeout(INSPECT_TIME, describe).await.ok()?
+}
+
 async fn records(
     client: &RawClient,
     api: ApiVersion,
@@ -88,6 +117,10 @@ async fn records(
         lock_age_ms,
         waiters,
     }))
+}
+
+fn seconds(ms: u64) -> String {
+    format!("{:.1} s", ms as f64 / 1000.0)
 }
 
 fn kind(lock: &MvccLock) -> &'static str {
@@ -150,7 +183,6 @@ impl Records {
         let Some(lock) = &self.lock else {
             return vec![format!("API {api}: the key is not locked")];
         };
-        let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
         let protocol = if lock.use_async_commit {
             ", async commit"
         } else {
