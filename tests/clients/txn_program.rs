@@ -3,7 +3,7 @@
 use strata_tests::{ClientProgram, Cluster};
 
 #[path = "txn_cluster.rs"]
-mod txn_cluster;
+pub mod txn_cluster;
 
 /// Runs the command `calls` of a program on a new cluster.
 pub async fn check_calls(start: impl FnOnce(&Cluster) -> ClientProgram) {

@@ -1,12 +1,22 @@
 //! Transactions of the newest client and of v2.0.7, which JuiceFS and SeaweedFS use. The program is in `txn/`.
 
-use super::{build, txn_program};
+use super::build;
+use super::txn_program::{self, txn_cluster};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use strata_tests::{ClientProgram, Cluster, has_tools};
 
 const VERSIONS: [&str; 2] = ["new", "v207"];
 const API_VERSIONS: [&str; 2] = ["v1", "v2"];
+/// The commands in `txn/misuse.go` that apply to both API versions.
+const MISUSES: [&str; 6] = [
+    "cleanup",
+    "leftover",
+    "cancelled-wait",
+    "crossed",
+    "gc",
+    "unsupported",
+];
 
 async fn program(version: &str) -> PathBuf {
     let flags: &[&str] = match version {
@@ -51,5 +61,25 @@ async fn go_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
         let banks =
             |cluster: &Cluster| API_VERSIONS.map(|api| start(&program, "bank", api, cluster));
         txn_program::check_banks(banks).await;
+    }
+}
+
+#[tokio::test]
+async fn go_cannot_tear_block_or_abort_transactions() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    for version in VERSIONS {
+        let program = program(version).await;
+        let cluster = txn_cluster::for_calls().await;
+        for misuse in MISUSES {
+            for api in API_VERSIONS {
+                start(&program, misuse, api, &cluster).succeeded().await;
+            }
+        }
+        start(&program, "reverse-scan", "v1", &cluster)
+            .succeeded()
+            .await;
     }
 }

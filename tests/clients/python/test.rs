@@ -3,16 +3,22 @@
 
 #[path = "../txn_program.rs"]
 mod txn_program;
+#[path = "../txn_steps.rs"]
+mod txn_steps;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use strata_tests::{
     ClientProgram, Cluster, ClusterOptions, Splits, client_folder, has_tools, is_soak,
 };
+use txn_program::txn_cluster;
+use txn_steps::{LEFTOVERS_MAX, Steps};
 
 const REGIONS: u64 = 50;
+/// `MISUSED` in `transactions.py`: a primary and a secondary key, in different regions.
+const MISUSED: [&str; 2] = ["key-0100", "key-1100"];
 
 fn source(name: &str) -> PathBuf {
     // Asked for at run time: one target folder may serve several checkouts.
@@ -81,20 +87,62 @@ async fn python_every_raw_call_and_the_example() {
 }
 
 /// Only `tikv-client` has transactions.
+fn start_transactions(python: &Path, what: &str, cluster: &Cluster) -> ClientProgram {
+    let mut command = Command::new(python);
+    command
+        .arg(source("transactions.py"))
+        .arg(what)
+        .args(cluster.endpoints());
+    ClientProgram::start(&format!("python-transactions-{what}"), command)
+}
+
 #[tokio::test]
 async fn python_transactions_and_a_bank_while_regions_split_and_a_node_restarts() {
     let _lock = ClientProgram::lock("python");
     let Some(python) = python().await else {
         return;
     };
-    let start = |what: &str, cluster: &Cluster| {
-        let mut command = Command::new(&python);
-        command
-            .arg(source("transactions.py"))
-            .arg(what)
-            .args(cluster.endpoints());
-        ClientProgram::start(&format!("python-transactions-{what}"), command)
-    };
+    let start = |what: &str, cluster: &Cluster| start_transactions(&python, what, cluster);
     txn_program::check_calls(|cluster| start("calls", cluster)).await;
     txn_program::check_banks(|cluster| [start("bank", cluster)]).await;
+}
+
+#[tokio::test]
+async fn python_rollback_after_an_unnoticed_commit_undoes_no_key() {
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let cluster = txn_cluster::for_calls().await;
+    let mut program = start_transactions(&python, "rollback", &cluster);
+    let start = program.wait_for_line("failed to commit ").await;
+    // What a commit has done if the response from its primary key is lost.
+    let steps = Steps::resume(&cluster, start.parse().unwrap()).await;
+    steps.commit_primary(&MISUSED).await;
+    program.write_line("roll back");
+    program.succeeded().await;
+}
+
+#[tokio::test]
+async fn python_resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() {
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let cluster = txn_cluster::for_calls().await;
+    let mut program = start_transactions(&python, "leftover", &cluster);
+    let steps = Steps::begin(&cluster).await;
+    steps.commit_primary(&MISUSED).await;
+    // The client takes the expired lock for a rollback, and asks for one in the secondary key's whole region.
+    for number in 0..LEFTOVERS_MAX {
+        let leftover = format!("{}-{number}", MISUSED[1]);
+        steps.leave_pessimistic_lock(&leftover).await;
+        program.write_line(&leftover);
+        program.wait_for_line("written").await;
+        if !steps.locks(MISUSED[1]).await {
+            program.write_line("");
+            return program.succeeded().await;
+        }
+    }
+    panic!("the client never resolved the region");
 }

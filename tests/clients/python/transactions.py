@@ -1,8 +1,9 @@
 """Runs optimistic and pessimistic transactions with the Python package tikv-client:
 
-    transactions.py calls|bank PD...
+    transactions.py calls|bank|rollback|leftover PD...
 
 The bank prints "progress" after some transfers, and again for each such line of its input.
+For rollback and leftover, the test sends some requests of a transaction itself.
 """
 
 import asyncio
@@ -23,6 +24,7 @@ T = TypeVar("T")
 KEYS_PER_REGION = 1000
 REGIONS = 4
 ACCOUNTS = [b"account-%02d" % number for number in range(40)]
+MISUSED = [b"key-0100", b"key-1100"]
 OPENING_BALANCE = 100
 STEPS_PER_REPORT = 5  # Successes of each worker between two lines "progress".
 HANG_SECONDS = 120
@@ -31,6 +33,8 @@ PAUSE_SECONDS = 0.02
 SLOW = re.compile(
     r"Timeout expired|DeadlineExceeded|ServerIsBusy|Leader of region|resolve lock|ResolveLock"
 )
+# The errors of a commit that prove that it has failed.
+FAILED = re.compile(r"WriteConflict|AlreadyExist|resolve lock|ResolveLock")
 
 
 def expect(holds: bool, what: str) -> None:
@@ -39,13 +43,14 @@ def expect(holds: bool, what: str) -> None:
         raise AssertionError(what)
 
 
-async def expect_error(pattern: str, call: Awaitable[object]) -> None:
+async def expect_error(pattern: str, call: Awaitable[object]) -> re.Match[str]:
     try:
         await call
-    except Exception as error:  # noqa: BLE001 - the client has no exception classes
-        expect(bool(re.search(pattern, str(error))), f"not {pattern}: {error}")
-    else:
-        expect(False, f"no error with {pattern}")
+    except Exception as error:
+        if found := re.search(pattern, str(error)):
+            return found
+        raise
+    raise AssertionError(f"no error with {pattern}")
 
 
 async def patiently(call: Callable[[], Awaitable[T]]) -> T:
@@ -71,14 +76,17 @@ def spread(offset: int) -> list[bytes]:
 
 @contextlib.asynccontextmanager
 async def transaction(client: Any, pessimistic: bool) -> AsyncIterator[Any]:
-    """Commits at the end of the block, or rolls back after an error."""
+    """Commits at the end of the block. Rolls back after an error, as docs/clients.md advises."""
     txn = await client.begin(pessimistic)
+    committing = False
     try:
         yield txn
+        committing = True
         await txn.commit()
-    except Exception:
-        with contextlib.suppress(Exception):
-            await txn.rollback()
+    except Exception as error:
+        if pessimistic or not committing or FAILED.search(str(error)):
+            with contextlib.suppress(Exception):
+                await txn.rollback()
         raise
 
 
@@ -177,6 +185,35 @@ async def calls(endpoints: list[str]) -> None:
     print("all transactions are correct", flush=True)
 
 
+async def read_line() -> str:
+    return (await asyncio.to_thread(sys.stdin.readline)).strip()
+
+
+async def rollback(endpoints: list[str]) -> None:
+    """Rolls back after a failed commit whose primary key is committed."""
+    client = await TransactionClient.connect(endpoints)
+    txn = await client.begin(False)
+    # Only a write conflict reveals the start timestamp. One on every key leaves no lock.
+    await write(client, False, MISUSED, b"old")
+    await expect_value(client, MISUSED, b"old")
+    for name in MISUSED:
+        await txn.put(name, b"new")
+    start = await patiently(lambda: expect_error(r"WriteConflict { start_ts: (\d+)", txn.commit()))
+    print(f"failed to commit {start[1]}", flush=True)
+    await read_line()
+    await patiently(lambda: expect_error("committed", txn.rollback()))
+    await expect_value(client, MISUSED, b"new")
+
+
+async def leftover(endpoints: list[str]) -> None:
+    """Writes each key of its input, which has a leftover lock of a committed transaction."""
+    client = await TransactionClient.connect(endpoints)
+    while name := await read_line():
+        await write(client, False, [name.encode()], b"v")
+        print("written", flush=True)
+    await expect_value(client, MISUSED, b"new")
+
+
 async def transfer(client: Any, pessimistic: bool) -> None:
     amount = random.randrange(OPENING_BALANCE)
     async with transaction(client, pessimistic) as txn:
@@ -220,12 +257,13 @@ async def bank(endpoints: list[str]) -> None:
                 while any(count < goal for count, goal in zip(successes, goals)):
                     await asyncio.sleep(PAUSE_SECONDS)
             print("progress", flush=True)
-            if await asyncio.to_thread(sys.stdin.readline) != "progress\n":
+            if await read_line() != "progress":
                 stop.set()
     await patiently(lambda: audit(client))
     print("the total is unchanged", flush=True)
 
 
-asyncio.run({"calls": calls, "bank": bank}[sys.argv[1]](sys.argv[2:]))
+COMMANDS = {"calls": calls, "bank": bank, "rollback": rollback, "leftover": leftover}
+asyncio.run(COMMANDS[sys.argv[1]](sys.argv[2:]))
 # The client's threads sometimes crash during interpreter shutdown.
 os._exit(0)

@@ -1,11 +1,14 @@
 //! Transactions of the unmodified `tikv-client` crate, in every mode and in both API versions.
 
 mod bank;
+mod misuse;
 #[path = "../../clients/txn_cluster.rs"]
 mod txn_cluster;
+#[path = "../../clients/txn_steps.rs"]
+pub mod txn_steps;
 
 use strata_tests::{Cluster, DEADLINE, eventually};
-use tikv_client::transaction::{Mutation, ResolveLocksOptions};
+use tikv_client::transaction::Mutation;
 use tikv_client::{
     Backoff, CheckLevel, Config, Error, Key, KvPair, RetryOptions, Snapshot, Timestamp,
     TimestampExt, Transaction, TransactionClient, TransactionOptions,
@@ -328,17 +331,9 @@ async fn abandoned_locks_are_resolved_and_gc_refuses_old_reads() {
         client.write(OPTIMISTIC, &keys, Some(b"old")).await;
         client.assert_now(&keys, Some(b"old")).await;
 
-        let mut evicted = client.begin(PESSIMISTIC).await;
-        evicted.put(key(2), "evicted").await.unwrap();
-        let (now, options) = (client.now().await, ResolveLocksOptions::default());
-        client.0.cleanup_locks(.., &now, options).await.unwrap();
-        client.write(PESSIMISTIC, &[key(2)], Some(b"next")).await;
-        assert_fails(evicted.commit().await, "KeyError");
-        drop(evicted);
-        client.assert_now(&[key(2)], Some(b"next")).await;
-
         abandon(&client, &keys).await;
-        assert!(client.0.gc(client.now().await).await.unwrap());
+        let gc = || async { client.0.gc(client.now().await).await };
+        assert!(eventually("GC, once the locks have expired", gc).await);
         assert_eq!(client.locks().await, 0);
         let refused = eventually("an old read to fail", || async {
             match client.at(&collected).get(keys[0].clone()).await {

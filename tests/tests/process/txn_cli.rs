@@ -4,6 +4,7 @@
 #[path = "../../../crates/client/examples/transfer.rs"]
 mod example;
 
+use crate::tikv_client_txn::txn_steps::Steps;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -246,6 +247,65 @@ async fn txn_runs_one_operation_or_a_whole_script() {
     txn("put --hex 6 1", "").expect(2);
     assert_eq!(printed("delete y"), "ok\n");
     txn("get y", "").expect(1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_timeout_ends_a_wait_for_a_lock_and_the_error_names_the_holder() {
+    let cluster = Cluster::start_stable().await;
+    let prewritten = Steps::begin(&cluster).await;
+    prewritten.prewrite(&["a", "s"]).await;
+    let client = client(&cluster).await.with_api_version(ApiVersion::V2);
+    let mut options = TxnOptions::pessimistic();
+    options.lock_ttl = Duration::from_secs(3600);
+    let mut pessimistic = client.begin_with(options).await.unwrap();
+    pessimistic.lock_keys(&["a", "s"]).await.unwrap();
+
+    let endpoints = cluster.endpoints_flag();
+    for (words, holder) in [
+        ("get s", prewritten.start),
+        ("scan s", prewritten.start),
+        ("put s 1", prewritten.start),
+        ("delete s --api v2", pessimistic.start_timestamp().version()),
+    ] {
+        let line = format!("--endpoints {endpoints} --timeout 0.5 txn {words}");
+        let start = format!(
+            "error: key \"s\" is locked by transaction {holder} (primary key \"a\", remaining TTL "
+        );
+        // On a slow machine, a request may time out first.
+        let seconds: f64 = eventually_sync("an error that names the holder", || {
+            let error = strata(&Vec::from_iter(line.split(' ')), b"")
+                .expect(3)
+                .stderr;
+            let rest = error.strip_prefix(&start).ok_or(error.clone())?;
+            Ok::<_, String>(rest.split(' ').next().unwrap().parse().unwrap())
+        })
+        .await;
+        assert!((1800.0..3700.0).contains(&seconds), "{seconds}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delete_range_removes_only_its_own_kind_of_keys() {
+    let cluster = Cluster::start_stable().await;
+    let run = |words: &str| command(&cluster, words, "").expect(0);
+    assert_eq!(run("kv delete-range a z").stderr, "");
+    for api in ["v1", "v2"] {
+        let script = "put a 1\nput b 1\nput s 1\nput y 1\n";
+        command(&cluster, &format!("txn --api {api}"), script).expect(0);
+    }
+    let raw = run("kv delete-range a z");
+    assert_eq!(raw.stdout, "ok\n");
+    assert!(raw.stderr.contains("`strata txn delete-range`"), "{raw:?}");
+
+    run("kv put s raw");
+    assert_eq!(run("txn delete-range b y").stdout, "ok\n");
+    assert_eq!(run("txn scan --keys-only").stdout, "a\ny\n");
+    // The last word is empty: no upper bound.
+    run("txn delete-range --api v2 --hex 73 ");
+    assert_eq!(run("txn scan --keys-only --api v2").stdout, "a\nb\n");
+    assert_eq!(run("kv get s").stdout, "raw\n");
+    command(&cluster, "txn delete-range b a", "").expect(3);
+    command(&cluster, "txn delete-range a", "").expect(2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

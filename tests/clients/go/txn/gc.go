@@ -27,8 +27,10 @@ func garbageCollection() {
 	optimistic.write("held", keys...)
 	held := now()
 	optimistic.write("current", keys...)
-	// The client's GC call resolves older locks regardless of their lifetime.
-	check(committer("abandoned", longTTL, keys).PrewriteAllMutations(ctx), "prewrite")
+	// The client's GC call resolves older locks that have expired.
+	abandoned := committer("abandoned", shortTTL, keys)
+	check(abandoned.PrewriteAllMutations(ctx), "prewrite")
+	waitForExpiry(abandoned.GetStartTS(), shortTTL)
 
 	hold := func(seconds int64, point uint64) uint64 {
 		lowest, err := client.GetPDClient().UpdateServiceGCSafePoint(ctx, "backup", seconds, point)

@@ -2,6 +2,7 @@
 //
 //	calls v1|v2 PD...   reads, writes, conflicts, locks and garbage collection, in every mode
 //	bank v1|v2 PD...    transfers between accounts until told to stop
+//	MISUSE v1|v2 PD...  one of the cases in misuse.go
 //
 // A line is printed for each step. The client logs to the same output.
 package main
@@ -34,7 +35,7 @@ var (
 )
 
 func main() {
-	expect(len(os.Args) > 3, "usage: %s calls|bank v1|v2 PD...", os.Args[0])
+	expect(len(os.Args) > 3, "usage: %s calls|bank|MISUSE v1|v2 PD...", os.Args[0])
 	if !isSoak {
 		kv.DefaultVars.BackOffWeight = backoffWeight
 		// A commit that takes longer than this window falls back to two phases.
@@ -53,7 +54,7 @@ func main() {
 	case "bank":
 		bank()
 	default:
-		fail("unknown command %q", os.Args[1])
+		runMisuse(os.Args[1])
 	}
 	check(client.Close(), "close")
 }

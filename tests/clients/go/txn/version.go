@@ -3,6 +3,7 @@
 package main
 
 import (
+	"github.com/tikv/client-go/v2/kv"
 	"github.com/tikv/client-go/v2/tikv"
 	"github.com/tikv/client-go/v2/txnkv"
 )
@@ -25,4 +26,10 @@ func batchGet(snapshot *txnkv.KVSnapshot, keys [][]byte) (map[string][]byte, err
 
 func iterReverse(snapshot *txnkv.KVSnapshot, start, end []byte) (tikv.Iterator, error) {
 	return snapshot.IterReverse(end, start)
+}
+
+// share asks for shared locks, and reports whether this version has them.
+func share(options *kv.LockCtx) bool {
+	options.InShareMode = true
+	return true
 }

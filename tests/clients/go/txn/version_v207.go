@@ -3,6 +3,7 @@
 package main
 
 import (
+	"github.com/tikv/client-go/v2/kv"
 	"github.com/tikv/client-go/v2/tikv"
 	"github.com/tikv/client-go/v2/txnkv"
 )
@@ -20,4 +21,9 @@ func batchGet(snapshot *txnkv.KVSnapshot, keys [][]byte) (map[string][]byte, err
 // This version has no lower bound.
 func iterReverse(snapshot *txnkv.KVSnapshot, _, end []byte) (tikv.Iterator, error) {
 	return snapshot.IterReverse(end)
+}
+
+// This version has no shared locks.
+func share(*kv.LockCtx) bool {
+	return false
 }

@@ -35,14 +35,27 @@ async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Resul
             let changed = balance(&value.expect("an account")) + change;
             txn.put(account(number), changed.to_be_bytes()).await?;
         }
-        txn.commit().await.map(drop)
+        Ok(())
     };
-    let result = work.await;
-    if result.is_err() {
-        // This fails if the commit has succeeded after all, or a node is down. Locks then expire.
-        let _ = txn.rollback().await;
-    }
-    result
+    let error = match work.await {
+        Err(error) => error,
+        Ok(()) => match txn.commit().await {
+            Ok(_) => return Ok(()),
+            Err(error) if mode.pessimistic || proves_failure(&error) => error,
+            // The outcome is unknown. Whoever meets the locks resolves them.
+            Err(error) => return Err(error),
+        },
+    };
+    // This fails if a node is down. The locks then expire.
+    let _ = txn.rollback().await;
+    Err(error)
+}
+
+/// Whether a commit has met another transaction's write or lock, so that it cannot have taken effect.
+fn proves_failure(error: &Error) -> bool {
+    let text = format!("{error:?}");
+    let causes = ["conflict: Some", "ResolveLockError", "TxnNotFound"];
+    causes.iter().any(|cause| text.contains(cause))
 }
 
 async fn audit(client: &Client) -> Result<(), Error> {

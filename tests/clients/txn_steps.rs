@@ -1,0 +1,134 @@
+//! Single steps of a transaction as bare gRPC calls in API v1, for states that a client reaches only by accident.
+
+use bytes::Bytes;
+use strata_client::{RawClient, Timestamps};
+use strata_proto::kvrpcpb::{self, Mutation, Op};
+use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_storage::memcomparable;
+use strata_tests::{Cluster, eventually};
+
+/// The TTL of prewritten locks in milliseconds. They outlast the test.
+const LONG_TTL: u64 = 3_600_000;
+/// How often a test leaves a pessimistic lock for its client. The cluster may clear one before the client meets it.
+pub const LEFTOVERS_MAX: usize = 10;
+
+/// A transaction whose requests the test sends.
+pub struct Steps<'a> {
+    cluster: &'a Cluster,
+    client: RawClient,
+    /// Its start timestamp.
+    pub start: u64,
+}
+
+/// Sends a request to the leader of a key's region until there is no region error, and returns the response.
+macro_rules! call {
+    ($steps:expr, $key:expr, $method:ident, $request:expr) => {
+        eventually(stringify!($method), || async {
+            let boundary = memcomparable::encode($key.as_bytes());
+            let info = $steps.cluster.region_of(&$steps.client, &boundary).await;
+            let address = $steps.cluster.address(info.leader.unwrap().store_id);
+            let mut request = $request;
+            request.context = Some(kvrpcpb::Context {
+                region_id: info.region.id,
+                region_epoch: info.region.region_epoch,
+                peer: info.leader,
+                ..Default::default()
+            });
+            let mut store = TikvClient::connect(format!("http://{address}")).await?;
+            let response = store.$method(request).await?.into_inner();
+            anyhow::ensure!(response.region_error.is_none(), "{response:?}");
+            anyhow::Ok(response)
+        })
+        .await
+    };
+}
+
+fn bytes(key: &str) -> Bytes {
+    Bytes::copy_from_slice(key.as_bytes())
+}
+
+fn mutation(op: Op, key: &str, value: &str) -> Vec<Mutation> {
+    vec![Mutation {
+        op: op.into(),
+        key: bytes(key),
+        value: bytes(value),
+        ..Default::default()
+    }]
+}
+
+impl<'a> Steps<'a> {
+    /// A new transaction.
+    pub async fn begin(cluster: &'a Cluster) -> Self {
+        let mut steps = Self::resume(cluster, 0).await;
+        steps.start = steps.now().await;
+        steps
+    }
+
+    /// A transaction that a client has begun.
+    pub async fn resume(cluster: &'a Cluster, start: u64) -> Self {
+        let client = cluster.client().await;
+        Self {
+            cluster,
+            client,
+            start,
+        }
+    }
+
+    async fn now(&self) -> u64 {
+        let now = Timestamps::new(self.client.scheduler()).take(1).await;
+        now.unwrap().version()
+    }
+
+    /// Prewrites the value `new`, without checking for conflicts. The first key is the primary.
+    pub async fn prewrite(&self, keys: &[&str]) {
+        for key in keys {
+            let request = || kvrpcpb::PrewriteRequest {
+                mutations: mutation(Op::Put, key, "new"),
+                primary_lock: bytes(keys[0]),
+                start_version: self.start,
+                lock_ttl: LONG_TTL,
+                skip_constraint_check: true,
+                ..Default::default()
+            };
+            assert_eq!(call!(self, key, kv_prewrite, request()).errors, []);
+        }
+    }
+
+    /// Prewrites all keys and commits only the primary.
+    pub async fn commit_primary(&self, keys: &[&str]) {
+        self.prewrite(keys).await;
+        let commit_version = self.now().await;
+        let request = || kvrpcpb::CommitRequest {
+            context: None,
+            start_version: self.start,
+            keys: vec![bytes(keys[0])],
+            commit_version,
+        };
+        assert_eq!(call!(self, keys[0], kv_commit, request()).error, None);
+    }
+
+    /// Leaves a pessimistic lock that expires at once and names itself as the primary, as an abandoned first lock
+    /// request does.
+    pub async fn leave_pessimistic_lock(&self, key: &str) {
+        let for_update_ts = self.now().await;
+        let request = || kvrpcpb::PessimisticLockRequest {
+            mutations: mutation(Op::PessimisticLock, key, ""),
+            primary_lock: bytes(key),
+            start_version: self.start,
+            lock_ttl: 1,
+            for_update_ts,
+            ..Default::default()
+        };
+        assert_eq!(call!(self, key, kv_pessimistic_lock, request()).errors, []);
+    }
+
+    /// Whether this transaction has a lock on the key. Unlike a read, it resolves nothing.
+    pub async fn locks(&self, key: &str) -> bool {
+        let request = || kvrpcpb::MvccGetByKeyRequest {
+            context: None,
+            key: bytes(key),
+        };
+        let info = call!(self, key, mvcc_get_by_key, request()).info.unwrap();
+        info.lock.is_some_and(|lock| lock.start_ts == self.start)
+    }
+}
