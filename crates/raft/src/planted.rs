@@ -153,6 +153,14 @@ faults! {
     ReadBelowSafePoint = "read below the safe point",
     /// The rollback of a missing lock leaves no record.
     RollbackWithoutRecord = "rollback without a record",
+    /// KvBatchRollback and KvCleanup remove a prewritten lock without settling its transaction.
+    RollbackTrustsCaller = "rollback trusts its caller",
+    /// KvResolveLock rolls a prewritten lock back without settling its transaction.
+    ResolveTrustsCaller = "lock resolution trusts its caller",
+    /// A lock request keeps waiting after its transaction has rolled it back.
+    WaiterSurvivesRollback = "waiter survives its rollback",
+    /// The maximum timestamp in a client's status check expires a live transaction.
+    MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
     /// Changes are proposed whatever the region's version has become since their snapshot.
     ChangesInAnotherVersion = "changes proposed in another region version",

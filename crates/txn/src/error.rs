@@ -30,6 +30,8 @@ pub(crate) enum Error {
     Keys(Vec<KeyError>),
     /// The command must be repeated on a thread that may wait for the disk.
     NotCached,
+    /// The command must be repeated once the transactions of these locks, which are in key order, are settled.
+    Unsettled(Vec<LockInfo>),
 }
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
@@ -66,6 +68,7 @@ impl std::fmt::Display for Error {
             Error::Refused(Refusal::StaleRead) => f.write_str("stale reads are not supported"),
             Error::Keys(errors) => write!(f, "{:?}", errors.first()),
             Error::NotCached => EngineError::NotCached.fmt(f),
+            Error::Unsettled(_) => f.write_str("the transaction is not settled"),
         }
     }
 }
@@ -125,8 +128,7 @@ pub(crate) fn already_exists(key: &Bytes) -> KeyError {
     }
 }
 
-/// Applications retry on the words "write conflict". `other`: the start and commit timestamps of the conflicting
-/// record.
+/// `other`: the start and commit timestamps of the conflicting record.
 pub(crate) fn write_conflict(
     key: &Bytes,
     (start_ts, primary): (Timestamp, &Bytes),
@@ -137,19 +139,26 @@ pub(crate) fn write_conflict(
         Reason::SelfRolledBack => "it has been rolled back".to_owned(),
         _ => format!("transaction {} committed it at {}", other.0, other.1),
     };
+    let conflict = WriteConflict {
+        start_ts: start_ts.0,
+        conflict_ts: other.0.0,
+        key: key.clone(),
+        primary: primary.clone(),
+        conflict_commit_ts: other.1.0,
+        reason: reason.into(),
+    };
+    retryable_conflict(conflict, &cause)
+}
+
+/// Applications retry on the words "write conflict".
+pub(crate) fn retryable_conflict(conflict: WriteConflict, cause: &str) -> KeyError {
     KeyError {
         retryable: format!(
-            "write conflict: transaction {start_ts} cannot write key {}: {cause}",
-            shown(key)
+            "write conflict: transaction {} cannot write key {}: {cause}",
+            conflict.start_ts,
+            shown(&conflict.key)
         ),
-        conflict: Some(WriteConflict {
-            start_ts: start_ts.0,
-            conflict_ts: other.0.0,
-            key: key.clone(),
-            primary: primary.clone(),
-            conflict_commit_ts: other.1.0,
-            reason: reason.into(),
-        }),
+        conflict: Some(conflict),
         ..KeyError::default()
     }
 }

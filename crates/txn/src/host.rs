@@ -39,8 +39,8 @@ pub trait Host: Send + Sync + 'static {
     /// Counts a request's keys towards its region's load.
     fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
 
-    /// The user regions that this store believes it leads.
-    fn led_regions(&self) -> Vec<Region>;
+    /// The user regions that this store believes it leads, each with its term.
+    fn led_regions(&self) -> Vec<(Region, u64)>;
 
     /// The cluster level in use.
     fn cluster_level(&self) -> u64;

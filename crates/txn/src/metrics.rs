@@ -25,7 +25,7 @@ pub struct TxnMetrics {
     pub deadlocks: Counter,
     /// Reads that waited for an in-flight lock.
     pub in_flight_waits: Counter,
-    /// Locks that GC has resolved.
+    /// Abandoned locks that GC has resolved, in a round or after their expiry.
     pub gc_resolved_locks: Counter,
     /// Write records that GC has deleted.
     pub gc_deleted_versions: Counter,

@@ -178,6 +178,7 @@ impl Resolver<'_> {
             force_sync_commit,
             resolving_pessimistic_lock: is_pessimistic(lock),
             verify_is_primary: true,
+            strata_settles: false,
         };
         let mut attempts = Attempts::new(self.client);
         let response = attempts.send_to(&lock.primary_lock, request).await?;

@@ -70,19 +70,28 @@ pub(super) async fn update(
     })
 }
 
+/// The caller goes on to remove all locks up to the returned point, so that does not pass a hold.
 pub(super) async fn advance(
     leadership: &Leadership,
     target: u64,
 ) -> Result<AdvanceSafePointResponse, Status> {
-    let old_safe_point = read(leadership).await?.requested;
-    let UpdateGcSafePointResponse {
-        header,
-        new_safe_point,
-    } = update(leadership, target).await?;
+    let before = read(leadership).await?;
+    let after = match request(leadership, target).await? {
+        Ok(state) => state,
+        Err(error) => {
+            return Ok(AdvanceSafePointResponse {
+                header: header(leadership, Some(error)),
+                ..Default::default()
+            });
+        }
+    };
+    let now = leadership.timestamp().await.map_err(Status::unavailable)?;
+    let (point, blocker_description) = leadership.coordinator.reachable_point(now, &after);
     Ok(AdvanceSafePointResponse {
-        header,
-        old_safe_point,
-        new_safe_point,
+        header: header(leadership, None),
+        old_safe_point: before.requested.min(point.0),
+        new_safe_point: point.0,
+        blocker_description,
     })
 }
 

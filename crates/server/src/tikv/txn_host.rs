@@ -142,13 +142,13 @@ impl Host for NodeHost {
             .note_transactional(region, keys, is_write);
     }
 
-    fn led_regions(&self) -> Vec<Region> {
+    fn led_regions(&self) -> Vec<(Region, u64)> {
         let is_own = |leader: Peer| leader.store_id == self.cluster.store_id;
         let regions = self.store.regions().into_iter();
         let led = regions.filter(|summary| {
             summary.region.id != SYSTEM_REGION_ID && summary.leader.is_some_and(is_own)
         });
-        led.map(|summary| summary.region).collect()
+        led.map(|summary| (summary.region, summary.term)).collect()
     }
 
     fn cluster_level(&self) -> u64 {

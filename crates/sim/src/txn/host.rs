@@ -121,11 +121,11 @@ impl Host for SimHost {
     /// Transactional runs do not split by load.
     fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
 
-    fn led_regions(&self) -> Vec<Region> {
+    fn led_regions(&self) -> Vec<(Region, u64)> {
         let view = self.view.lock();
         let led = view.directory.iter().filter(|entry| entry.leads());
         led.filter(|entry| entry.region.id != SYSTEM_REGION_ID)
-            .map(|entry| (*entry.region).clone())
+            .map(|entry| ((*entry.region).clone(), entry.view.term()))
             .collect()
     }
 

@@ -8,7 +8,7 @@ use strata_proto::kvrpcpb::{
 };
 
 use super::rollback::{rollback_lock, rollback_missing};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus};
 use crate::timestamp::{SafePoints, Timestamp};
 
@@ -62,6 +62,10 @@ fn check_lock(
         if lock.is_pessimistic() && request.resolving_pessimistic_lock {
             batch.unlock(key);
             return Ok(decided(Action::TtlExpirePessimisticRollback));
+        }
+        // The caller claims that the transaction has fallen back to two phases.
+        if lock.use_async_commit && !request.strata_settles {
+            return Err(Error::Unsettled(vec![lock.into_summary(key.clone())]));
         }
         rollback_lock(reader, batch, key, &lock, safe)?;
         return Ok(decided(Action::TtlExpireRollback));

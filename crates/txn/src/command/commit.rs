@@ -1,6 +1,8 @@
 //! KvCommit, the second phase: turns locks into write records. Committing the primary key commits a two-phase
 //! transaction.
 
+use std::ops::ControlFlow::Continue;
+
 use bytes::Bytes;
 use strata_proto::kvrpcpb::{CommitTsExpired, KeyError};
 
@@ -61,9 +63,29 @@ pub(crate) fn commit_lock(
     let existing = reader.write_at(key, commit_ts)?;
     // A leftover pessimistic lock changes nothing, and must not replace another transaction's record.
     if !(lock.is_pessimistic() && existing.is_some()) {
+        // A pessimistic lock does not keep rollbacks from getting pointers.
+        if commit_ts < lock.pointer_ts || lock.is_pessimistic() {
+            remove_pointers(reader, batch, key, commit_ts)?;
+        }
         let overlaps_rollback = existing.is_some_and(|write| write.marks_rollback());
         batch.put_write(key, commit_ts, &Write::commit(lock, overlaps_rollback));
     }
     batch.unlock(key);
     Ok(())
+}
+
+/// Reads would jump past a commit from the rollback records after it. That takes a commit timestamp from before the
+/// prewrite, or a rollback at a future timestamp.
+fn remove_pointers(
+    reader: &Reader<'_>,
+    batch: &mut Batch,
+    key: &Bytes,
+    commit_ts: Timestamp,
+) -> Result<()> {
+    reader.versions(key, (Timestamp::MAX, commit_ts.next()), |ts, write| {
+        if write.pointer().is_some_and(|last| last < commit_ts) {
+            batch.put_write(key, ts, &Write::rollback(ts));
+        }
+        Continue(())
+    })
 }

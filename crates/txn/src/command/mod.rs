@@ -9,6 +9,7 @@ pub(crate) mod check_txn_status;
 pub(crate) mod collect;
 pub(crate) mod commit;
 pub(crate) mod get;
+mod guard;
 pub(crate) mod heartbeat;
 pub(crate) mod inspect;
 pub(crate) mod pessimistic_lock;

@@ -35,6 +35,8 @@ pub(crate) struct Staged {
     pub keys: Vec<StagedKey>,
     /// The lowest timestamp at which the staged keys may be committed.
     pub floor: Timestamp,
+    /// The newest commit of the staged keys. It is after the transaction's snapshot only where a check was skipped.
+    pub last_commit_ts: Timestamp,
     /// Locks of an earlier attempt: whether all use async commit, and their highest `min_commit_ts`.
     earlier: Option<(bool, Timestamp)>,
     /// An earlier attempt has already led to a commit at this timestamp.
@@ -108,6 +110,7 @@ pub(crate) fn check(
                     .floor
                     .max(key.history.newest_ts.next())
                     .max(one.lock.min_commit_ts);
+                staged.last_commit_ts = staged.last_commit_ts.max(key.history.last_commit_ts());
                 staged.keys.push(one);
             }
             Err(Error::Keys(found)) if error_bytes < ERROR_BYTES_MAX => {
@@ -195,6 +198,7 @@ impl KeyCheck<'_> {
             min_commit_ts: Timestamp(request.min_commit_ts).max(own.min_commit_ts),
             last_change_ts: (kind == Op::Lock)
                 .then(|| change.map_or(Timestamp::ZERO, |(ts, _)| ts)),
+            pointer_ts: self.pointer_ts(),
             ..Lock::default()
         };
         Ok(Some(StagedKey {
@@ -203,6 +207,15 @@ impl KeyCheck<'_> {
             long_value: value.filter(|value| !is_short(value)),
             replaces_lock,
         }))
+    }
+
+    /// See [`Lock::pointer_ts`]. The history ends at the last commit, so older records may have pointers too.
+    fn pointer_ts(&self) -> Timestamp {
+        let newest = self.history.pointer_ts.max(self.history.last_commit_ts());
+        match newest > self.start_ts() {
+            true => newest,
+            false => Timestamp::ZERO,
+        }
     }
 
     /// Returns the transaction's pessimistic lock, if it holds one.
@@ -234,7 +247,7 @@ impl KeyCheck<'_> {
             }
             Some(_) if expects_lock => return lock_is_lost(),
             // TiKV reports a TTL of 0 to pessimistic transactions, which makes them roll the holder back. That
-            // assumes TiDB's row locks; here the holder may be live.
+            // assumes TiDB's row locks; here the holder may be live, so the service looks for a deadlock instead.
             Some(other) => return Err(locked(other.into_info(key.clone())).into()),
             None => {}
         }

@@ -1,4 +1,4 @@
-//! KvResolveLock and KVPessimisticRollback: finish the locks of transactions whose outcome the caller knows.
+//! KvResolveLock and KVPessimisticRollback: finish the locks of transactions whose outcome the caller claims to know.
 //!
 //! Without keys they cover a whole region. They then work in steps, each of which [`find`]s locks and [`resolve`]s them
 //! under their latches, so that no entry is large and other commands get their turn.
@@ -7,9 +7,12 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
+use strata_proto::kvrpcpb::LockInfo;
+use strata_raft::planted;
 use strata_storage::Direction;
 
 use super::commit::commit_lock;
+use super::guard::Guard;
 use super::rollback::rollback_lock;
 use crate::error::Result;
 use crate::mvcc::{Batch, Lock, Reader, SHORT_VALUE_BYTES_MAX};
@@ -32,9 +35,20 @@ pub(crate) enum Resolution {
 /// By start timestamp.
 pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;
 
+/// Where resolutions come from, which determines how far they are trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// This store has settled the transactions.
+    Store,
+    /// A client that may be wrong about the outcome.
+    Client,
+    /// A client's GC, which may also be wrong that the transactions have ended.
+    ClientGc,
+}
+
 /// The locks of one step.
 pub(crate) struct Found {
-    pub locks: Vec<(Bytes, Lock)>,
+    pub locks: Vec<LockInfo>,
     /// Where the next step starts; `None`: at the end of the region.
     pub next: Option<Bytes>,
 }
@@ -59,18 +73,7 @@ pub(crate) fn find(
         }
         if let Some(lock) = select(lock)? {
             bytes += key.len();
-            // A primary lock's secondaries are large, and CheckTxnStatus returns them where they are needed.
-            let primary = Bytes::copy_from_slice(&lock.primary);
-            found.locks.push((
-                key,
-                Lock {
-                    kind: lock.kind,
-                    start_ts: lock.start_ts,
-                    use_async_commit: lock.use_async_commit,
-                    primary,
-                    ..Lock::default()
-                },
-            ));
+            found.locks.push(lock.into_summary(key));
         }
         Ok(Continue(()))
     })?;
@@ -88,35 +91,49 @@ pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     keys.iter().take(STEP_LOCKS).take_while(fits).count().max(1)
 }
 
-/// Keys without a lock of these transactions are skipped.
+/// The keys are sorted. Those without a lock of these transactions are skipped.
 pub(crate) fn resolve(
     reader: &Reader<'_>,
     keys: &[Bytes],
-    resolutions: &Resolutions,
+    (resolutions, source): (&Resolutions, Source),
     safe: SafePoints,
 ) -> Result<Batch> {
-    let mut batch = reader.batch();
+    let (mut batch, mut guard) = (reader.batch(), Guard::new(reader, keys));
     for key in keys {
         let Some(mut lock) = reader.lock(key)? else {
             continue;
         };
+        let Some(&resolution) = resolutions.get(&lock.start_ts) else {
+            continue;
+        };
+        let is_rollback = resolution == Resolution::Rollback;
+        let is_allowed = match (source, resolution) {
+            (Source::Store, _) | (_, Resolution::Release(_)) => true,
+            _ if is_rollback && planted!(ResolveTrustsCaller) => true,
+            (Source::ClientGc, Resolution::Rollback) => {
+                guard.defer(key, &lock);
+                false
+            }
+            _ => guard.allows(key, &lock, resolution)?,
+        };
+        if !is_allowed {
+            continue;
+        }
         // A secondary lock cannot overrule its primary key, nor an async commit's primary lock a secondary key that is
         // already committed: GC would never complete another round.
         if lock.use_async_commit || lock.primary != key {
             lock.min_commit_ts = Timestamp::ZERO;
         }
-        match resolutions.get(&lock.start_ts) {
-            Some(Resolution::Commit(commit_ts)) => {
-                commit_lock(reader, &mut batch, key, lock, *commit_ts)?
-            }
-            Some(Resolution::Rollback) => rollback_lock(reader, &mut batch, key, &lock, safe)?,
-            Some(Resolution::Release(up_to))
-                if lock.is_pessimistic() && lock.for_update_ts <= *up_to =>
-            {
+        match resolution {
+            // A commit record would pass for the outcome of a transaction that has never prewritten this key.
+            Resolution::Commit(_) if lock.is_pessimistic() => batch.unlock(key),
+            Resolution::Commit(commit_ts) => commit_lock(reader, &mut batch, key, lock, commit_ts)?,
+            Resolution::Rollback => rollback_lock(reader, &mut batch, key, &lock, safe)?,
+            Resolution::Release(up_to) if lock.is_pessimistic() && lock.for_update_ts <= up_to => {
                 batch.unlock(key)
             }
-            Some(Resolution::Release(_)) | None => {}
+            Resolution::Release(_) => {}
         }
     }
-    Ok(batch)
+    guard.finish(batch)
 }

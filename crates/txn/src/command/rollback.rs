@@ -1,25 +1,34 @@
 //! KvBatchRollback and KvCleanup: remove a transaction's locks, and make sure that it never gets them again.
 //!
 //! A prewrite may still be on its way, so a rollback leaves a record, even where there is no lock. The record stays
-//! until the safe point refuses the prewrite instead.
+//! until the safe point refuses the prewrite instead. A long run of records gets pointers to the commit before it, so
+//! that it does not slow the key down.
 
 use bytes::Bytes;
 use strata_raft::planted;
 
+use super::guard::Guard;
+use super::resolve_lock::Resolution;
 use crate::error::{Error, Result, locked, shown};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus, Write};
 use crate::timestamp::{SafePoints, Timestamp};
 
+/// Rollback records in a row that cost about as much to step over as a jump.
+const RUN_MAX: usize = 8;
+
+/// The keys are sorted.
 pub(crate) fn rollback(
     reader: &Reader<'_>,
     keys: &[Bytes],
     start_ts: Timestamp,
     safe: SafePoints,
 ) -> Result<Batch> {
-    let mut batch = reader.batch();
+    let (mut batch, mut guard) = (reader.batch(), Guard::new(reader, keys));
     for key in keys {
         if let Some(lock) = reader.own_lock(key, start_ts)? {
-            rollback_lock(reader, &mut batch, key, &lock, safe)?;
+            if planted!(RollbackTrustsCaller) || guard.allows(key, &lock, Resolution::Rollback)? {
+                rollback_lock(reader, &mut batch, key, &lock, safe)?;
+            }
         } else if let Some(commit_ts) = rollback_missing(reader, &mut batch, key, start_ts, safe)? {
             return Err(Error::abort(format!(
                 "transaction {start_ts} cannot be rolled back: it committed key {} at {commit_ts}",
@@ -27,11 +36,11 @@ pub(crate) fn rollback(
             )));
         }
     }
-    Ok(batch)
+    guard.finish(batch)
 }
 
-/// Rolls back a key whose lock has expired at `current_ts`; zero: any lock. Returns the commit timestamp if the
-/// transaction is committed.
+/// Rolls back a key whose lock has expired at `current_ts`. Returns the commit timestamp if the transaction is
+/// committed.
 pub(crate) fn cleanup(
     reader: &Reader<'_>,
     key: &Bytes,
@@ -43,12 +52,14 @@ pub(crate) fn cleanup(
         let commit_ts = rollback_missing(reader, &mut batch, key, start_ts, safe)?;
         return Ok((batch, commit_ts));
     };
-    // An async commit may be committed although its primary lock has expired.
-    if lock.use_async_commit || (current_ts != Timestamp::ZERO && !lock.is_expired(current_ts)) {
+    if !lock.is_expired(current_ts) {
         return Err(locked(lock.into_info(key.clone())).into());
     }
-    rollback_lock(reader, &mut batch, key, &lock, safe)?;
-    Ok((batch, None))
+    let mut guard = Guard::new(reader, std::slice::from_ref(key));
+    if planted!(RollbackTrustsCaller) || guard.allows(key, &lock, Resolution::Rollback)? {
+        rollback_lock(reader, &mut batch, key, &lock, safe)?;
+    }
+    Ok((guard.finish(batch)?, None))
 }
 
 pub(crate) fn rollback_lock(
@@ -92,14 +103,47 @@ fn record_rollback(
     if start_ts <= safe.txn && !planted!(RollbackBelowSafePoint) {
         return Ok(());
     }
-    let write = match reader.write_at(key, start_ts)? {
-        Some(write) if write.marks_rollback() => return Ok(()),
-        Some(commit) => Write {
-            has_overlapped_rollback: true,
-            ..commit
-        },
-        None => Write::rollback(start_ts),
+    match reader.write_at(key, start_ts)? {
+        Some(write) if write.marks_rollback() => {}
+        Some(commit) => {
+            let write = Write {
+                has_overlapped_rollback: true,
+                ..commit
+            };
+            batch.put_write(key, start_ts, &write);
+        }
+        None => append_rollback(reader, batch, key, start_ts)?,
+    }
+    Ok(())
+}
+
+/// Writes a new record. If the key's newest records are a long run of rollbacks, the newest one gets a pointer.
+fn append_rollback(
+    reader: &Reader<'_>,
+    batch: &mut Batch,
+    key: &Bytes,
+    start_ts: Timestamp,
+) -> Result<()> {
+    let mut record = Write::rollback(start_ts);
+    // A corrupt record must not keep a lock in place.
+    let history = match reader.writes_pointers.then(|| reader.history(key)) {
+        Some(Err(Error::NotCached)) => return Err(Error::NotCached),
+        history => history.and_then(Result::ok).unwrap_or_default(),
     };
-    batch.put_write(key, start_ts, &write);
+    // Another transaction that has prewritten the key may still commit inside the run. One that prewrites it later
+    // notes the pointer in its lock.
+    let may_commit = |lock: Lock| lock.start_ts != start_ts && !lock.is_pessimistic();
+    if history.rollbacks >= RUN_MAX && !reader.lock(key)?.is_some_and(may_commit) {
+        let newest_ts = history.newest_ts.max(start_ts);
+        let pointing = Write {
+            last_change_ts: Some(history.last_commit_ts()),
+            ..Write::rollback(newest_ts)
+        };
+        match newest_ts == start_ts {
+            true => record = pointing,
+            false => batch.put_write(key, newest_ts, &pointing),
+        }
+    }
+    batch.put_write(key, start_ts, &record);
     Ok(())
 }

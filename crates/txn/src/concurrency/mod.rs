@@ -6,4 +6,4 @@ mod waiters;
 
 pub(crate) use in_flight::{Entered, InFlight, KeySet};
 pub(crate) use latches::{Latch, Latches, Scope};
-pub(crate) use waiters::{Turn, Waiters};
+pub(crate) use waiters::{Ticket, Turn, Waiters, Wanted};

@@ -3,6 +3,10 @@
 //! A waiter enqueues while it holds the key's latch, so it cannot miss the release. A release takes the whole queue,
 //! oldest transaction first, and the waiters retry one after the other: each passes the [`Turn`] on when it has tried.
 //! All of them retry, because those that lose wait for a new holder, which deadlock detection must learn.
+//!
+//! A client cannot withdraw a request, so it sends a rollback instead. That cancels the request before it queues for
+//! the latches, and the request checks for it once it holds them. So either the request gives up, or its lock is
+//! written before the rollback looks for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,6 +18,7 @@ use parking_lot::Mutex;
 use strata_proto::deadlock::WaitForEntry;
 
 use crate::mvcc::Api;
+use crate::timestamp::Timestamp;
 
 /// Most waiters of a store. Further requests get the lock as an error at once.
 const WAITERS_MAX: usize = 16 << 10;
@@ -21,13 +26,30 @@ const WAITERS_MAX: usize = 16 << 10;
 #[derive(Clone, Default)]
 pub(crate) struct Waiters(Arc<Mutex<Table>>);
 
-/// The API, the key, the waiting transaction, and a number that makes the entry unique.
+/// The API, the key, the waiting transaction, and the number of its request.
 type Place = (Api, Bytes, u64, u64);
 
 #[derive(Default)]
 struct Table {
     waiters: BTreeMap<Place, Waiter>,
+    /// The requests in progress that are not cancelled, by transaction and number. Each belongs to a running call.
+    requests: BTreeMap<(u64, u64), Wanted>,
     last_number: u64,
+}
+
+/// What a request wants to lock.
+pub(crate) struct Wanted {
+    pub api: Api,
+    pub region_id: u64,
+    pub keys: Arc<[Bytes]>,
+    pub for_update_ts: Timestamp,
+}
+
+/// A request in progress, whether it waits or not.
+pub(crate) struct Ticket {
+    table: Waiters,
+    api: Api,
+    id: (u64, u64),
 }
 
 struct Waiter {
@@ -47,14 +69,54 @@ pub(crate) struct Wait {
 pub(crate) struct Turn(VecDeque<oneshot::Sender<Turn>>);
 
 impl Waiters {
-    /// `None`: too many are waiting.
-    pub(crate) fn enqueue(&self, api: Api, entry: WaitForEntry, now: Duration) -> Option<Wait> {
+    pub(crate) fn register(&self, start_ts: Timestamp, wanted: Wanted) -> Ticket {
         let mut table = self.0.lock();
-        if table.waiters.len() >= WAITERS_MAX {
+        table.last_number += 1;
+        let (api, id) = (wanted.api, (start_ts.0, table.last_number));
+        table.requests.insert(id, wanted);
+        Ticket {
+            table: self.clone(),
+            api,
+            id,
+        }
+    }
+
+    /// Cancels those of a transaction's requests that `matches` accepts, and ends their waits. False: there are none.
+    pub(crate) fn cancel(&self, start_ts: Timestamp, matches: impl Fn(&Wanted) -> bool) -> bool {
+        let mut table = self.0.lock();
+        let own = table
+            .requests
+            .range((start_ts.0, 0)..=(start_ts.0, u64::MAX));
+        let ids: Vec<_> = own
+            .filter(|(_, wanted)| matches(wanted))
+            .map(|(id, _)| *id)
+            .collect();
+        for &(txn, number) in &ids {
+            let wanted = table
+                .requests
+                .remove(&(txn, number))
+                .expect("it was just found");
+            for key in wanted.keys.iter() {
+                table
+                    .waiters
+                    .remove(&(wanted.api, key.clone(), txn, number));
+            }
+        }
+        !ids.is_empty()
+    }
+
+    /// `None`: too many are waiting, or the request is cancelled.
+    pub(crate) fn enqueue(
+        &self,
+        ticket: &Ticket,
+        entry: WaitForEntry,
+        now: Duration,
+    ) -> Option<Wait> {
+        let mut table = self.0.lock();
+        if table.waiters.len() >= WAITERS_MAX || !table.requests.contains_key(&ticket.id) {
             return None;
         }
-        table.last_number += 1;
-        let place = (api, entry.key.clone(), entry.txn, table.last_number);
+        let place = (ticket.api, entry.key.clone(), ticket.id.0, ticket.id.1);
         let (wake, woken) = oneshot::channel();
         table.waiters.insert(
             place.clone(),
@@ -101,6 +163,18 @@ impl Waiters {
 
     pub(crate) fn len(&self) -> usize {
         self.0.lock().waiters.len()
+    }
+}
+
+impl Ticket {
+    pub(crate) fn is_cancelled(&self) -> bool {
+        !self.table.0.lock().requests.contains_key(&self.id)
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.table.0.lock().requests.remove(&self.id);
     }
 }
 

@@ -114,6 +114,15 @@ impl Coordinator {
             .await
     }
 
+    /// The requested safe point, or else the point at which a service or a reported live transaction stops it, with a
+    /// description of that hold.
+    #[must_use]
+    pub fn reachable_point(&self, now_ts: Timestamp, state: &GcState) -> (Timestamp, String) {
+        let requested = Timestamp(state.requested);
+        let (point, held_by) = self.rounds.lock().held_back(requested, now_ts, state);
+        (point.max(Timestamp(state.txn_safe_point)), held_by)
+    }
+
     /// The state of garbage collection as of the last report.
     #[must_use]
     pub fn gc_progress(&self, now: Duration) -> GcProgress {

@@ -142,35 +142,39 @@ impl Rounds {
 
     /// The point of the next round; `None`: it would not be later than the last one.
     pub(super) fn next_point(&mut self, now_ts: Timestamp, state: &GcState) -> Option<Timestamp> {
-        let ago = |age: Duration| {
-            Timestamp::compose(
-                now_ts.physical_ms().saturating_sub(age.as_millis() as u64),
-                0,
-            )
-        };
-        let mut point = ago(self.options.life_time).max(Timestamp(self.requested.0));
-        self.held_by.clear();
+        let wanted = ago(now_ts, self.options.life_time).max(Timestamp(self.requested.0));
+        let point;
+        (point, self.held_by) = self.held_back(wanted, now_ts, state);
+        (point.0 > state.txn_safe_point).then_some(point)
+    }
+
+    /// How far towards `point` the holds let the safe point move, and the hold that stops it, if any.
+    pub(super) fn held_back(
+        &self,
+        mut point: Timestamp,
+        now_ts: Timestamp,
+        state: &GcState,
+    ) -> (Timestamp, String) {
+        let mut held_by = String::new();
         let live = self.stores.values().filter_map(|heard| heard.oldest_live);
         if let Some(start_ts) = live.filter(|ts| ts.0 > state.txn_safe_point).min() {
-            let hold = start_ts.previous().max(ago(HEARTBEAT_HOLD_MAX));
+            let hold = start_ts.previous().max(ago(now_ts, HEARTBEAT_HOLD_MAX));
             if hold < point {
-                (point, self.held_by) = (
-                    hold,
-                    format!("transaction {start_ts}, which still sends heartbeats"),
-                );
+                point = hold;
+                held_by = format!("transaction {start_ts}, which still sends heartbeats");
             }
         }
         // The state machine enforces these, too: one may be set before this command is applied.
         for service in &state.services {
             if service.expires_ms > now_ts.physical_ms() && service.safe_point < point.0 {
                 point = Timestamp(service.safe_point);
-                self.held_by = format!(
+                held_by = format!(
                     "the safe point of service \"{}\"",
                     service.id.escape_ascii()
                 );
             }
         }
-        (point.0 > state.txn_safe_point).then_some(point)
+        (point, held_by)
     }
 
     pub(super) fn progress(&self, now: Duration) -> GcProgress {
@@ -191,6 +195,13 @@ impl Rounds {
             held_by: self.held_by.clone(),
         }
     }
+}
+
+fn ago(now_ts: Timestamp, age: Duration) -> Timestamp {
+    Timestamp::compose(
+        now_ts.physical_ms().saturating_sub(age.as_millis() as u64),
+        0,
+    )
 }
 
 #[cfg(test)]

@@ -4,17 +4,19 @@
 //! Resolve  While a round is open, it resolves the older locks of each region that it leads (`resolve`).
 //! Collect  It deletes the versions that are hidden at the GC safe point, through the log. A compaction filter would
 //!          be cheaper, but the data engine has no WAL: after a crash, replay would meet data that depends on it.
+//! Sweep    Independently of the rounds, it resolves the locks that have expired (`sweep`).
 //!
 //! Invariant: versions are deleted only up to a point at which no lock is left anywhere. Otherwise a secondary lock
 //! could outlive the primary's commit record, and be rolled back.
 
 mod live;
 mod resolve;
+mod sweep;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join};
+use futures::future::{BoxFuture, join3};
 use parking_lot::Mutex;
 use strata_proto::stratapb::GcReport;
 use strata_proto::stratapb::coordinate_request::Body;
@@ -22,6 +24,7 @@ use strata_raft::planted;
 use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
 
 pub(crate) use live::LiveTransactions;
+pub(crate) use sweep::LockedRegions;
 
 use crate::command::collect::{Pass, collect};
 use crate::coordinator::Coverage;
@@ -52,6 +55,13 @@ impl GcOptions {
     pub fn report_interval(self) -> Duration {
         (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
     }
+
+    /// Time between two searches for expired locks: 15 seconds, which is longer than clients take for their first
+    /// heartbeat, unless the life time is below a minute.
+    #[must_use]
+    pub fn sweep_interval(self) -> Duration {
+        (self.life_time / 4).clamp(Duration::from_millis(200), Duration::from_secs(15))
+    }
 }
 
 /// What this store has done in the latest round that it knows.
@@ -81,7 +91,7 @@ impl TxnService {
                     self.collect_regions(&progress).await;
                 }
             };
-            join(reporting, working).await.0
+            join3(reporting, working, self.sweep_locks()).await.0
         })
     }
 
@@ -129,7 +139,7 @@ impl TxnService {
             };
         }
         let (mut failure, mut has_news) = (String::new(), false);
-        for region in self.host.led_regions() {
+        for (region, _) in self.host.led_regions() {
             if progress
                 .lock()
                 .resolved
@@ -159,7 +169,7 @@ impl TxnService {
             .host
             .led_regions()
             .iter()
-            .map(|region| region.id)
+            .map(|(region, _)| region.id)
             .collect();
         self.synced
             .retain_regions(|region_id| led.contains(&region_id));

@@ -13,9 +13,9 @@ use strata_raftstore::ReadClass;
 use super::STEP_TIME;
 use crate::command::resolve_lock::find;
 use crate::concurrency::Scope;
-use crate::error::Result;
+use crate::error::{Result, locked};
 use crate::mvcc::Api;
-use crate::service::{Target, TxnService};
+use crate::service::{Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
 impl TxnService {
@@ -53,11 +53,13 @@ impl TxnService {
                         })
                     },
                 );
-                let found = found.await?;
+                let mut found = found.await?;
                 drop(snapshot);
-                let count = found.locks.len() as u64;
-                self.resolve_found(api, found.locks, || target(api)).await?;
-                self.metrics.gc_resolved_locks.add(count);
+                for group in groups(&mut found.locks) {
+                    let resolved = self.settle(group, Timestamp::MAX, &|| target(api)).await?;
+                    resolved.ok_or_else(|| locked(group[0].clone()))?;
+                    self.metrics.gc_resolved_locks.add(group.len() as u64);
+                }
                 next = found.next;
             }
         }

@@ -13,6 +13,8 @@ pub(crate) struct Batch {
     pub changes: Vec<EngineChange>,
     /// Of keys and values.
     pub bytes: usize,
+    /// It writes a lock, which its client may abandon.
+    pub adds_locks: bool,
     /// Keys whose locks are removed: their waiters are woken.
     pub unlocked: Vec<Bytes>,
     /// The lowest timestamp of a new write record: GC has work once its safe point reaches that.
@@ -27,6 +29,7 @@ impl Batch {
             api,
             changes: Vec::new(),
             bytes: 0,
+            adds_locks: false,
             unlocked: Vec::new(),
             oldest_write_ts: None,
             needs_space: false,
@@ -34,6 +37,7 @@ impl Batch {
     }
 
     pub(crate) fn put_lock(&mut self, key: &[u8], lock: Lock) {
+        self.adds_locks = true;
         self.push(
             self.api.locks(),
             mvcc_key(key, None),

@@ -29,6 +29,9 @@ pub(crate) struct Lock {
     pub secondaries: Vec<Bytes>,
     /// See [`Write::last_change_ts`](super::Write::last_change_ts).
     pub last_change_ts: Option<Timestamp>,
+    /// No rollback record after both this and `start_ts` has a pointer. A commit before it must remove the pointers
+    /// that would hide it.
+    pub pointer_ts: Timestamp,
 }
 
 /// A read's timestamp, and what its client knows about other transactions.
@@ -74,6 +77,7 @@ impl Lock {
             use_async_commit: record.use_async_commit,
             secondaries: record.secondaries,
             last_change_ts: record.last_change_ts.map(Timestamp),
+            pointer_ts: Timestamp(record.pointer_ts),
         })
     }
 
@@ -90,6 +94,7 @@ impl Lock {
             use_async_commit: self.use_async_commit,
             secondaries: self.secondaries,
             last_change_ts: self.last_change_ts.map(|ts| ts.0),
+            pointer_ts: self.pointer_ts.0,
         };
         record.encode_to_vec()
     }
@@ -103,8 +108,7 @@ impl Lock {
     }
 
     pub(crate) fn is_expired(&self, current_ts: Timestamp) -> bool {
-        current_ts == Timestamp::MAX
-            || self.start_ts.physical_ms().saturating_add(self.ttl_ms) < current_ts.physical_ms()
+        is_expired(self.start_ts, self.ttl_ms, current_ts)
     }
 
     pub(crate) fn visibility(&self, key: &[u8], read: &ReadAt) -> Visibility {
@@ -142,6 +146,22 @@ impl Lock {
             secondaries: self.secondaries,
         }
     }
+
+    /// As [`Lock::into_info`], for keeping many: it shares no memory with the record, and omits the secondary keys,
+    /// which KvCheckTxnStatus returns where they are needed.
+    pub(crate) fn into_summary(self, key: Bytes) -> LockInfo {
+        LockInfo {
+            primary_lock: Bytes::copy_from_slice(&self.primary),
+            secondaries: Vec::new(),
+            ..self.into_info(key)
+        }
+    }
+}
+
+/// Whether a lock's TTL has elapsed. The maximum timestamp expires every lock.
+pub(crate) fn is_expired(start_ts: Timestamp, ttl_ms: u64, current_ts: Timestamp) -> bool {
+    current_ts == Timestamp::MAX
+        || start_ts.physical_ms().saturating_add(ttl_ms) < current_ts.physical_ms()
 }
 
 #[cfg(test)]

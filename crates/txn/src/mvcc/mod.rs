@@ -16,7 +16,7 @@ mod scanner;
 mod write;
 
 pub(crate) use batch::Batch;
-pub(crate) use lock::{Lock, ReadAt, Visibility};
+pub(crate) use lock::{Lock, ReadAt, Visibility, is_expired};
 pub(crate) use reader::{History, Reader, Span, TxnStatus};
 pub(crate) use scanner::scan_versions;
 pub(crate) use write::{Write, WriteKind};

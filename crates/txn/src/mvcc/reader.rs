@@ -6,7 +6,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::ChangedFamily;
-use strata_raftstore::family_cf;
+use strata_raftstore::{ROLLBACK_POINTER_LEVEL, family_cf};
 use strata_storage::keys::{self, TIMESTAMP_BYTES, mvcc_key};
 use strata_storage::{Direction, ReadView, memcomparable};
 
@@ -64,12 +64,26 @@ pub(crate) struct History {
     pub newest_ts: Timestamp,
     /// The newest record that is not a rollback, with its commit timestamp.
     pub last_commit: Option<(Timestamp, Write)>,
+    /// Of the newest rollback record with a pointer after that; zero if there is none.
+    pub pointer_ts: Timestamp,
+    /// The number of rollback records after both.
+    pub rollbacks: usize,
+}
+
+impl History {
+    /// Zero if the key has no commit.
+    pub(crate) fn last_commit_ts(&self) -> Timestamp {
+        let last = self.last_commit.as_ref();
+        last.map_or(Timestamp::ZERO, |(ts, _)| *ts)
+    }
 }
 
 pub(crate) struct Reader<'a> {
     view: &'a dyn ReadView,
     api: Api,
     pub region: &'a Region,
+    /// Whether the cluster level allows pointers in new rollback records.
+    pub writes_pointers: bool,
     /// Records that scans may still visit before they fail with `NotCached`.
     steps_left: Cell<usize>,
 }
@@ -85,7 +99,15 @@ impl<'a> Reader<'a> {
             view,
             api,
             region,
+            writes_pointers: false,
             steps_left: Cell::new(steps_max),
+        }
+    }
+
+    pub(crate) fn at_level(self, cluster_level: u64) -> Self {
+        Reader {
+            writes_pointers: cluster_level >= ROLLBACK_POINTER_LEVEL,
+            ..self
         }
     }
 
@@ -211,9 +233,10 @@ impl<'a> Reader<'a> {
                     return Break(());
                 }
                 locks += 1;
+                let is_long_run = locks > LOCK_RUN_MAX || write.kind == WriteKind::Rollback;
                 from = write
                     .last_change_ts
-                    .filter(|last| locks > LOCK_RUN_MAX && *last < commit_ts);
+                    .filter(|last| is_long_run && *last < commit_ts);
                 if from.is_some() {
                     Break(())
                 } else {
@@ -224,15 +247,38 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
+    /// As [`Reader::versions`] from the newest record on, but skips the rollbacks that a pointer leads past.
+    fn follow_pointers(
+        &self,
+        key: &[u8],
+        to: Timestamp,
+        mut visit: impl FnMut(Timestamp, Write) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let mut from = Some(Timestamp::MAX);
+        while let Some(ts) = from.take() {
+            self.versions(key, (ts, to), |ts, write| {
+                let pointer = write.pointer().filter(|last| *last < ts);
+                visit(ts, write)?;
+                from = pointer;
+                from.map_or(Continue(()), |_| Break(()))
+            })?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn history(&self, key: &[u8]) -> Result<History> {
         let mut history = History::default();
-        self.versions(key, (Timestamp::MAX, Timestamp::ZERO), |ts, write| {
+        self.follow_pointers(key, Timestamp::ZERO, |ts, write| {
             history.newest_ts = history.newest_ts.max(ts);
-            if write.kind == WriteKind::Rollback {
-                return Continue(());
+            if write.kind != WriteKind::Rollback {
+                history.last_commit = Some((ts, write));
+                return Break(());
             }
-            history.last_commit = Some((ts, write));
-            Break(())
+            if write.pointer().is_some() {
+                history.pointer_ts = history.pointer_ts.max(ts);
+            }
+            history.rollbacks += usize::from(history.pointer_ts == Timestamp::ZERO);
+            Continue(())
         })?;
         Ok(history)
     }
@@ -262,7 +308,7 @@ impl<'a> Reader<'a> {
             return Ok(TxnStatus::RolledBack);
         }
         let mut status = TxnStatus::NotFound;
-        self.versions(key, (Timestamp::MAX, start_ts), |commit_ts, write| {
+        self.follow_pointers(key, start_ts, |commit_ts, write| {
             if write.start_ts != start_ts {
                 return Continue(());
             }

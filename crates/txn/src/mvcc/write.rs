@@ -7,7 +7,7 @@
 //! | 1 | the kind: `P`, `D`, `L` or `R` |
 //! | 1 | flags: 1 an overlapped rollback, 2 a short value follows, 4 the last change follows |
 //! | 8 | the start timestamp, big-endian |
-//! | rest | the short value of a put, or the last change of a lock in 8 bytes |
+//! | rest | the short value of a put, or the last change of a lock or rollback in 8 bytes |
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::Op;
@@ -40,7 +40,8 @@ pub(crate) struct Write {
     /// timestamps, so the two records can have the same key.
     pub has_overlapped_rollback: bool,
     /// In a lock: the commit timestamp of the last put or deletion, or zero. Reads jump there instead of stepping
-    /// over a long run of locks.
+    /// over a long run of locks. In a rollback, the *pointer*: the same for the last record that is not a rollback.
+    /// Only every few rollbacks of a run have one.
     pub last_change_ts: Option<Timestamp>,
 }
 
@@ -85,7 +86,7 @@ impl Write {
         let (short_value, last_change_ts) = match (kind, flags & !OVERLAPPED_ROLLBACK) {
             (_, 0) if rest.is_empty() => (None, None),
             (WriteKind::Put, SHORT_VALUE) => (Some(Bytes::copy_from_slice(rest)), None),
-            (WriteKind::Lock, LAST_CHANGE) => (
+            (WriteKind::Lock | WriteKind::Rollback, LAST_CHANGE) => (
                 None,
                 Some(Timestamp(u64::from_be_bytes(rest.try_into().ok()?))),
             ),
@@ -114,6 +115,12 @@ impl Write {
             rest,
         ]
         .concat()
+    }
+
+    /// The pointer of a rollback record.
+    pub(crate) fn pointer(&self) -> Option<Timestamp> {
+        self.last_change_ts
+            .filter(|_| self.kind == WriteKind::Rollback)
     }
 
     /// True for a put or a deletion.
@@ -163,6 +170,10 @@ mod tests {
             Write {
                 kind: WriteKind::Lock,
                 last_change_ts: Some(Timestamp::ZERO),
+                ..base.clone()
+            },
+            Write {
+                last_change_ts: Some(Timestamp(7)),
                 ..base.clone()
             },
             base,

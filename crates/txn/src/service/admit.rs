@@ -21,6 +21,8 @@ pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
 const DECISION_POLL: Duration = Duration::from_millis(10);
 /// Longest wait for a decision. The client then retries.
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
+/// The highest limit on keys that a store can have. A key that is stored may have been written under it.
+const STORED_KEY_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a change in an entry, beside the client's key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 24;
 
@@ -162,13 +164,25 @@ impl TxnService {
         condition()
     }
 
-    pub(super) fn check_key(&self, api: Api, key: &[u8]) -> Result<()> {
+    /// Checks a key that does not exist yet. The limit may have been lowered since others were written, and their
+    /// transactions must still finish.
+    pub(super) fn check_new_key(&self, api: Api, key: &[u8]) -> Result<()> {
+        self.check_size(key, self.options.max_key_bytes)?;
+        self.check_key(api, key)
+    }
+
+    fn check_size(&self, key: &[u8], bytes_max: usize) -> Result<()> {
         let (bytes, limit_bytes) = (key.len(), self.options.max_key_bytes);
-        if bytes > limit_bytes {
-            return Err(Error::abort(
+        match bytes > bytes_max {
+            true => Err(Error::abort(
                 InvalidRequest::KeyTooLarge { bytes, limit_bytes }.to_string(),
-            ));
+            )),
+            false => Ok(()),
         }
+    }
+
+    pub(super) fn check_key(&self, api: Api, key: &[u8]) -> Result<()> {
+        self.check_size(key, STORED_KEY_BYTES_MAX)?;
         // Only in these keyspaces are region boundaries always encoded keys (`keys::may_be_boundary`).
         if api == Api::V2 && !matches!(key, [b'x', 0, _, _, ..]) {
             return Err(Error::abort(format!(
@@ -179,18 +193,28 @@ impl TxnService {
         Ok(())
     }
 
-    /// Checks the keys that a command writes, and returns them sorted and distinct. Each becomes a change with at least
-    /// `record_bytes` more, which bounds the memory of a request that could never be replicated.
-    pub(super) fn written_keys(
+    /// Checks keys, and returns them sorted and distinct.
+    pub(super) fn distinct_keys(
         &self,
         target: &Target,
         mut keys: Vec<Bytes>,
-        record_bytes: usize,
     ) -> Result<Vec<Bytes>> {
         keys.iter()
             .try_for_each(|key| self.check_key(target.api, key))?;
         keys.sort_unstable();
         keys.dedup();
+        Ok(keys)
+    }
+
+    /// As [`TxnService::distinct_keys`], for a command that writes them at once. Each becomes a change with at least
+    /// `record_bytes` more, which bounds the memory of a request that could never be replicated.
+    pub(super) fn written_keys(
+        &self,
+        target: &Target,
+        keys: Vec<Bytes>,
+        record_bytes: usize,
+    ) -> Result<Vec<Bytes>> {
+        let keys = self.distinct_keys(target, keys)?;
         let bytes: usize = keys
             .iter()
             .map(|key| key.len() + record_bytes + CHANGE_OVERHEAD_BYTES)
@@ -216,9 +240,11 @@ impl TxnService {
         if primary.is_empty() {
             return Err(Error::abort("primary_lock is empty"));
         }
-        self.check_key(target.api, primary)?;
-        let count = keys.len();
-        let keys = self.written_keys(target, keys.cloned().collect(), primary.len())?;
+        self.check_new_key(target.api, primary)?;
+        let (count, keys): (_, Vec<Bytes>) = (keys.len(), keys.cloned().collect());
+        keys.iter()
+            .try_for_each(|key| self.check_size(key, self.options.max_key_bytes))?;
+        let keys = self.written_keys(target, keys, primary.len())?;
         match keys.len() == count {
             true => Ok(keys),
             false => Err(Error::abort("the request has several mutations of one key")),

@@ -1,4 +1,4 @@
-//! Pessimistic locks: acquiring them, waiting for them, and detecting deadlocks.
+//! Pessimistic locks: acquiring them, waiting for them, and detecting deadlocks, also those of commits.
 //!
 //! A waiter that is woken tries again here, instead of returning an error: the Rust client would not retry it.
 
@@ -11,8 +11,10 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use prost::Message;
 use strata_proto::deadlock::WaitForEntry;
+use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{
-    Deadlock, KeyError, LockInfo, PessimisticLockRequest, PessimisticLockResponse,
+    Deadlock, KeyError, LockInfo, Op, PessimisticLockRequest, PessimisticLockResponse,
+    PrewriteRequest, WriteConflict,
 };
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_raft::planted;
@@ -20,9 +22,9 @@ use strata_raft::planted;
 use super::steps::class_of;
 use super::{Target, TxnService};
 use crate::command::pessimistic_lock::pessimistic_lock;
-use crate::concurrency::Turn;
+use crate::concurrency::{Ticket, Turn, Wanted};
 use crate::coordinator::LOCK_WAIT_MAX;
-use crate::error::{Error, Result, locked};
+use crate::error::{Error, Result, locked, retryable_conflict};
 use crate::host::within;
 use crate::timestamp::Timestamp;
 
@@ -30,6 +32,8 @@ use crate::timestamp::Timestamp;
 const DETECTION_DELAY: Duration = Duration::from_millis(20);
 /// Time for region 1 to forget a wait. It also expires there.
 const END_WAIT_TIME: Duration = Duration::from_millis(100);
+/// Longest delay of a blocked prewrite's response. Its client asks again.
+const PREWRITE_DETECTION_TIME: Duration = Duration::from_millis(500);
 
 impl TxnService {
     pub(super) async fn pessimistic_lock(
@@ -38,35 +42,73 @@ impl TxnService {
         request: PessimisticLockRequest,
     ) -> Result<PessimisticLockResponse> {
         if request.wake_up_mode != 0 {
-            return Err(Error::abort("only the normal wake_up_mode is supported"));
+            return Err(Error::abort(
+                "fair locking is not supported: only the normal wake_up_mode is supported",
+            ));
+        }
+        // This protocol has no name for the operation of a shared lock.
+        if let Some(mutation) = request
+            .mutations
+            .iter()
+            .find(|one| Op::try_from(one.op).is_err())
+        {
+            return Err(Error::abort(format!(
+                "shared locks are not supported: operation {} cannot lock a key",
+                mutation.op
+            )));
         }
         if request.lock_only_if_exists && !request.return_values {
             return Err(Error::abort("lock_only_if_exists requires return_values"));
-        }
-        if request.for_update_ts < request.start_version {
-            return Err(Error::abort(format!(
-                "for_update_ts {} is before start timestamp {}",
-                request.for_update_ts, request.start_version
-            )));
         }
         let keys = self.locked_keys(
             target,
             request.mutations.iter().map(|mutation| &mutation.key),
             &request.primary_lock,
         )?;
+        let (start_ts, keys) = (Timestamp(request.start_version), Arc::<[Bytes]>::from(keys));
+        let wanted = Wanted {
+            api: target.api,
+            region_id: target.header.region_id,
+            keys: keys.clone(),
+            for_update_ts: Timestamp(request.for_update_ts),
+        };
+        let ticket = self.waiters.register(start_ts, wanted);
+        let read_ts = start_ts.max(Timestamp(request.for_update_ts));
         self.check_not_future(
-            Timestamp(request.for_update_ts.max(request.min_commit_ts)),
+            read_ts.max(Timestamp(request.min_commit_ts)),
             target.deadline(),
         )
         .await?;
         // It may return values and existence as of this timestamp.
-        self.raise_max_ts(Timestamp(request.for_update_ts));
+        self.raise_max_ts(read_ts);
         let mut reported = None;
         let result = self
-            .acquire(target, Arc::new(request), &keys, &mut reported)
+            .acquire(target, Arc::new(request), &keys, &ticket, &mut reported)
             .await;
         self.end_wait(target, reported).await;
         result
+    }
+
+    /// Cancels a transaction's lock requests up to a `for_update_ts` that want one of these sorted keys, or without
+    /// keys any in the region. False: there are none.
+    pub(super) fn cancel_lock_requests(
+        &self,
+        target: &Target,
+        start_ts: Timestamp,
+        keys: &[Bytes],
+        up_to: Timestamp,
+    ) -> bool {
+        let matches = |wanted: &Wanted| {
+            let overlaps = match keys {
+                [] => wanted.region_id == target.header.region_id,
+                _ => wanted
+                    .keys
+                    .iter()
+                    .any(|key| keys.binary_search(key).is_ok()),
+            };
+            wanted.api == target.api && wanted.for_update_ts <= up_to && overlaps
+        };
+        !planted!(WaiterSurvivesRollback) && self.waiters.cancel(start_ts, matches)
     }
 
     /// `reported`: the wait that region 1 may know of.
@@ -75,6 +117,7 @@ impl TxnService {
         target: &Target,
         request: Arc<PessimisticLockRequest>,
         keys: &[Bytes],
+        ticket: &Ticket,
         reported: &mut Option<WaitForEntry>,
     ) -> Result<PessimisticLockResponse> {
         let patience = match u64::try_from(request.wait_timeout) {
@@ -88,6 +131,19 @@ impl TxnService {
             let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
             // The next waiter may queue for the latch now: it is behind this one.
             drop(turn.take());
+            if ticket.is_cancelled() {
+                let conflict = WriteConflict {
+                    start_ts: request.start_version,
+                    conflict_ts: request.start_version,
+                    key: keys.first().cloned().unwrap_or_default(),
+                    primary: request.primary_lock.clone(),
+                    conflict_commit_ts: 0,
+                    reason: Reason::PessimisticRetry.into(),
+                };
+                return Err(
+                    retryable_conflict(conflict, "it has withdrawn the lock request").into(),
+                );
+            }
             let (safe, bytes_max, attempt) = (
                 latched.snapshot.safe,
                 self.options.max_response_bytes,
@@ -127,8 +183,7 @@ impl TxnService {
                 })
                 .await;
             }
-            let wait =
-                (since < until).then(|| self.waiters.enqueue(target.api, entry.clone(), since));
+            let wait = (since < until).then(|| self.waiters.enqueue(ticket, entry.clone(), since));
             let Some(mut wait) = wait.flatten() else {
                 return Err(locked(lock).into());
             };
@@ -191,6 +246,45 @@ impl TxnService {
             ..KeyError::default()
         }
         .into())
+    }
+
+    /// The client of a prewrite that meets only locks waits and asks again, while its heartbeats keep its own locks
+    /// alive. So that wait is reported too, and expires by itself. The prewrite that closes a cycle gets a write
+    /// conflict instead of the locks: clients expect no deadlock error from a commit.
+    pub(super) async fn break_commit_deadlock(
+        &self,
+        target: &Target,
+        request: &PrewriteRequest,
+        errors: Vec<KeyError>,
+    ) -> Vec<KeyError> {
+        let holds_nothing = request.try_one_pc && request.for_update_ts == 0;
+        let waits = !holds_nothing && errors.iter().all(|error| error.locked.is_some());
+        // One wait is enough: the client gets to the other locks when this one is gone.
+        let Some(lock) = errors[0].locked.as_ref().filter(|_| waits) else {
+            return errors;
+        };
+        let now = self.host.now();
+        let until = now + PREWRITE_DETECTION_TIME.min(target.deadline().saturating_sub(now) / 2);
+        let entry = wait_entry(request.start_version, lock);
+        if self.detect_deadlock(entry, until).await.is_ok() {
+            return errors;
+        }
+        let conflict = WriteConflict {
+            start_ts: request.start_version,
+            conflict_ts: lock.lock_version,
+            key: lock.key.clone(),
+            primary: request.primary_lock.clone(),
+            conflict_commit_ts: 0,
+            reason: match request.for_update_ts {
+                0 => Reason::Optimistic.into(),
+                _ => Reason::PessimisticRetry.into(),
+            },
+        };
+        let cause = format!(
+            "transaction {} holds it, and waiting would deadlock",
+            lock.lock_version
+        );
+        vec![retryable_conflict(conflict, &cause)]
     }
 
     /// Before the response, or the client's next request could be taken for part of a cycle.

@@ -8,14 +8,14 @@
 //! A caller may drop a future at any point: what must outlive it belongs to the store's reply callback.
 //!
 //! Elsewhere: which requests are served (`admit`), what the store learns from region 1 (`sync`), the responses that
-//! carry errors (`wire`), calls to other stores (`remote`), the outcome of another client's transaction (`outcome`).
+//! carry errors (`wire`), calls to other stores (`remote`), the outcome of another client's transaction (`settle`).
 
 mod admit;
 mod locking;
-mod outcome;
 mod ranges;
 mod reads;
 mod remote;
+mod settle;
 mod steps;
 mod sync;
 mod wire;
@@ -29,11 +29,13 @@ use strata_proto::deadlock::WaitForEntry;
 
 pub use admit::RAW_V1_BYTES_MAX;
 pub(crate) use admit::Target;
+pub(crate) use settle::groups;
+pub(crate) use steps::Snapshot;
 pub use wire::{Refused, call_name, context_of};
 
 use crate::concurrency::{InFlight, Latches, Waiters};
 use crate::error::{Error, Result};
-use crate::gc::{GcOptions, LiveTransactions};
+use crate::gc::{GcOptions, LiveTransactions, LockedRegions};
 use crate::host::{Host, Request, Response};
 use crate::metrics::TxnMetrics;
 use crate::timestamp::SafePoints;
@@ -59,6 +61,7 @@ pub struct TxnService {
     pub(crate) metrics: TxnMetrics,
     pub(crate) synced: Arc<Synced>,
     pub(crate) live: LiveTransactions,
+    pub(crate) locked_regions: LockedRegions,
     latches: Latches,
     in_flight: InFlight,
     waiters: Waiters,
@@ -74,6 +77,7 @@ impl TxnService {
             metrics: TxnMetrics::default(),
             synced: Arc::default(),
             live: LiveTransactions::default(),
+            locked_regions: LockedRegions::default(),
             latches: Latches::default(),
             in_flight: InFlight::default(),
             waiters: Waiters::default(),
@@ -90,7 +94,7 @@ impl TxnService {
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Response, Refused>> {
-        let respond = wire::error_responder(&request);
+        let (respond, refuse) = (wire::error_responder(&request), Refused::later(&request));
         let running = self.dispatch(request, deadline);
         Box::pin(async move {
             match running.await {
@@ -103,10 +107,7 @@ impl TxnService {
                     }
                     Ok(respond(None, errors))
                 }
-                Err(other) => Err(Refused {
-                    refusal: other.into_refusal(),
-                    respond,
-                }),
+                Err(other) => Err(refuse(other.into_refusal())),
             }
         })
     }

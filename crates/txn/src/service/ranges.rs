@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_proto::kvrpcpb::*;
-use strata_raftstore::{Error as StoreError, ReadClass};
+use strata_raftstore::ReadClass;
 use strata_storage::memcomparable;
 
 use super::admit::{check_commit_order, check_in_region};
 use super::{Target, TxnService};
-use crate::command::resolve_lock::{self, Resolution, Resolutions};
+use crate::command::resolve_lock::{self, Resolution, Resolutions, Source};
 use crate::concurrency::Scope;
 use crate::error::{Error, Refusal, Result};
-use crate::host::{Request, Response, within};
+use crate::host::{Request, Response};
 use crate::timestamp::Timestamp;
 
 impl TxnService {
@@ -27,10 +27,9 @@ impl TxnService {
             txn: request.start_version,
             status: request.commit_version,
         };
-        let infos = if request.start_version == 0 {
-            request.txn_infos
-        } else {
-            vec![single]
+        let (infos, source) = match request.start_version {
+            0 => (request.txn_infos, Source::ClientGc),
+            _ => (vec![single], Source::Client),
         };
         let mut resolutions = Resolutions::new();
         for TxnInfo { txn, status } in &infos {
@@ -45,7 +44,20 @@ impl TxnService {
         let highest = infos.iter().map(|info| info.status).max().unwrap_or(0);
         self.check_not_future(Timestamp(highest), target.deadline())
             .await?;
-        self.resolve(target, request.keys, resolutions).await?;
+        let current_ts = match source {
+            Source::ClientGc => self.current_ts(target.deadline()).await?,
+            _ => Timestamp::MAX,
+        };
+        let has_rolled_back = self
+            .resolve(target, request.keys, resolutions, source, current_ts)
+            .await?;
+        // A caller that asks for a rollback only wants the locks gone, and so does GC. This one would be misled.
+        if has_rolled_back && source == Source::Client && request.commit_version != 0 {
+            return Err(Error::abort(format!(
+                "transaction {} cannot be committed: it is rolled back",
+                request.start_version
+            )));
+        }
         Ok(ResolveLockResponse::default())
     }
 
@@ -54,31 +66,39 @@ impl TxnService {
         target: &Target,
         request: PessimisticRollbackRequest,
     ) -> Result<PessimisticRollbackResponse> {
-        let release = (
+        let (start_ts, up_to) = (
             Timestamp(request.start_version),
-            Resolution::Release(Timestamp(request.for_update_ts)),
+            Timestamp(request.for_update_ts),
         );
-        self.resolve(target, request.keys, Resolutions::from([release]))
+        let keys = self.distinct_keys(target, request.keys)?;
+        let has_cancelled = self.cancel_lock_requests(target, start_ts, &keys, up_to);
+        if has_cancelled && keys.is_empty() {
+            // A lock that is being written would be missing from the snapshot in which the keys are found.
+            self.latch(target, Scope::Region, 0).await?;
+        }
+        let release = Resolutions::from([(start_ts, Resolution::Release(up_to))]);
+        self.resolve(target, keys, release, Source::Client, Timestamp::MAX)
             .await?;
         Ok(PessimisticRollbackResponse::default())
     }
 
-    /// Resolves the locks of these keys, or without keys of the whole region. It may fail after some steps.
-    pub(crate) async fn resolve(
+    /// Resolves the locks of these keys, or without keys of the whole region. It may fail after some steps. Returns
+    /// whether settling has rolled a lock back.
+    async fn resolve(
         &self,
         target: &Target,
-        mut keys: Vec<Bytes>,
+        keys: Vec<Bytes>,
         resolutions: Resolutions,
-    ) -> Result<()> {
-        let resolutions = Arc::new(resolutions);
+        source: Source,
+        current_ts: Timestamp,
+    ) -> Result<bool> {
+        let (keys, resolutions) = (self.distinct_keys(target, keys)?, Arc::new(resolutions));
         if !keys.is_empty() {
-            keys.iter()
-                .try_for_each(|key| self.check_key(target.api, key))?;
-            keys.sort_unstable();
-            keys.dedup();
-            return self.resolve_keys(target, &keys, &resolutions).await;
+            return self
+                .resolve_keys(target, &keys, &resolutions, source, current_ts)
+                .await;
         }
-        let mut next = Some(Bytes::new());
+        let (mut next, mut has_rolled_back) = (Some(Bytes::new()), false);
         while let Some(start) = next {
             let (snapshot, wanted) = (self.snapshot(target).await?, resolutions.clone());
             let found = self.compute(
@@ -94,35 +114,39 @@ impl TxnService {
             );
             let found = found.await?;
             drop(snapshot);
-            let resolving = Box::pin(self.resolve_checked(target, found.locks, &resolutions));
-            within(&*self.host, target.deadline(), resolving)
-                .await
-                .ok_or(StoreError::DeadlineExceeded)??;
+            let keys: Vec<Bytes> = found.locks.into_iter().map(|lock| lock.key).collect();
+            has_rolled_back |= self
+                .resolve_keys(target, &keys, &resolutions, source, current_ts)
+                .await?;
             next = found.next;
         }
-        Ok(())
+        Ok(has_rolled_back)
     }
 
-    /// The keys are sorted and distinct.
-    pub(crate) async fn resolve_keys(
+    /// As [`TxnService::resolve`], for keys that are sorted and distinct.
+    pub(super) async fn resolve_keys(
         &self,
         target: &Target,
         mut keys: &[Bytes],
         resolutions: &Arc<Resolutions>,
-    ) -> Result<()> {
-        let last = keys.last().cloned();
+        source: Source,
+        current_ts: Timestamp,
+    ) -> Result<bool> {
+        let (last, mut has_rolled_back) = (keys.last().cloned(), false);
         while !keys.is_empty() {
             let (step, rest) =
                 keys.split_at(resolve_lock::step_len(keys, self.options.max_entry_bytes));
             let (resolutions, last) = (resolutions.clone(), last.clone());
-            self.write_keys(target, step.to_vec(), move |reader, keys, safe| {
-                check_in_region(reader.region, last.as_slice())?;
-                Ok((resolve_lock::resolve(reader, keys, &resolutions, safe)?, ()))
-            })
-            .await?;
+            let resolved =
+                self.write_settled(target, step, current_ts, move |reader, keys, safe| {
+                    check_in_region(reader.region, last.as_slice())?;
+                    let batch = resolve_lock::resolve(reader, keys, (&resolutions, source), safe)?;
+                    Ok((batch, ()))
+                });
+            has_rolled_back |= resolved.await?.1;
             keys = rest;
         }
-        Ok(())
+        Ok(has_rolled_back)
     }
 
     pub(super) async fn delete_range(

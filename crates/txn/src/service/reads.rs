@@ -1,5 +1,6 @@
 //! Commands that write nothing.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,11 +88,20 @@ impl TxnService {
         let (snapshot, read) = self.begin_read(target, KeySet::Keys(&keys), ts).await?;
         self.host.sample_keys(&snapshot.store.region, &keys, false);
         let (class, bytes_max) = (class_of(keys.len()), self.options.max_response_bytes);
+        let is_oversized = |key: &&Bytes| key.len() > self.options.max_key_bytes;
+        let oversized: Vec<Bytes> = keys.iter().filter(is_oversized).cloned().collect();
         let pairs = self.compute(&snapshot, class, target.deadline(), move |reader| {
             check_in_region(reader.region, &keys)?;
             get::get(reader, &keys, &read, need_commit_ts, bytes_max)
         });
-        Ok(self.count_locks(pairs.await?))
+        let pairs = pairs.await?;
+        // A key that was written under a higher limit stays readable.
+        if !oversized.is_empty() {
+            let found: BTreeSet<&Bytes> = pairs.iter().map(|pair| &pair.key).collect();
+            let mut missing = oversized.iter().filter(|key| !found.contains(key));
+            missing.try_for_each(|key| self.check_new_key(target.api, key))?;
+        }
+        Ok(self.count_locks(pairs))
     }
 
     fn count_locks(&self, pairs: Vec<KvPair>) -> Vec<KvPair> {
@@ -161,7 +171,16 @@ impl TxnService {
                 Timestamp(request.version),
             )
             .await?;
-        check_scan_start(&snapshot.store.region, &first, direction)?;
+        let region = &snapshot.store.region;
+        // The Go client sends a reverse scan without a bound to the first region. As in TiKV, it then ends at once.
+        if request.reverse
+            && first.is_empty()
+            && region.start_key.is_empty()
+            && !region.end_key.is_empty()
+        {
+            return Ok(ScanResponse::default());
+        }
+        check_scan_start(region, &first, direction)?;
         self.host
             .sample_keys(&snapshot.store.region, &[first], false);
         let range = scan::Scan {

@@ -53,7 +53,8 @@ fn stopping() -> Error {
 }
 
 impl TxnService {
-    pub(crate) async fn snapshot(&self, target: &Target) -> Result<Snapshot> {
+    /// A linearizable snapshot, on a leader that need not be synchronized.
+    pub(crate) async fn store_snapshot(&self, target: &Target) -> Result<RegionSnapshot> {
         let (reply, answer) = oneshot::channel();
         let request = Request {
             header: target.header.clone(),
@@ -61,10 +62,14 @@ impl TxnService {
         };
         self.host
             .execute(request, Box::new(move |result| drop(reply.send(result))));
-        let store = match answer.await.map_err(|_| stopping())?? {
-            Answer::Snapshot(snapshot) => snapshot,
+        match answer.await.map_err(|_| stopping())?? {
+            Answer::Snapshot(snapshot) => Ok(snapshot),
             other => unreachable!("a snapshot request returned {other:?}"),
-        };
+        }
+    }
+
+    pub(crate) async fn snapshot(&self, target: &Target) -> Result<Snapshot> {
+        let store = self.store_snapshot(target).await?;
         let safe = self.sync_leader(&store, target.deadline()).await?;
         Ok(Snapshot {
             store,
@@ -129,14 +134,12 @@ impl TxnService {
         deadline: std::time::Duration,
         command: impl Fn(&Reader<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (store, api) = (&snapshot.store, snapshot.api);
+        let (store, api, level) = (&snapshot.store, snapshot.api, self.host.cluster_level());
         if class == ReadClass::Point {
-            match command(&Reader::new(
-                &Cached(&*store.view),
-                api,
-                &store.region,
-                INLINE_STEPS_MAX,
-            )) {
+            match command(
+                &Reader::new(&Cached(&*store.view), api, &store.region, INLINE_STEPS_MAX)
+                    .at_level(level),
+            ) {
                 Err(Error::NotCached) => {}
                 result => return result,
             }
@@ -144,12 +147,8 @@ impl TxnService {
         let ((reply, result), store) = (oneshot::channel(), store.clone());
         let job = move || {
             if !reply.is_canceled() {
-                drop(reply.send(command(&Reader::new(
-                    &*store.view,
-                    api,
-                    &store.region,
-                    usize::MAX,
-                ))));
+                let reader = Reader::new(&*store.view, api, &store.region, usize::MAX);
+                drop(reply.send(command(&reader.at_level(level))));
             }
         };
         self.host.run_read(class, Box::new(job))?;
@@ -215,6 +214,7 @@ impl TxnService {
         let Batch {
             api,
             changes,
+            adds_locks,
             unlocked,
             oldest_write_ts,
             needs_space,
@@ -232,7 +232,11 @@ impl TxnService {
             self.waiters.clone(),
             self.synced.clone(),
         );
+        let locked_regions = adds_locks.then(|| self.locked_regions.clone());
         let on_outcome = move |result| {
+            if let Some(regions) = locked_regions {
+                regions.note(region_id);
+            }
             if let Some(ts) = oldest_write_ts {
                 synced.note_record(region_id, ts);
             }

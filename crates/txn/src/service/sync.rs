@@ -157,6 +157,12 @@ impl TxnService {
         }
     }
 
+    /// A timestamp that region 1 gives out during this call. It also refreshes the safe points.
+    pub(crate) async fn current_ts(&self, deadline: Duration) -> Result<Timestamp> {
+        Box::pin(self.sync(deadline)).await?;
+        Ok(self.synced.newest_ts())
+    }
+
     /// Completes when a request that was sent after this call has succeeded. Concurrent callers share it.
     async fn sync(&self, deadline: Duration) -> Result<()> {
         let deadline = deadline.min(self.host.now() + SYNC_TIME);

@@ -13,7 +13,7 @@ type Responder = fn(Option<errorpb::Error>, Vec<KeyError>) -> Response;
 pub struct Refused {
     /// Why.
     pub refusal: Refusal,
-    pub(super) respond: Responder,
+    respond: Responder,
 }
 
 impl Refused {
@@ -40,10 +40,7 @@ impl Refused {
     /// If the command is not transactional.
     #[must_use]
     pub fn new(request: &Request, refusal: Refusal) -> Self {
-        Refused {
-            refusal,
-            respond: error_responder(request),
-        }
+        Refused::later(request)(refusal)
     }
 
     /// Prepares to refuse a command after it has been consumed.
@@ -52,7 +49,15 @@ impl Refused {
     /// If the command is not transactional.
     pub fn later(request: &Request) -> impl FnOnce(Refusal) -> Refused + use<> {
         let respond = error_responder(request);
-        move |refusal| Refused { refusal, respond }
+        // The Go client ignores this call's own error, and takes a response without locks for a rollback.
+        let needs_region_error = matches!(request, Request::CheckSecondaryLocks(_));
+        move |refusal| Refused {
+            refusal: match refusal {
+                Refusal::Abort(text) if needs_region_error => Refusal::Unavailable(text),
+                other => other,
+            },
+            respond,
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::command::{
     check_secondary_locks, check_txn_status, commit, heartbeat, prewrite, rollback,
 };
 use crate::error::{Error, Result};
+use crate::mvcc::is_expired;
 use crate::timestamp::Timestamp;
 
 impl TxnService {
@@ -42,14 +43,25 @@ impl TxnService {
             .sample_keys(&latched.snapshot.store.region, &keys, true);
         let (request, safe) = (Arc::new(request), latched.snapshot.safe);
         let checked = request.clone();
-        let staged = self
-            .compute(
-                &latched.snapshot,
-                class_of(keys.len()),
-                target.deadline(),
-                move |reader| prewrite::check(reader, &checked, safe),
-            )
-            .await?;
+        let staged = self.compute(
+            &latched.snapshot,
+            class_of(keys.len()),
+            target.deadline(),
+            move |reader| prewrite::check(reader, &checked, safe),
+        );
+        let staged = match staged.await {
+            Err(Error::Keys(errors)) => {
+                drop(latched);
+                let errors = Box::pin(self.break_commit_deadlock(target, &request, errors)).await;
+                return Err(Error::Keys(errors));
+            }
+            staged => staged?,
+        };
+        // A key without a conflict check can hold a computed commit timestamp that region 1 has not reached yet. A
+        // commit above it would be invisible to the next transaction, and one in two phases could overwrite it.
+        if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
+            self.current_ts(target.deadline()).await?;
+        }
 
         let entered = staged.needs_timestamp(&request).then(|| {
             let lock = LockInfo {
@@ -112,7 +124,7 @@ impl TxnService {
             request
                 .secondaries
                 .iter()
-                .try_for_each(|key| self.check_key(target.api, key))?;
+                .try_for_each(|key| self.check_new_key(target.api, key))?;
         }
         self.locked_keys(
             target,
@@ -156,7 +168,10 @@ impl TxnService {
             self.written_keys(target, request.keys, 0)?,
         );
         self.check_not_future(start_ts, target.deadline()).await?;
-        self.write_keys(target, keys, move |reader, keys, safe| {
+        if !keys.is_empty() {
+            self.cancel_lock_requests(target, start_ts, &keys, Timestamp::MAX);
+        }
+        self.write_settled(target, &keys, Timestamp::MAX, move |reader, keys, safe| {
             Ok((rollback::rollback(reader, keys, start_ts, safe)?, ()))
         })
         .await?;
@@ -175,6 +190,22 @@ impl TxnService {
         Ok(())
     }
 
+    /// What the maximum timestamp means for a transaction's locks. A client's GC sends it for every lock before the
+    /// point that it wants, but only those up to the safe point are certainly abandoned.
+    async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
+        let is_abandoned =
+            || start_ts <= self.safe_points().txn || planted!(MaximumExpiresLiveLock);
+        if is_abandoned() {
+            return Ok(Timestamp::MAX);
+        }
+        let current_ts = self.current_ts(target.deadline()).await?;
+        Ok(if is_abandoned() {
+            Timestamp::MAX
+        } else {
+            current_ts
+        })
+    }
+
     pub(super) async fn cleanup(
         &self,
         target: &Target,
@@ -183,13 +214,16 @@ impl TxnService {
         let keys = self.written_keys(target, vec![request.key], 0)?;
         self.observe(target, request.start_version, [request.current_ts, 0])
             .await?;
-        let timestamps = (
-            Timestamp(request.start_version),
-            Timestamp(request.current_ts),
-        );
-        let commit_ts = self
-            .write_keys(target, keys, move |reader, keys, safe| {
-                rollback::cleanup(reader, &keys[0], timestamps, safe)
+        let start_ts = Timestamp(request.start_version);
+        let current_ts = match Timestamp(request.current_ts) {
+            // The caller asks for a rollback whatever the TTL is.
+            Timestamp::ZERO => Timestamp::MAX,
+            Timestamp::MAX => self.gc_expiry_ts(target, start_ts).await?,
+            current_ts => current_ts,
+        };
+        let (commit_ts, _) = self
+            .write_settled(target, &keys, current_ts, move |reader, keys, safe| {
+                rollback::cleanup(reader, &keys[0], (start_ts, current_ts), safe)
             })
             .await?;
         Ok(CleanupResponse {
@@ -201,7 +235,7 @@ impl TxnService {
     pub(super) async fn check_txn_status(
         &self,
         target: &Target,
-        request: CheckTxnStatusRequest,
+        mut request: CheckTxnStatusRequest,
     ) -> Result<CheckTxnStatusResponse> {
         let keys = self.written_keys(target, vec![request.primary_key.clone()], 0)?;
         self.observe(
@@ -210,10 +244,31 @@ impl TxnService {
             [request.caller_start_ts, request.current_ts],
         )
         .await?;
-        self.write_keys(target, keys, move |reader, _, safe| {
+        let (start_ts, mut is_gc) = (Timestamp(request.lock_ts), false);
+        if request.current_ts == u64::MAX && !request.strata_settles {
+            request.current_ts = self.gc_expiry_ts(target, start_ts).await?.0;
+            is_gc = request.current_ts != u64::MAX;
+            // The primary key's prewrite may be in flight, and this store does not know the TTL.
+            request.rollback_if_not_exist &= !is_gc || request.resolving_pessimistic_lock;
+        }
+        let current_ts = Timestamp(request.current_ts);
+        let checked = self.write_settled(target, &keys, current_ts, move |reader, _, safe| {
             check_txn_status::check_txn_status(reader, &request, safe)
-        })
-        .await
+        });
+        let result = checked.await.map(|(status, _)| status);
+        // Only an error stops a client's GC. Given the lock, it would release or roll back the other keys.
+        let may_be_alive = match &result {
+            Ok(status) => (status.lock_info.as_ref())
+                .is_some_and(|lock| !is_expired(start_ts, lock.lock_ttl, current_ts)),
+            Err(Error::Keys(errors)) => errors[0].txn_not_found.is_some(),
+            Err(_) => false,
+        };
+        match is_gc && may_be_alive {
+            true => Err(Error::abort(format!(
+                "transaction {start_ts} may still be running: retry GC later, or with an earlier safe point"
+            ))),
+            false => result,
+        }
     }
 
     pub(super) async fn check_secondary_locks(

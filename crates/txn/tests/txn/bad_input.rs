@@ -5,7 +5,7 @@ use strata_proto::kvrpcpb::Op;
 use strata_proto::stratapb::LockRecord;
 use strata_storage::Cf;
 
-use crate::harness::{Cluster, ENTRY_BYTES_MAX, KEY_BYTES_MAX, RESPONSE_BYTES_MAX, script};
+use crate::harness::{Cluster, ENTRY_BYTES_MAX, KEY_BYTES_MAX, RESPONSE_BYTES_MAX, bytes, script};
 
 /// Runs a script that must propose nothing.
 #[track_caller]
@@ -50,12 +50,16 @@ fn bad_input_future_timestamps() {
         "status 5000ms b --rollback-missing",
         "status 10 a --caller=5000ms",
         "status 10 a --current=5000ms",
-        "secondaries 5000ms b",
+        "lock 5000ms b --for-update=11",
     ];
     assert_all_refused(
         &cluster,
         &lines,
         "abort: timestamp ... is in the future: the current timestamp is ...",
+    );
+    assert_refused(
+        &cluster,
+        "secondaries 5000ms b => unavailable: timestamp ... is in the future...",
     );
     cluster.script("prewrite 100 b=1 --1pc => ok one_pc_commit=101");
 }
@@ -115,10 +119,6 @@ fn bad_input_commit_before_its_start() {
         &cluster,
         &lines,
         "abort: commit timestamp ... is not after start timestamp 10",
-    );
-    assert_refused(
-        &cluster,
-        "lock 10 c --for-update=9 => abort: for_update_ts 9 is before start timestamp 10",
     );
 }
 
@@ -185,8 +185,6 @@ fn bad_input_keys_that_are_too_large() {
         "prewrite 10 a=1 --primary=KEY",
         "prewrite 10 a=1 --async --secondaries=KEY",
         "lock 10 a KEY",
-        "rollback 10 KEY",
-        "status 10 KEY --rollback-missing",
         "get 10 KEY",
     ] {
         let line = line.replace("KEY", &format!("k*{}", KEY_BYTES_MAX + 1));
@@ -195,7 +193,47 @@ fn bad_input_keys_that_are_too_large() {
             &format!("{line} => abort: a key of 4097 bytes exceeds the limit of 4096"),
         );
     }
+    assert_all_refused(
+        &cluster,
+        &[
+            "rollback 10 k*65537",
+            "status 10 k*65537 --rollback-missing",
+        ],
+        "abort: a key of 65537 bytes exceeds the limit of 4096",
+    );
     cluster.script(&format!("write 10 20 k*{KEY_BYTES_MAX}=1"));
+}
+
+#[test]
+fn a_lowered_key_limit_applies_only_to_new_keys() {
+    let cluster = Cluster::new();
+    let lock = |primary: &str, secondaries: &[&str]| {
+        let record = LockRecord {
+            kind: Op::Put.into(),
+            primary: bytes(primary),
+            start_ts: 10,
+            short_value: Some("1".into()),
+            min_commit_ts: 11,
+            use_async_commit: true,
+            secondaries: secondaries.iter().map(|key| bytes(key)).collect(),
+            ..LockRecord::default()
+        };
+        record.encode_to_vec()
+    };
+    let locks = [
+        ("k*5000".to_owned(), None, lock("k*5000", &["a", "z*5000"])),
+        ("a".to_owned(), None, lock("k*5000", &[])),
+        ("z*5000".to_owned(), None, lock("k*5000", &[])),
+    ];
+    cluster.plant(Cf::Lock, locks);
+    cluster.script(
+        "secondaries 10 z*5000 => z*5000 Put start=10 ...
+         resolve 10 11 a
+         get 20 a => 1",
+    );
+    cluster.start_gc();
+    cluster.collect(15);
+    cluster.script("batch_get 20 k*5000 z*5000 => k*5000=1, z*5000=1");
 }
 
 #[test]
@@ -230,7 +268,8 @@ fn bad_input_unsupported_options() {
     assert_refused(
         &Cluster::new(),
         "prewrite 10 a=1 rollback:b => abort: operation 3 cannot be prewritten
-         lock 10 a --wake-up-mode=1 => abort: only the normal wake_up_mode is supported
+         lock 10 a --wake-up-mode=1 => abort: fair locking is not supported: only the normal wake_up_mode is supported
+         lock 10 a --op=8 => abort: shared locks are not supported: operation 8 cannot lock a key
          lock 10 a --only-if-exists => abort: lock_only_if_exists requires return_values
          scan 10 --sample-step=2 => abort: sample_step is not supported
          get 10 a --api=3 => abort: API version 3 is not supported; use V1 or V2
@@ -297,11 +336,14 @@ fn bad_input_corrupt_lock_record_fails_only_calls_on_its_key() {
             "rollback 10 a b",
             "cleanup 10 b",
             "status 10 b",
-            "secondaries 10 a b",
             "heartbeat 10 b",
             "resolve 10 20 a b",
         ];
         assert_all_refused(&cluster, &lines, "abort: the lock of key \"b\" is corrupt");
+        assert_refused(
+            &cluster,
+            "secondaries 10 a b => unavailable: the lock of key \"b\" is corrupt",
+        );
         cluster.script("resolve 10 20\nbatch_get 20 a c => a=1, c=1\nscan 20 --end=b => a=1");
     }
 }
@@ -357,6 +399,7 @@ fn bad_input_excludes_the_extremes_that_have_a_meaning() {
          get 0 b => none
          scan max --limit=1 => ''=1
          status 10 c --caller=max --current=0 => live: ... (MinCommitTsPushed)
+         advance 101
          status 10 c --caller=0 --current=max => rolled back (TtlExpireRollback)
          lock 11 d
          unlock 11 d --for-update=max

@@ -25,7 +25,7 @@ fn run_script(text: &str) -> String {
             let output = cluster.run(command).into_iter();
             match words[0] {
                 "dump" => block.output.extend(output),
-                "write" | "split" | "elect" | "safe_points" => {}
+                "advance" | "write" | "split" | "elect" | "safe_points" => {}
                 verb => block
                     .output
                     .extend(output.map(|line| format!("{verb} {} -> {line}", words[1]))),

@@ -30,7 +30,7 @@ impl Model {
         for _ in 0..12 {
             let (key, kinds) = (
                 *random.pick(&KEYS),
-                *random.pick(&["PVDLRO", "PVDLRO", "P", "L", "LR", "D"]),
+                *random.pick(&["PVDLRO", "PVDLRO", "P", "L", "LR", "R", "D"]),
             );
             for _ in 0..*random.pick(&[1, 1, 2, 9, 16, 17, 20]) {
                 let (start_ts, commit_ts) = (self.last_ts + 1, self.last_ts + 2);

@@ -86,6 +86,34 @@ async fn highest_requested_safe_point_is_returned_and_reached() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn advanced_safe_points_stop_at_a_service_and_name_it() {
+    let (served, mut pd) = start().await;
+    let (held, target) = (timestamp(&served).await, timestamp(&served).await);
+    let service = UpdateServiceGcSafePointRequest {
+        service_id: "backup".into(),
+        ttl: 3600,
+        safe_point: held,
+        ..Default::default()
+    };
+    pd.update_service_gc_safe_point(service).await.unwrap();
+    let advance = || AdvanceSafePointRequest {
+        target,
+        ..Default::default()
+    };
+    let txn = pd.advance_txn_safe_point(advance()).await.unwrap();
+    let gc = pd.advance_gc_safe_point(advance()).await.unwrap();
+    for advanced in [txn.into_inner(), gc.into_inner()] {
+        assert_eq!(advanced.new_safe_point, held);
+        assert!(advanced.old_safe_point <= held, "{advanced:?}");
+        assert!(
+            advanced.blocker_description.contains("backup"),
+            "{advanced:?}"
+        );
+    }
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_future_safe_point_and_nameless_service_are_refused() {
     let (served, mut pd) = start().await;
     let now = timestamp(&served).await;

@@ -13,7 +13,7 @@
 //! secondaries START KEY...
 //! heartbeat START PRIMARY           --ttl=
 //! lock START KEY...                 --primary= --ttl= --for-update= --min-commit= --wait= --first --values
-//!                                   --existence --only-if-exists --assert= --wake-up-mode=
+//!                                   --existence --only-if-exists --assert= --wake-up-mode= --op=
 //! unlock START KEY...               --for-update=
 //! resolve START COMMIT KEY...       --txns=START:COMMIT,...
 //! delete_range, destroy_range       --start= --end=; the former also --notify-only
@@ -21,6 +21,7 @@
 //!                                   --committed=
 //!
 //! write START COMMIT MUTATION...    prewrites and commits each key
+//! advance MILLISECONDS              moves the clock
 //! split KEY, elect KEY STORE        store 0: the region has no leader
 //! safe_points TXN GC                sets them, and starts new terms so that the leaders learn them
 //! dump [--raw]                      all column families with data
@@ -257,6 +258,7 @@ impl<'a> Line<'a> {
                 force_sync_commit: self.flag("force-sync"),
                 resolving_pessimistic_lock: self.flag("pessimistic"),
                 verify_is_primary: self.flag("verify"),
+                strata_settles: false,
             }),
             "secondaries" => Request::CheckSecondaryLocks(CheckSecondaryLocksRequest {
                 context,
@@ -333,10 +335,10 @@ impl<'a> Line<'a> {
     }
 
     fn lock(&mut self, context: Option<Context>, start_version: u64) -> PessimisticLockRequest {
-        let locking = |mutation| Mutation {
-            op: Op::PessimisticLock.into(),
-            ..mutation
-        };
+        let op = self
+            .number("op")
+            .map_or(Op::PessimisticLock.into(), |op| op as i32);
+        let locking = |mutation| Mutation { op, ..mutation };
         PessimisticLockRequest {
             context,
             mutations: self.asserted_mutations().into_iter().map(locking).collect(),

@@ -24,7 +24,9 @@ use parking_lot::MutexGuard;
 use strata_proto::kvrpcpb::{Context, UnsafeDestroyRangeRequest};
 use strata_storage::keys::mvcc_key;
 use strata_storage::{Cf, Durability, Engine, WriteBatch, memcomparable};
-use strata_txn::{GcOptions, GcProgress, Refusal, Request, Response, TxnOptions, TxnService};
+use strata_txn::{
+    GcOptions, GcProgress, Refusal, Request, Response, Timestamp, TxnOptions, TxnService,
+};
 
 pub use language::{Line, bytes, timestamp};
 pub use render::show;
@@ -251,6 +253,7 @@ impl Cluster {
         match text.split_whitespace().collect::<Vec<_>>()[..] {
             ["dump"] => return render::dump(&self.world.engine, false),
             ["dump", "--raw"] => return render::dump(&self.world.engine, true),
+            ["advance", time] => self.advance(ms(time.parse().unwrap())),
             ["split", key] => self.state().split(&bytes(key)),
             ["elect", key, store_id] => self.state().elect(&bytes(key), store_id.parse().unwrap()),
             ["safe_points", txn, gc] => {
@@ -338,6 +341,13 @@ impl Cluster {
 
     pub fn gc_progress(&self) -> GcProgress {
         self.world.coordinator.gc_progress(self.now())
+    }
+
+    pub fn reachable_point(&self) -> (Timestamp, String) {
+        let now_ts = Timestamp::compose(self.now().as_millis() as u64, 0);
+        self.world
+            .coordinator
+            .reachable_point(now_ts, &self.state().gc)
     }
 
     /// Gives garbage collection the time for a round and the pass after it.

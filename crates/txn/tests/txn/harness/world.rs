@@ -17,8 +17,8 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, Version1Use};
 use strata_raftstore::{
-    Answer, Changes, CommandOutcome, Error, ReadClass, ReadJob, RegionSnapshot, ReplyFn,
-    RequestBody, RequestHeader, TRANSACTION_LEVEL, family_cf,
+    Answer, Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionSnapshot,
+    ReplyFn, RequestBody, RequestHeader, family_cf,
 };
 use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys, memcomparable};
 use strata_txn::{
@@ -171,7 +171,7 @@ impl World {
                 store_id: 1,
                 term: 1,
             }],
-            level: TRANSACTION_LEVEL,
+            level: KNOWN_LEVEL,
             v1_use: Version1Use::Transactional,
             ..State::default()
         };
@@ -375,13 +375,14 @@ impl Host for Node {
 
     fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
 
-    fn led_regions(&self) -> Vec<Region> {
+    fn led_regions(&self) -> Vec<(Region, u64)> {
         let state = self.world.state.lock();
         let led = state
             .regions
             .iter()
             .filter(|replica| replica.store_id == self.id);
-        led.map(|replica| replica.region.clone()).collect()
+        led.map(|replica| (replica.region.clone(), replica.term))
+            .collect()
     }
 
     fn cluster_level(&self) -> u64 {

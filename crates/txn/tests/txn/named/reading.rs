@@ -221,7 +221,19 @@ fn scans_are_clipped_to_the_region_but_must_start_in_it() {
          scan 30 --region=m --reverse => z=3, m=2
          scan 30 --start=a --region=m => region_error: KeyNotInRegion
          scan 30 --start=z --region=a --reverse => region_error: KeyNotInRegion
-         scan 30 --region=a --reverse => region_error: KeyNotInRegion",
+         split t
+         scan 30 --region=m --reverse => region_error: KeyNotInRegion",
+    );
+}
+
+/// The Go client sends it there, and would retry a region error for 40 seconds.
+#[test]
+fn a_reverse_scan_without_a_bound_ends_at_once_in_the_first_region() {
+    script(
+        "write 10 20 a=1 m=2
+         scan 30 --reverse => m=2, a=1
+         split m
+         scan 30 --region=a --reverse => none",
     );
 }
 

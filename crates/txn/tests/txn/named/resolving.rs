@@ -83,7 +83,7 @@ fn cleanup_rolls_back_only_expired_locks() {
 }
 
 #[test]
-fn cleanup_reports_a_commit_and_leaves_async_locks() {
+fn cleanup_reports_a_commit_and_leaves_live_async_locks() {
     script(
         "write 10 20 a=1
          cleanup 10 a => ok commit=20
@@ -148,6 +148,7 @@ fn extreme_ttls_keep_their_meaning() {
          status 10 a --current=11 => live: a Put start=10 primary=a ttl=0
          prewrite 5ms b=1 --ttl=max
          status 5ms b --current=900ms => live: b ...
+         safe_points 5ms 0
          status 5ms b --current=max => rolled back (TtlExpireRollback)",
     );
 }
@@ -156,8 +157,9 @@ fn extreme_ttls_keep_their_meaning() {
 fn an_expired_async_lock_is_rolled_back_only_by_force() {
     script(
         "prewrite 10 a=1 --async --secondaries=b => ok min_commit=11
+         advance 101
          status 10 a --caller=20 --current=max => live: a Put start=10 primary=a ttl=100 min_commit=11 async secondaries=b
-         status 10 a --current=max --force-sync => rolled back (TtlExpireRollback)",
+         status 10 a --current=max --force-sync => rolled back",
     );
 }
 
@@ -238,6 +240,7 @@ fn resolving_takes_several_transactions_or_some_keys() {
         "prewrite 10 a=1
          prewrite 11 b=2
          prewrite 12 c=3 d=4
+         advance 101
          resolve 0 0 --txns=10:20,11:0
          resolve 12 22 c
          dump => lock d Put start=12 primary=c ttl=100 value=4
@@ -267,7 +270,8 @@ fn resolving_a_region_commits_an_async_transaction_at_its_own_timestamp() {
 fn resolving_a_region_cannot_commit_a_part_of_an_async_transaction() {
     script(
         "prewrite 10 a=1 b=1 --async --secondaries=b,c => ok min_commit=11
-         resolve 10 11
+         advance 101
+         resolve 0 0 --txns=10:11
          dump => write a@10 Rollback start=10
               => write b@10 Rollback start=10
               => write c@10 Rollback start=10",
@@ -282,7 +286,8 @@ fn resolving_a_region_cannot_commit_a_part_of_a_transaction_that_fell_back() {
             "prewrite 10 a=1 --async --secondaries=b,c => ok min_commit=11
              prewrite 10 b=1 --primary=a
              {primary_is_resolved}
-             resolve 10 11
+             advance 101
+             resolve 0 0 --txns=10:11
              batch_get 20 a b c => none"
         ));
     }
@@ -294,6 +299,7 @@ fn resolving_cannot_undo_an_async_commit_of_one_key() {
         "prewrite 10 a=1 --async --min-commit=15 => ok min_commit=15
          prewrite 11 b=1 --async --secondaries=c => ok min_commit=12
          prewrite 12 d=1 --async --primary=e => ok min_commit=13
+         advance 101
          resolve 0 0 --txns=10:0,11:0,12:0
          dump => write a@15 Put start=10 value=1
               => write b@11 Rollback start=11

@@ -204,10 +204,11 @@ fn recommit_key_under_a_later_lock() {
 fn commit_conflict_rollback() {
     script(
         "prewrite 10 a=1 b=1
-         rollback 10 b
-         commit 10 20 a b => txn_lock_not_found: b
+         rollback 10 c
+         commit 10 20 a b c => txn_lock_not_found: c
          dump => lock a Put start=10 primary=a ttl=100 value=1
-             => write b@10 Rollback start=10",
+             => lock b Put start=10 primary=a ttl=100 value=1
+             => write c@10 Rollback start=10",
     );
 }
 

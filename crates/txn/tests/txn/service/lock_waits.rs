@@ -36,7 +36,7 @@ fn every_way_to_release_a_lock_wakes_its_waiter() {
         "cleanup 10 a",
         "resolve 10 0",
         "secondaries 10 a => none",
-        "status 10 a --current=max --pessimistic => rolled back ...",
+        "status 10 a --current=101ms --pessimistic => rolled back ...",
         "prewrite 10 a=1 --for-update=10\ncommit 10 20 a",
     ] {
         let cluster = Cluster::new();
@@ -239,4 +239,115 @@ fn a_slow_region_1_does_not_delay_a_woken_waiter() {
     assert_eq!(cluster.held(Gate::Detection), 1);
     cluster.script("unlock 10 a");
     waiter.expect("ok");
+}
+
+#[test]
+fn a_rollback_ends_the_waits_of_its_transaction() {
+    for rollback in ["unlock 20 b", "unlock 20 a b", "unlock 20", "rollback 20 b"] {
+        let cluster = Cluster::new();
+        cluster.script("lock 10 b");
+        let [cancelled, next] =
+            ["lock 20 a b --wait=0", "lock 30 b --wait=0"].map(|line| cluster.start(line));
+        cluster.advance(ms(DETECTION_MS));
+        cluster.script(rollback);
+        cancelled.expect("conflict: a PessimisticRetry ...");
+        assert_eq!(cluster.state().waits, (2, 1), "after {rollback}");
+        cluster.script("unlock 10 b");
+        next.expect("ok");
+        cluster.script("scan_lock max => b PessimisticLock start=30 ...");
+    }
+}
+
+#[test]
+fn a_rollback_leaves_later_requests_and_other_keys_waiting() {
+    let cluster = Cluster::new();
+    cluster.script("split m\nlock 10 a");
+    let waiter = cluster.start("lock 20 a --for-update=25 --wait=0");
+    cluster.script(
+        "unlock 20 a --for-update=24
+         unlock 20 b --for-update=25
+         unlock 20 --region=m --for-update=25
+         unlock 21 a --for-update=25
+         rollback 20
+         unlock 10 a",
+    );
+    waiter.expect("ok");
+}
+
+#[test]
+fn a_cancelled_request_gets_no_lock_wherever_the_rollback_finds_it() {
+    for rollback in ["unlock 20 a", "unlock 20"] {
+        // Woken, but behind another waiter; taking its snapshot; writing its lock.
+        for (gate, steps) in [(Gate::Snapshot, 0), (Gate::Snapshot, 1), (Gate::Apply, 0)] {
+            let cluster = Cluster::new();
+            cluster.script("prewrite 10 a=1");
+            let [loser, waiter] =
+                ["lock 15 a --wait=0", "lock 20 a --wait=0"].map(|line| cluster.start(line));
+            cluster.hold(Gate::Apply);
+            let _commit = cluster.start("commit 10 18 a");
+            cluster.open(Gate::Apply);
+            cluster.hold(gate);
+            cluster.release_one(Gate::Apply);
+            (0..steps).for_each(|_| cluster.release_one(gate));
+            assert!(waiter.is_pending() && cluster.held(gate) == 1);
+            let rollback = cluster.start(rollback);
+            cluster.release(gate);
+            loser.expect("conflict: ...");
+            rollback.expect("ok");
+            assert!(!waiter.is_pending());
+            cluster.script("scan_lock max => none");
+        }
+    }
+}
+
+#[test]
+fn the_commit_that_closes_a_cycle_gets_a_write_conflict() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "split m
+         elect m 2
+         lock 10 a
+         lock 20 m
+         prewrite 10 m=1 --primary=a --for-update=10 --actions=skip => locked: m PessimisticLock start=20 ...
+         advance 900
+         prewrite 20 a=2 --primary=m --for-update=20 --actions=skip => conflict: a PessimisticRetry with start=10 commit=0
+         prewrite 10 m=1 --primary=a --for-update=10 --actions=skip => locked: m ...
+         rollback 20 m
+         prewrite 10 m=1 --primary=a --for-update=10 --actions=skip",
+    );
+    assert_eq!(cluster.service(1).metrics().deadlocks.get(), 1);
+}
+
+#[test]
+fn commits_and_lock_requests_can_be_in_one_cycle() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "lock 10 a\nprewrite 20 b=1\nlock 30 c\nprewrite 20 c=1 --primary=b => locked: c ...",
+    );
+    let waiter = cluster.start("lock 30 a --wait=0");
+    cluster.advance(ms(DETECTION_MS));
+    cluster.script("prewrite 10 b=1 --primary=a --for-update=10 --actions=skip => conflict: b ...");
+    assert!(waiter.is_pending());
+}
+
+#[test]
+fn a_commit_without_a_cycle_waits_for_older_and_newer_locks() {
+    let cluster = Cluster::new();
+    cluster.script(
+        "lock 10 a
+         lock 30 c
+         prewrite 20 a=1 --for-update=20 --actions=skip => locked: a ...
+         prewrite 20 c=1 --for-update=20 --actions=skip => locked: c ...
+         prewrite 21 a=1 --1pc => locked: a ...",
+    );
+    assert_eq!(
+        cluster.state().waits.0,
+        2,
+        "an optimistic 1PC holds nothing"
+    );
+    cluster.hold(Gate::Detection);
+    let slow = cluster.start("prewrite 22 a=1");
+    cluster.script("unlock 10 a");
+    cluster.advance(ms(500));
+    slow.expect("locked: a ...");
 }

@@ -8,5 +8,7 @@ mod ordering;
 mod planted;
 mod ranges;
 mod rounds;
+mod settling;
+mod sweep;
 mod timestamps;
 mod work;

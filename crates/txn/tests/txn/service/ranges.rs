@@ -195,5 +195,5 @@ fn every_step_fits_in_an_entry() {
     for n in 0..100 {
         cluster.script(&format!("prewrite 10 {n:02}*500=v*255 --primary=p"));
     }
-    cluster.script("resolve 10 20\nscan_lock max => none");
+    cluster.script("write 10 20 p=1\nresolve 10 20\nscan_lock max => none");
 }

@@ -88,6 +88,25 @@ fn a_service_holds_the_safe_point_until_it_expires() {
 }
 
 #[test]
+fn a_client_is_told_how_far_the_holds_let_its_point_advance() {
+    let cluster = Cluster::new();
+    cluster.state().gc.requested = 40;
+    assert_eq!(cluster.reachable_point(), (Timestamp(40), String::new()));
+    cluster.state().gc.services.push(ServiceSafePoint {
+        id: "backup".into(),
+        safe_point: 15,
+        expires_ms: 3_600_000,
+    });
+    let service = "the safe point of service \"backup\"".to_owned();
+    assert_eq!(cluster.reachable_point(), (Timestamp(15), service));
+    cluster.script("prewrite 10 a=1");
+    cluster.start_gc();
+    send_heartbeats(&cluster, MINUTE);
+    let transaction = "transaction 10, which still sends heartbeats".to_owned();
+    assert_eq!(cluster.reachable_point(), (Timestamp(9), transaction));
+}
+
+#[test]
 fn heartbeats_hold_even_a_requested_point_until_they_stop() {
     let cluster = Cluster::new();
     cluster.script("elect a 2\nprewrite 10 a=1");
@@ -172,12 +191,12 @@ fn a_round_resolves_older_locks_as_their_primary_keys_decide() {
          prewrite 11 o=abandoned --primary=b --ttl=max
          prewrite 12 p=orphan --primary=c
          lock 13 q --primary=d --ttl=max
-         prewrite 41 r=young",
+         prewrite 41 r=young --ttl=9000000",
     );
     cluster.start_gc();
     cluster.collect(40);
     cluster.script(
-        "dump => lock r Put start=41 primary=r ttl=100 value=young
+        "dump => lock r Put start=41 primary=r ttl=9000000 value=young
               => write a@20 Put start=10 value=committed
               => write n@20 Put start=10 value=committed",
     );
@@ -189,13 +208,13 @@ fn a_round_commits_an_async_commit_exactly_if_all_keys_are_prewritten() {
     cluster.script(
         "split m
          elect m 2
-         prewrite 10 a=whole --async --secondaries=n,o => ok min_commit=11
-         prewrite 11 b=missing --async --secondaries=p,q => ok min_commit=12
-         prewrite 12 c=fallen --async --secondaries=r => ok min_commit=13
+         prewrite 10 a=whole --ttl=max --async --secondaries=n,o => ok min_commit=11
+         prewrite 11 b=missing --ttl=max --async --secondaries=p,q => ok min_commit=12
+         prewrite 12 c=fallen --ttl=max --async --secondaries=r => ok min_commit=13
          get 24 z => none
-         prewrite 10 n=whole o=whole --async --primary=a => ok min_commit=25
-         prewrite 11 p=missing --async --primary=b => ok min_commit=25
-         prewrite 12 r=fallen --async --primary=c --max-commit=20",
+         prewrite 10 n=whole o=whole --ttl=max --async --primary=a => ok min_commit=25
+         prewrite 11 p=missing --ttl=max --async --primary=b => ok min_commit=25
+         prewrite 12 r=fallen --ttl=max --async --primary=c --max-commit=20",
     );
     cluster.start_gc();
     cluster.collect(40);
@@ -211,9 +230,9 @@ fn a_round_checks_more_secondaries_than_one_request_takes() {
     let cluster = Cluster::new();
     let keys: Vec<String> = (0..600).map(|n| format!("k{n:03}")).collect();
     cluster.script(&format!(
-        "prewrite 10 z=1 --async --secondaries={} => ok min_commit=11
-         prewrite 10 {}=1 --primary=z --async => ok min_commit=11
-         prewrite 10 k599=1 --primary=z --async --min-commit=17 => ok min_commit=17
+        "prewrite 10 z=1 --ttl=max --async --secondaries={} => ok min_commit=11
+         prewrite 10 {}=1 --primary=z --ttl=max --async => ok min_commit=11
+         prewrite 10 k599=1 --primary=z --ttl=max --async --min-commit=17 => ok min_commit=17
          split k300",
         keys.join(","),
         keys[..599].join("=1 ")
@@ -234,7 +253,7 @@ fn a_round_checks_more_secondaries_than_one_request_takes() {
 fn a_round_waits_for_a_prewrite_that_passed_the_earlier_safe_point() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
-    let _write = cluster.start("prewrite 10 a=1");
+    let _write = cluster.start("prewrite 10 a=1 --ttl=max");
     cluster.open(Gate::Apply);
     cluster.state().gc.requested = 20;
     cluster.start_gc();
@@ -295,13 +314,14 @@ fn a_requested_point_waits_for_the_reports_of_live_transactions() {
 #[test]
 fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
     let cluster = Cluster::new();
-    cluster.script("prewrite 10 a=1");
     cluster.state().gc.requested = 40;
     cluster.start_gc();
     for _ in 0..30 {
         let ttl = cluster.now().as_millis() + 1;
         // A new leader has a recent timestamp, so it knows how little of the TTL is left.
-        cluster.script(&format!("elect a 1\nheartbeat 10 a --ttl={ttl} => ttl=..."));
+        cluster.script(&format!(
+            "elect a 1\nlock 10 a\nheartbeat 10 a --ttl={ttl} => ttl=..."
+        ));
         cluster.advance(ms(41_000));
     }
     assert_eq!(safe_points(&cluster), (9, 9));
@@ -311,9 +331,9 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
 fn a_round_commits_an_async_primary_lock_at_the_timestamp_of_a_committed_secondary() {
     let cluster = Cluster::new();
     cluster.script(
-        "prewrite 10 b=1 --async --primary=a --min-commit=20 => ok min_commit=20
-         prewrite 10 a=1 --async --secondaries=b --min-commit=30 => ok min_commit=30
-         resolve 10 20 b",
+        "prewrite 10 b=1 --ttl=max --async --primary=a --min-commit=20 => ok min_commit=20
+         prewrite 10 a=1 --ttl=max --async --secondaries=b --min-commit=30 => ok min_commit=30
+         commit 10 20 b",
     );
     cluster.start_gc();
     cluster.collect(40);

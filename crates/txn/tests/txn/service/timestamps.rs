@@ -33,8 +33,8 @@ fn the_maximum_does_not_raise_max_ts() {
     script(
         "get max z => none
          scan_lock max => none
-         status 5 z --current=max --caller=max --rollback-missing => rolled back ...
          cleanup 5 z --current=max
+         status 5 z --current=max --caller=max --rollback-missing => rolled back
          prewrite 10 a=1 --async => ok min_commit=11",
     );
 }
@@ -121,4 +121,37 @@ fn a_timestamp_touches_max_ts_only_after_its_check() {
     cluster.release(Gate::Sync);
     read.expect("abort: ... is in the future...");
     cluster.script("prewrite 20 a=1 --1pc => ok one_pc_commit=21");
+}
+
+/// Region 1's timestamps advance only by one while they are ahead of its clock, as after a failover.
+#[test]
+fn an_acknowledged_commit_without_a_conflict_check_is_visible_at_the_next_timestamp() {
+    for unchecked in ["--for-update=START --actions=skip", "--skip-check"] {
+        let cluster = Cluster::new();
+        cluster.script("get 1 k => none");
+        cluster.state().last_ts = 30;
+        for (start_ts, min_commit_ts) in [(12, 31), (11, 30), (10, 29)] {
+            let options = unchecked.replace("START", &start_ts.to_string());
+            cluster.script(&format!(
+                "prewrite {start_ts} k={start_ts} --1pc --min-commit={min_commit_ts} {options} => ok one_pc_commit=..."
+            ));
+        }
+        let next_ts = cluster.state().last_ts + 1;
+        cluster.script(&format!("get {next_ts} k => 10"));
+    }
+}
+
+#[test]
+fn two_phases_without_a_conflict_check_do_not_reuse_a_computed_commit_timestamp() {
+    let cluster = Cluster::new();
+    cluster.script("get 1 k => none");
+    cluster.state().last_ts = 30;
+    cluster.script(
+        "prewrite 11 k=1 --1pc --min-commit=31 => ok one_pc_commit=31
+         prewrite 10 k=2 --for-update=10 --actions=skip",
+    );
+    let next_ts = cluster.state().last_ts + 1;
+    cluster.script(&format!(
+        "commit 10 {next_ts} k\nstatus 11 k => committed at 31\nget {next_ts} k => 2"
+    ));
 }

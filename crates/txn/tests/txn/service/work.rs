@@ -84,14 +84,77 @@ fn reads_and_writes_jump_over_a_long_run_of_lock_records() {
 }
 
 #[test]
-fn a_long_run_of_rollbacks_is_not_read_on_the_calling_thread() {
+fn reads_and_writes_jump_over_a_long_run_of_rollbacks() {
+    let ascending: Vec<u64> = (10..2000).collect();
+    for order in [ascending.iter().copied().rev().collect(), ascending] {
+        let cluster = Cluster::new();
+        cluster.script("write 1 2 a=1");
+        // A pessimistic lock does not prevent pointers.
+        cluster.script("lock 5 b");
+        for start_ts in order {
+            let work = work_of(&cluster, &format!("rollback {start_ts} a b"));
+            assert!(work.records <= 40, "rollback {start_ts}: {work:?}");
+        }
+        for line in [
+            "get max a => 1",
+            "get 3000 b => none",
+            "scan max => a=1",
+            "scan max --reverse => a=1",
+            "status 6 a => txn_not_found: ...",
+            "prewrite 1000 a=2 => conflict: a SelfRolledBack ...",
+            "prewrite 3000 insert:a=2 => already_exist: a",
+            "prewrite 6 a=2",
+            "prewrite 5 b=2 --for-update=5",
+        ] {
+            let work = work_of(&cluster, line);
+            assert!(work.records <= 60 && work.seeks <= 8, "{line}: {work:?}");
+        }
+    }
+}
+
+#[test]
+fn a_pointer_never_hides_a_commit_with_a_lower_timestamp() {
+    let rollbacks = |range: std::ops::Range<u64>| -> String {
+        range.map(|ts| format!("rollback {ts} a\n")).collect()
+    };
+    let (early, late) = (rollbacks(10..40), rollbacks(40..70));
+    for steps in [
+        format!("prewrite 5 a=2\n{early}{late}"),
+        format!("{early}prewrite 5 a=2\n{late}"),
+        format!("{early}{late}prewrite 5 a=2"),
+        format!("lock 5 a\n{early}{late}prewrite 5 a=2 --for-update=5"),
+    ] {
+        for commit_ts in [6, 26, 27, 28, 63, 64, 69, 70] {
+            let cluster = Cluster::new();
+            cluster.script(&format!(
+                "write 1 2 a=1
+                 {steps}
+                 commit 5 {commit_ts} a
+                 {}
+                 get max a => 2
+                 get 70 a => 2
+                 get {} a => 1
+                 status 5 a => committed at {commit_ts}
+                 prewrite 4 a=3 => conflict: a Optimistic with start=5 commit={commit_ts}",
+                rollbacks(71..100),
+                commit_ts - 1,
+            ));
+            assert!(cluster.run("dump").concat().contains("last_change"));
+        }
+    }
+}
+
+#[test]
+fn below_its_level_a_long_run_of_rollbacks_has_no_pointers_and_is_read_on_another_thread() {
     let cluster = Cluster::new();
+    cluster.state().level = strata_raftstore::ROLLBACK_POINTER_LEVEL - 1;
     cluster.script("write 1 2 a=1");
     (10..1000).for_each(|start_ts| cluster.script(&format!("rollback {start_ts} a")));
     cluster.script("get 100 a => 1");
     assert_eq!(cluster.state().jobs, 0);
     cluster.script("get 1000 a => 1");
     assert_eq!(cluster.state().jobs, 1);
+    assert!(!cluster.run("dump").concat().contains("last_change"));
 }
 
 /// The scanner then seeks from key to key, and must hand every unusual key back to stepping.

@@ -1,0 +1,100 @@
+//! Keeps rollback and resolve requests from tearing a transaction.
+//!
+//! Their callers can be wrong: one rolls back after a commit whose outcome it does not know, and another takes a
+//! leftover pessimistic lock for proof of a rollback. So a command changes a prewritten lock as requested only if its
+//! snapshot shows that outcome at the primary key, or if it decides the primary key in the same batch. Otherwise it
+//! fails with the locks, and the service settles their transactions first (`service::settle`).
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::LockInfo;
+use strata_storage::{keys, memcomparable};
+
+use super::resolve_lock::Resolution;
+use crate::error::{Error, Result};
+use crate::mvcc::{Batch, Lock, Reader, TxnStatus};
+use crate::timestamp::Timestamp;
+
+/// For one command, which requests the same resolution for all locks of a transaction.
+pub(super) struct Guard<'a> {
+    reader: &'a Reader<'a>,
+    /// The command's keys, sorted.
+    keys: &'a [Bytes],
+    /// The verdicts so far, by start timestamp and primary key.
+    verdicts: BTreeMap<(Timestamp, Bytes), bool>,
+    unsettled: Vec<LockInfo>,
+}
+
+impl<'a> Guard<'a> {
+    pub(super) fn new(reader: &'a Reader<'a>, keys: &'a [Bytes]) -> Self {
+        Guard {
+            reader,
+            keys,
+            verdicts: BTreeMap::new(),
+            unsettled: Vec::new(),
+        }
+    }
+
+    /// Whether the command may resolve this lock as requested. If not, [`Guard::finish`] fails.
+    pub(super) fn allows(
+        &mut self,
+        key: &Bytes,
+        lock: &Lock,
+        requested: Resolution,
+    ) -> Result<bool> {
+        // Nothing can have been committed with this lock.
+        if lock.is_pessimistic() {
+            return Ok(true);
+        }
+        let is_safe = match self.verdicts.entry((lock.start_ts, lock.primary.clone())) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(new) => {
+                *new.insert(primary_agrees(self.reader, self.keys, lock, requested)?)
+            }
+        };
+        if !is_safe {
+            self.defer(key, lock);
+        }
+        Ok(is_safe)
+    }
+
+    /// Leaves a lock to the service.
+    pub(super) fn defer(&mut self, key: &Bytes, lock: &Lock) {
+        self.unsettled.push(lock.clone().into_summary(key.clone()));
+    }
+
+    pub(super) fn finish(self, batch: Batch) -> Result<Batch> {
+        match self.unsettled.is_empty() {
+            true => Ok(batch),
+            false => Err(Error::Unsettled(self.unsettled)),
+        }
+    }
+}
+
+fn primary_agrees(
+    reader: &Reader<'_>,
+    latched: &[Bytes],
+    lock: &Lock,
+    requested: Resolution,
+) -> Result<bool> {
+    let (region, key) = (reader.region, &lock.primary);
+    if !keys::range_contains(
+        &region.start_key,
+        &region.end_key,
+        &memcomparable::encode(key),
+    ) {
+        return Ok(false);
+    }
+    if let Some(primary) = reader.own_lock(key, lock.start_ts)? {
+        let decides =
+            primary.primary == key && !primary.is_pessimistic() && !primary.use_async_commit;
+        return Ok(decides && latched.binary_search(key).is_ok());
+    }
+    Ok(match reader.txn_status(key, lock.start_ts)? {
+        TxnStatus::Committed(commit_ts) => requested == Resolution::Commit(commit_ts),
+        TxnStatus::RolledBack => requested == Resolution::Rollback,
+        TxnStatus::NotFound => false,
+    })
+}

@@ -1,0 +1,132 @@
+//! Resolves abandoned locks soon after they expire, so that they do not slow reads down until a GC round.
+//!
+//! A leader searches a region once in each term, and then only while the region may hold locks. It settles the
+//! transactions that it finds in two searches in a row, as a reader would: the primary lock's TTL decides, at a fresh
+//! timestamp. So a short transaction is never asked about, and a long one has had time for its first heartbeat.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
+
+use super::STEP_TIME;
+use crate::command::resolve_lock::{Found, find};
+use crate::error::Result;
+use crate::mvcc::Api;
+use crate::service::{Snapshot, Target, TxnService, groups};
+use crate::timestamp::Timestamp;
+
+/// Most transactions that are remembered for a region. Further ones are settled at first sight.
+const TRANSACTIONS_MAX: usize = 4096;
+/// Transactions that may fail to settle before a region's search ends. Each can take seconds.
+const FAILURES_MAX: usize = 2;
+
+/// The regions in which this store has written a lock since the last search.
+#[derive(Clone, Default)]
+pub(crate) struct LockedRegions(Arc<Mutex<BTreeSet<u64>>>);
+
+impl LockedRegions {
+    /// Called after the lock is applied, so that the search that this causes sees it.
+    pub(crate) fn note(&self, region_id: u64) {
+        self.0.lock().insert(region_id);
+    }
+}
+
+/// What the last search of a region has found.
+#[derive(Default)]
+struct Searched {
+    /// The term in which it has left no lock behind.
+    clean_in: Option<u64>,
+    /// The start timestamps of the locks that it has left.
+    left: BTreeSet<u64>,
+}
+
+impl TxnService {
+    pub(super) async fn sweep_locks(&self) {
+        let mut regions: BTreeMap<u64, Searched> = BTreeMap::new();
+        loop {
+            let next = self.host.now() + self.options.gc.sweep_interval();
+            self.host.sleep_until(next).await;
+            if self.host.cluster_level() < TRANSACTION_LEVEL {
+                continue;
+            }
+            let locked = std::mem::take(&mut *self.locked_regions.0.lock());
+            let mut earlier = std::mem::take(&mut regions);
+            for (region, term) in self.host.led_regions() {
+                let mut searched = earlier.remove(&region.id).unwrap_or_default();
+                if searched.clean_in != Some(term) || locked.contains(&region.id) {
+                    let seen = std::mem::take(&mut searched.left);
+                    let result = self
+                        .sweep_region(region.id, &seen, &mut searched.left)
+                        .await;
+                    // After a failure, the next search starts again.
+                    searched.clean_in =
+                        (result.is_ok() && searched.left.is_empty()).then_some(term);
+                }
+                regions.insert(region.id, searched);
+            }
+        }
+    }
+
+    /// Settles the transactions in `seen`, and adds those that keep locks to `left`.
+    async fn sweep_region(
+        &self,
+        region_id: u64,
+        seen: &BTreeSet<u64>,
+        left: &mut BTreeSet<u64>,
+    ) -> Result<()> {
+        let (mut current_ts, mut failures) = (Timestamp::ZERO, 0);
+        for api in Api::ALL {
+            let target = || Target::local(region_id, api, self.host.now() + STEP_TIME);
+            let mut next = Some(Bytes::new());
+            while let Some(start) = next {
+                let mut found = self.find_locks(&target(), start).await?;
+                for group in groups(&mut found.locks) {
+                    let (start_ts, has_space) =
+                        (group[0].lock_version, left.len() < TRANSACTIONS_MAX);
+                    // One question is enough for a large transaction that is alive.
+                    if left.contains(&start_ts) || (has_space && !seen.contains(&start_ts)) {
+                        left.insert(start_ts);
+                        continue;
+                    }
+                    if current_ts == Timestamp::ZERO {
+                        current_ts = self.current_ts(target().deadline()).await?;
+                    }
+                    match self.settle(group, current_ts, &target).await {
+                        Ok(Some(_)) => {
+                            self.metrics.gc_resolved_locks.add(group.len() as u64);
+                            continue;
+                        }
+                        Ok(None) => {}
+                        Err(error) if failures == FAILURES_MAX => return Err(error),
+                        Err(_) => failures += 1,
+                    }
+                    if has_space {
+                        left.insert(start_ts);
+                    }
+                }
+                next = found.next;
+            }
+        }
+        Ok(())
+    }
+
+    /// It needs nothing from region 1, so a region without locks causes no request there.
+    async fn find_locks(&self, target: &Target, start: Bytes) -> Result<Found> {
+        let snapshot = Snapshot {
+            store: self.store_snapshot(target).await?,
+            api: target.api,
+            safe: self.safe_points(),
+        };
+        // GC's rounds report a corrupt lock.
+        self.compute(
+            &snapshot,
+            ReadClass::Scan,
+            target.deadline(),
+            move |reader| find(reader, &start, |lock| Ok(lock.ok())),
+        )
+        .await
+    }
+}

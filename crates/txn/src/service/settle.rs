@@ -1,0 +1,271 @@
+//! Settles the transaction of a lock: makes its outcome final, and then resolves the lock accordingly.
+//!
+//! The primary key decides. If it holds an async commit's lock, the secondary keys do. Either may be on another store.
+//! A check that only read them would race with the commit, so an undecided transaction is rolled back there first.
+//! GC settles abandoned locks this way, and rollback and resolve requests those that `command::guard` leaves to them.
+//!
+//! Invariants
+//! * No latch is held while another key is asked: it may be in the same region, or be asking about this one.
+//! * A store's own requests never settle in turn, so calls between stores cannot form a cycle.
+//! * If the records cannot be reached, the lock stays, and the caller gets a region error before its deadline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use strata_proto::kvrpcpb::{
+    CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, Op,
+};
+use strata_proto::metapb::Region;
+use strata_storage::keys::range_contains;
+use strata_storage::memcomparable::encode;
+
+use super::{Target, TxnService};
+use crate::command::resolve_lock::{Resolution, Resolutions, STEP_LOCKS, Source};
+use crate::error::{Error, Result, locked};
+use crate::host::{Request, Response};
+use crate::mvcc::{Batch, Reader, is_expired};
+use crate::timestamp::{SafePoints, Timestamp};
+
+/// Longest time for one call to a leader, with its retries.
+const CALL_TIME: Duration = Duration::from_secs(5);
+
+/// Divides locks, which are in key order, into those that one status check decides.
+pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]> {
+    fn group_of(lock: &LockInfo) -> (u64, bool, &Bytes) {
+        (lock.lock_version, is_pessimistic(lock), &lock.primary_lock)
+    }
+    locks.sort_by(|a, b| group_of(a).cmp(&group_of(b)));
+    locks.chunk_by(|a, b| group_of(a) == group_of(b))
+}
+
+impl TxnService {
+    /// As [`TxnService::write_keys`], for a command that may find locks whose transactions must be settled first, as of
+    /// `current_ts`. Also returns whether that has rolled one back.
+    pub(super) async fn write_settled<T: Send + 'static>(
+        &self,
+        target: &Target,
+        keys: &[Bytes],
+        current_ts: Timestamp,
+        command: impl Fn(&Reader<'_>, &[Bytes], SafePoints) -> Result<(Batch, T)>
+        + Clone
+        + Send
+        + 'static,
+    ) -> Result<(T, bool)> {
+        let mut has_rolled_back = false;
+        // Only a prewrite in between leaves locks for a third attempt. The deadline ends the loop.
+        loop {
+            let mut locks = match self
+                .write_keys(target, keys.to_vec(), command.clone())
+                .await
+            {
+                Err(Error::Unsettled(locks)) => locks,
+                result => return Ok((result?, has_rolled_back)),
+            };
+            for group in groups(&mut locks) {
+                let outcome = self.settle(group, current_ts, &|| target.clone()).await?;
+                let outcome = outcome.ok_or_else(|| locked(group[0].clone()))?;
+                has_rolled_back |= outcome == Resolution::Rollback;
+            }
+        }
+    }
+
+    /// Settles the transaction of one of the [`groups`], and resolves these locks. `None`: it is alive at `current_ts`,
+    /// and nothing has changed. Each step gets its deadline from `target`.
+    pub(crate) fn settle<'a>(
+        &'a self,
+        group: &'a [LockInfo],
+        current_ts: Timestamp,
+        target: &'a (dyn Fn() -> Target + Sync),
+    ) -> BoxFuture<'a, Result<Option<Resolution>>> {
+        Box::pin(async move {
+            let start_ts = Timestamp(group[0].lock_version);
+            let current_ts = match start_ts <= self.safe_points().txn {
+                true => Timestamp::MAX,
+                false => current_ts,
+            };
+            let Some(resolution) = self.resolution(group, current_ts, target).await? else {
+                return Ok(None);
+            };
+            let keys: Vec<Bytes> = group.iter().map(|lock| lock.key.clone()).collect();
+            let resolutions = Arc::new(Resolutions::from([(start_ts, resolution)]));
+            self.resolve_keys(&target(), &keys, &resolutions, Source::Store, current_ts)
+                .await?;
+            Ok(Some(resolution))
+        })
+    }
+
+    async fn resolution(
+        &self,
+        group: &[LockInfo],
+        current_ts: Timestamp,
+        target: &(dyn Fn() -> Target + Sync),
+    ) -> Result<Option<Resolution>> {
+        let lock = group.iter().max_by_key(|lock| lock.lock_ttl);
+        let lock = lock.expect("a group has a lock");
+        if !is_pessimistic(lock) {
+            return self.outcome(lock, current_ts, target).await;
+        }
+        // A pessimistic lock may name a former primary key, so it is released whatever that says. If the transaction
+        // has locked the key again since, its new lock stays.
+        let newest = group.iter().map(|lock| lock.lock_for_update_ts).max();
+        let release = Resolution::Release(Timestamp(newest.unwrap_or_default()));
+        let has_ended =
+            current_ts == Timestamp::MAX || self.outcome(lock, current_ts, target).await?.is_some();
+        Ok(has_ended.then_some(release))
+    }
+
+    /// Decides the outcome at the lock's primary key, unless the transaction is alive at `current_ts`.
+    async fn outcome(
+        &self,
+        lock: &LockInfo,
+        current_ts: Timestamp,
+        target: &(dyn Fn() -> Target + Sync),
+    ) -> Result<Option<Resolution>> {
+        let has_expired =
+            |lock: &LockInfo| is_expired(Timestamp(lock.lock_version), lock.lock_ttl, current_ts);
+        let request = CheckTxnStatusRequest {
+            primary_key: lock.primary_lock.clone(),
+            lock_ts: lock.lock_version,
+            current_ts: current_ts.0,
+            // Until then, the request for the primary key may still be in flight.
+            rollback_if_not_exist: has_expired(lock),
+            resolving_pessimistic_lock: is_pessimistic(lock),
+            verify_is_primary: true,
+            strata_settles: true,
+            ..CheckTxnStatusRequest::default()
+        };
+        let mut status = self.primary_status(&request, &target()).await?;
+        if let Some(primary) = status.lock_info.take() {
+            if !(primary.use_async_commit && has_expired(&primary)) {
+                return Ok(None);
+            }
+            if let Some(resolution) = self.async_outcome(primary, target).await? {
+                return Ok(Some(resolution));
+            }
+            let request = CheckTxnStatusRequest {
+                force_sync_commit: true,
+                ..request
+            };
+            status = self.primary_status(&request, &target()).await?;
+        }
+        match status.error {
+            // A heartbeat has come in between.
+            None if status.lock_info.is_some() => Ok(None),
+            None => Ok(Some(resolution_of(status.commit_version))),
+            Some(error) if error.txn_not_found.is_some() => Ok(None),
+            // The key that it names is not a primary key, so nothing can commit this lock.
+            Some(error) if error.primary_mismatch.is_some() => {
+                Ok(has_expired(lock).then_some(Resolution::Rollback))
+            }
+            Some(error) => Err(unknown(lock, &error.abort)),
+        }
+    }
+
+    async fn primary_status(
+        &self,
+        request: &CheckTxnStatusRequest,
+        target: &Target,
+    ) -> Result<CheckTxnStatusResponse> {
+        let addressed = |_: &_, context| {
+            Request::CheckTxnStatus(CheckTxnStatusRequest {
+                context,
+                ..request.clone()
+            })
+        };
+        let boundary = encode(&request.primary_key).into();
+        let deadline = self.call_deadline(target);
+        match self
+            .call_leader(target.api, boundary, deadline, addressed)
+            .await?
+        {
+            (_, Response::CheckTxnStatus(status)) => Ok(status),
+            (_, other) => Err(unexpected(&other)),
+        }
+    }
+
+    /// Leaves time to tell the caller why the call has failed.
+    fn call_deadline(&self, target: &Target) -> Duration {
+        let now = self.host.now();
+        now + CALL_TIME.min(target.deadline().saturating_sub(now) * 3 / 4)
+    }
+
+    /// `None`: the transaction has fallen back to two phases, so its primary key decides.
+    async fn async_outcome(
+        &self,
+        mut primary: LockInfo,
+        target: &(dyn Fn() -> Target + Sync),
+    ) -> Result<Option<Resolution>> {
+        let (mut commit_ts, mut is_async, mut secondaries) = (
+            primary.min_commit_ts,
+            true,
+            std::mem::take(&mut primary.secondaries),
+        );
+        secondaries.sort_unstable();
+        let mut rest = &secondaries[..];
+        while let Some(first) = rest.first() {
+            let count = |region: &Region| {
+                let is_inside =
+                    |key: &&Bytes| range_contains(&region.start_key, &region.end_key, &encode(key));
+                rest.iter().take(STEP_LOCKS).take_while(is_inside).count()
+            };
+            let request = |region: &Region, context| {
+                let (keys, start_version) = (rest[..count(region)].to_vec(), primary.lock_version);
+                Request::CheckSecondaryLocks(CheckSecondaryLocksRequest {
+                    context,
+                    keys,
+                    start_version,
+                })
+            };
+            let target = target();
+            let (region, response) = self
+                .call_leader(
+                    target.api,
+                    encode(first).into(),
+                    self.call_deadline(&target),
+                    request,
+                )
+                .await?;
+            let Response::CheckSecondaryLocks(response) = response else {
+                return Err(unexpected(&response));
+            };
+            if let Some(error) = response.error {
+                return Err(unknown(&primary, &error.abort));
+            }
+            if response.locks.is_empty() {
+                return Ok(Some(resolution_of(response.commit_ts)));
+            }
+            for lock in response.locks {
+                (commit_ts, is_async) = (
+                    commit_ts.max(lock.min_commit_ts),
+                    is_async && lock.use_async_commit,
+                );
+            }
+            rest = &rest[count(&region)..];
+        }
+        Ok(is_async.then_some(Resolution::Commit(Timestamp(commit_ts))))
+    }
+}
+
+fn resolution_of(commit_ts: u64) -> Resolution {
+    match commit_ts {
+        0 => Resolution::Rollback,
+        _ => Resolution::Commit(Timestamp(commit_ts)),
+    }
+}
+
+fn is_pessimistic(lock: &LockInfo) -> bool {
+    lock.lock_type() == Op::PessimisticLock
+}
+
+fn unknown(lock: &LockInfo, why: &str) -> Error {
+    Error::unavailable(format!(
+        "cannot determine the outcome of transaction {}: {why}",
+        lock.lock_version
+    ))
+}
+
+fn unexpected(response: &Response) -> Error {
+    Error::unavailable(format!("unexpected response: {response:?}"))
+}

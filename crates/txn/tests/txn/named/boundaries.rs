@@ -1,0 +1,195 @@
+//! Each comparison of timestamps, one step before equality, at it, and one step after.
+
+use crate::harness::Cluster;
+
+/// Runs `steps` three times, with `TS` at 19, 20 and 21, or with `MS` at 99, 100 and 101. Its last line must have these outputs.
+#[track_caller]
+fn around(steps: &str, outputs: [&str; 3]) {
+    for (offset, output) in outputs.into_iter().enumerate() {
+        let steps = format!("{steps} => {output}")
+            .replace("TS", &(19 + offset).to_string())
+            .replace("MS", &(99 + offset).to_string());
+        Cluster::new().script(&steps);
+    }
+}
+
+const CONFLICT: &str = "conflict: ...";
+const LOCKED: &str = "locked: ...";
+const TOO_OLD: &str = "abort: ... too old ...";
+
+#[test]
+fn a_commit_must_reach_the_minimum_of_its_lock() {
+    let outputs = [
+        "commit_ts_expired: a attempted=19 min_commit=20",
+        "ok",
+        "ok",
+    ];
+    around("prewrite 10 a=1 --min-commit=20\ncommit 10 TS a", outputs);
+    around("prewrite 10 a=1 --min-commit=20\nresolve 10 TS a", outputs);
+}
+
+#[test]
+fn a_commit_must_follow_its_start() {
+    let refused = "abort: commit timestamp ... is not after start timestamp 20";
+    around("prewrite 20 a=1\ncommit 20 TS a", [refused, refused, "ok"]);
+}
+
+#[test]
+fn a_reader_pushes_the_minimum_past_its_own_timestamp() {
+    let status = "prewrite 10 a=1 --min-commit=20\nstatus 10 a --caller=TS";
+    around(
+        status,
+        [
+            "live: ... min_commit=20 (MinCommitTsPushed)",
+            "live: ... min_commit=21 (MinCommitTsPushed)",
+            "live: ... min_commit=22 (MinCommitTsPushed)",
+        ],
+    );
+    around(
+        &format!("{status} => live: ...\ncommit 10 20 a"),
+        ["ok", "commit_ts_expired: ...", "commit_ts_expired: ..."],
+    );
+    around(
+        "prewrite 10 a=1 --min-commit=11\nstatus 10 a --caller=19 --current=TS",
+        [
+            "live: ... min_commit=20 ...",
+            "live: ... min_commit=20 ...",
+            "live: ... min_commit=21 ...",
+        ],
+    );
+}
+
+#[test]
+fn a_lock_expires_after_its_last_millisecond() {
+    around(
+        "prewrite 10 a=1\nstatus 10 a --current=MSms",
+        ["live: ...", "live: ...", "rolled back (TtlExpireRollback)"],
+    );
+    around(
+        "prewrite 10 a=1\ncleanup 10 a --current=MSms",
+        [LOCKED, LOCKED, "ok"],
+    );
+    around(
+        "prewrite 10 a=1\nadvance MS\nstatus 10 a --current=max",
+        [
+            "abort: ...",
+            "abort: ...",
+            "rolled back (TtlExpireRollback)",
+        ],
+    );
+    around(
+        "prewrite 10 a=1\nheartbeat 10 a --ttl=MS",
+        ["ttl=100", "ttl=100", "ttl=101"],
+    );
+}
+
+#[test]
+fn a_read_sees_commits_and_locks_up_to_its_timestamp() {
+    for (read, found, locked) in [
+        ("get TS a", "1", LOCKED),
+        ("scan TS", "a=1", LOCKED),
+        ("scan TS --reverse", "a=1", LOCKED),
+    ] {
+        around(&format!("write 10 20 a=1\n{read}"), ["none", found, found]);
+        around(
+            &format!("prewrite 20 a=1\n{read}"),
+            ["none", locked, locked],
+        );
+        around(
+            &format!("prewrite 10 a=1 --min-commit=20\n{read}"),
+            ["none", locked, locked],
+        );
+    }
+    around("prewrite 20 a=1\nscan_lock TS", ["none", "a ...", "a ..."]);
+}
+
+#[test]
+fn a_write_conflicts_with_commits_after_its_snapshot() {
+    for write in ["prewrite TS a=2", "lock TS a", "lock 5 a --for-update=TS"] {
+        around(&format!("write 10 20 a=1\n{write}"), [CONFLICT, "ok", "ok"]);
+    }
+}
+
+#[test]
+fn a_rollback_record_refuses_only_its_own_transaction() {
+    around("rollback 20 a\nprewrite TS a=1", ["ok", CONFLICT, "ok"]);
+    around(
+        "rollback 20 a\nlock TS a",
+        ["ok", "abort: ... rolled back", "ok"],
+    );
+}
+
+#[test]
+fn a_lock_request_may_have_a_for_update_ts_before_its_start() {
+    around("lock 20 a --for-update=TS", ["ok"; 3]);
+}
+
+#[test]
+fn a_pessimistic_lock_is_replaced_or_released_from_its_for_update_ts_on() {
+    let lock = "lock 10 a --for-update=20";
+    around(
+        &format!("{lock}\nunlock 10 a --for-update=TS\nscan_lock max"),
+        ["a ...", "none", "none"],
+    );
+    around(
+        &format!("{lock}\nlock 10 a --primary=b --for-update=TS\nscan_lock max"),
+        [
+            "a ... primary=a ...=20",
+            "a ... primary=b ...=20",
+            "a ... primary=b ...=21",
+        ],
+    );
+    let lost = "abort: PessimisticLockNotFound...";
+    around(
+        &format!("{lock}\nprewrite 10 a=1 --for-update=30 --locked-at=TS"),
+        [lost, "ok", lost],
+    );
+}
+
+#[test]
+fn a_computed_commit_timestamp_follows_reads_and_stays_within_its_maximum() {
+    around(
+        "get TS z => none\nprewrite 10 a=1 --async --min-commit=21",
+        ["ok min_commit=21", "ok min_commit=21", "ok min_commit=22"],
+    );
+    around(
+        "prewrite 10 a=1 --1pc --min-commit=20 --max-commit=TS",
+        ["ok", "ok one_pc_commit=20", "ok one_pc_commit=20"],
+    );
+}
+
+#[test]
+fn the_transaction_safe_point_refuses_what_started_at_it() {
+    for write in ["prewrite TS a=1", "lock TS a"] {
+        around(
+            &format!("safe_points 20 0\n{write}"),
+            [TOO_OLD, TOO_OLD, "ok"],
+        );
+    }
+    around(
+        "safe_points 20 0\nrollback TS a\ndump",
+        ["empty", "empty", "write a@21 Rollback start=21"],
+    );
+    around(
+        "safe_points 20 0\nstatus TS a",
+        ["rolled back ...", "rolled back ...", "txn_not_found: ..."],
+    );
+    around(
+        "prewrite TS a=1\nsafe_points 20 0\nresolve 0 0 --txns=TS:0",
+        ["ok", "ok", LOCKED],
+    );
+}
+
+#[test]
+fn the_gc_safe_point_is_still_readable() {
+    around("safe_points 20 20\nget TS a", [TOO_OLD, "none", "none"]);
+    let lost = "txn_lock_not_found: a";
+    around(
+        "safe_points 20 20\ncommit TS 30 a",
+        [
+            "abort: the outcome of transaction 19 is unknown...",
+            lost,
+            lost,
+        ],
+    );
+}

@@ -1,0 +1,223 @@
+//! Whatever a rollback or resolve request asks for, the transaction's own records decide.
+
+use crate::harness::{CALL_TIME, Cluster, Gate, ms};
+
+/// Every request that can roll back the lock of transaction 10 on `n`.
+const ROLLBACKS: [&str; 6] = [
+    "rollback 10 n",
+    "cleanup 10 n",
+    "cleanup 10 n --current=200ms",
+    "resolve 10 0 n",
+    "resolve 10 0 --region=n",
+    "resolve 0 0 --txns=10:0 --region=n",
+];
+/// `a` and `n` in one region, in two on one store, and on two stores.
+const LAYOUTS: [&str; 3] = ["", "split m", "split m\nelect m 2"];
+
+const TWO_PHASES: &str = "prewrite 10 a=1\nprewrite 10 n=1 --primary=a";
+const ASYNC: &str = "prewrite 10 a=1 --async --secondaries=n --min-commit=15 => ok min_commit=15
+                     prewrite 10 n=1 --async --primary=a --min-commit=20 => ok min_commit=20";
+
+/// Runs `check` for each layout and request, with locks that have expired.
+fn for_each_rollback(setup: &str, check: impl Fn(&Cluster, &str)) {
+    for (layout, request) in LAYOUTS
+        .iter()
+        .flat_map(|layout| ROLLBACKS.map(|one| (layout, one)))
+    {
+        println!("{layout:?}: {request}");
+        let cluster = Cluster::new();
+        cluster.script(&format!("{layout}\n{setup}\nadvance 200"));
+        check(&cluster, request);
+    }
+}
+
+/// The response to a request that finds transaction 10 committed at 20.
+fn finds_commit(request: &str) -> &str {
+    match request.split(' ').next() {
+        Some("rollback") => {
+            "abort: transaction 10 cannot be rolled back: it committed key ... at 20"
+        }
+        Some("cleanup") => "ok commit=20",
+        _ => "ok",
+    }
+}
+
+#[test]
+fn a_rollback_of_a_committed_transaction_commits_the_key() {
+    for setup in [&format!("{TWO_PHASES}\ncommit 10 20 a"), ASYNC] {
+        for_each_rollback(setup, |cluster, request| {
+            cluster.script(&format!(
+                "{request} => {}\nget 20 n --commit-ts => 1 commit=20",
+                finds_commit(request)
+            ));
+        });
+    }
+}
+
+#[test]
+fn the_primary_lock_of_a_complete_async_commit_cannot_be_rolled_back() {
+    for_each_rollback(ASYNC, |cluster, request| {
+        let request = request.replace(" n", " a").replace("=n", "=a");
+        cluster.script(&format!(
+            "{request} => {}\nget 20 a --commit-ts => 1 commit=20",
+            finds_commit(&request)
+        ));
+    });
+    let cluster = Cluster::new();
+    cluster.script(&format!(
+        "{ASYNC}\nstatus 10 a --current=200ms --force-sync => committed at 20"
+    ));
+}
+
+#[test]
+fn a_rollback_of_an_undecided_transaction_keeps_it_from_committing() {
+    let fallen_back =
+        "prewrite 10 a=1 --async --secondaries=n => ok ...\nprewrite 10 n=1 --primary=a";
+    for setup in [TWO_PHASES, fallen_back] {
+        for_each_rollback(setup, |cluster, request| {
+            cluster.script(&format!(
+                "{request}\nget 20 n => none\ncommit 10 20 a => txn_lock_not_found: a"
+            ));
+        });
+    }
+}
+
+#[test]
+fn a_rollback_refuses_the_prewrites_that_are_still_in_flight() {
+    let incomplete = ASYNC.replace("--secondaries=n", "--secondaries=n,b");
+    for (setup, late) in [("prewrite 10 n=1 --primary=a", "a"), (&incomplete, "b")] {
+        for_each_rollback(setup, |cluster, request| {
+            cluster.script(&format!(
+                "{request}\nget 20 n => none\nprewrite 10 {late}=1 --primary=a => conflict: {late} SelfRolledBack ..."
+            ));
+        });
+    }
+}
+
+#[test]
+fn a_rollback_waits_for_a_commit_that_is_being_replicated() {
+    for_each_rollback(TWO_PHASES, |cluster, request| {
+        cluster.hold(Gate::Apply);
+        let commit = cluster.start("commit 10 20 a");
+        cluster.open(Gate::Apply);
+        let rollback = cluster.start(request);
+        assert!(rollback.is_pending());
+        // It holds no latch on `n` meanwhile, unless it also wants `a`.
+        if !request.contains("--region") {
+            cluster.script("lock 30 n => locked: n ...");
+        }
+        cluster.release(Gate::Apply);
+        commit.expect("ok");
+        rollback.expect(finds_commit(request));
+        cluster.script("get 20 n => 1");
+    });
+}
+
+#[test]
+fn without_its_primary_key_the_lock_stays_and_the_caller_retries() {
+    for request in ROLLBACKS.into_iter().chain(["resolve 10 20 n"]) {
+        let cluster = Cluster::new();
+        cluster.script(&format!("split m\n{TWO_PHASES}\nadvance 200\nelect a 0"));
+        let call = cluster.start(request);
+        cluster.advance(CALL_TIME - ms(100));
+        call.expect("unavailable: the leader of the region at ... did not respond in time");
+        cluster.script("get 20 n => locked: n ...");
+    }
+}
+
+#[test]
+fn a_request_to_commit_follows_the_primary_key() {
+    for layout in LAYOUTS {
+        for (decision, response, value) in [
+            ("commit 10 20 a", "ok", "1 commit=20"),
+            (
+                "rollback 10 a",
+                "abort: transaction 10 cannot be committed: it is rolled back",
+                "none",
+            ),
+            (
+                "",
+                "abort: transaction 10 cannot be committed: it is rolled back",
+                "none",
+            ),
+        ] {
+            Cluster::new().script(&format!(
+                "{layout}\n{TWO_PHASES}\n{decision}
+                 resolve 10 25 n => {response}
+                 get 30 n --commit-ts => {value}
+                 get 30 a --commit-ts => {value}"
+            ));
+        }
+    }
+}
+
+#[test]
+fn a_request_to_commit_leaves_no_record_for_a_pessimistic_lock() {
+    Cluster::new().script(
+        "split m
+         lock 10 a
+         prewrite 10 n=1 --primary=a --for-update=10 --actions=skip
+         resolve 10 20 a
+         status 10 a => txn_not_found: a start=10",
+    );
+}
+
+#[test]
+fn ordinary_commits_and_rollbacks_of_one_region_ask_no_other_key() {
+    for (steps, snapshots) in [
+        ("commit 10 20 a\ncommit 10 20 n", 2),
+        ("rollback 10 a n", 1),
+        ("rollback 10 a\nrollback 10 n", 2),
+        ("commit 10 20 a\nresolve 10 20 n", 2),
+    ] {
+        let cluster = Cluster::new();
+        cluster.script(TWO_PHASES);
+        let before = cluster.state().snapshots;
+        cluster.script(&format!("{steps}\nscan_lock max => none"));
+        assert_eq!(cluster.state().snapshots - before, snapshots + 1, "{steps}");
+    }
+}
+
+#[test]
+fn the_gc_of_a_client_fails_at_a_transaction_that_may_be_alive() {
+    let refused = "abort: transaction 10 may still be running: ...";
+    for (setup, check) in [
+        (TWO_PHASES, ""),
+        (ASYNC, ""),
+        ("lock 10 a n", "--pessimistic"),
+    ] {
+        let cluster = Cluster::new();
+        let status = format!("status 10 a --current=max --rollback-missing {check}");
+        cluster.script(&format!(
+            "{setup}\nheartbeat 10 a --ttl=5000 => ttl=5000\nadvance 5000"
+        ));
+        let locks = cluster.run("dump");
+        cluster.script(&format!(
+            "{status} => {refused}
+             cleanup 10 a --current=max => locked: a ...
+             resolve 0 0 --txns=10:0 => locked: a ..."
+        ));
+        assert_eq!(cluster.run("dump"), locks);
+        cluster.advance(ms(1));
+        assert!(!cluster.run(&status)[0].starts_with("abort"));
+        cluster.script("resolve 0 0 --txns=10:0\nscan_lock max => none");
+    }
+    // The primary key's prewrite has not arrived yet.
+    Cluster::new().script(&format!(
+        "prewrite 10 n=1 --primary=a
+         status 10 a --current=max --rollback-missing => {refused}
+         resolve 0 0 --txns=10:0 => locked: n ...
+         prewrite 10 a=1"
+    ));
+}
+
+#[test]
+fn the_gc_of_a_client_ends_any_transaction_up_to_the_safe_point() {
+    for (safe_point, response) in [(9, "abort: ..."), (10, "rolled back (TtlExpireRollback)")] {
+        let cluster = Cluster::new();
+        cluster.script("prewrite 10 a=1 --ttl=max");
+        // The store has not heard of it yet.
+        cluster.state().gc.txn_safe_point = safe_point;
+        cluster.script(&format!("status 10 a --current=max => {response}"));
+    }
+}
