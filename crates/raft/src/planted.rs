@@ -242,10 +242,10 @@ mod tests {
 
     #[test]
     fn faults_are_those_that_the_checkers_must_find() {
-        assert_eq!(Fault::ALL.len(), 52);
+        assert_eq!(Fault::ALL.len(), 56);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 52, "two faults of one name: {names:?}");
+        assert_eq!(names.len(), 56, "two faults of one name: {names:?}");
     }
 }

@@ -32,5 +32,5 @@ pub use gc::GcOptions;
 pub use host::{Host, Request, Response};
 pub use metrics::TxnMetrics;
 pub use salvage::{SalvagedRanges, salvage};
-pub use service::{RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of};
+pub use service::{Call, RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of};
 pub use timestamp::{SafePoints, Timestamp};

@@ -6,7 +6,8 @@ use strata_proto::errorpb;
 use strata_proto::kvrpcpb::Context;
 use strata_raftstore::Error;
 use strata_txn::{
-    Refusal as TxnRefusal, Refused, Request as Command, Response as Output, call_name, context_of,
+    Call, Refusal as TxnRefusal, Refused, Request as Command, Response as Output, call_name,
+    context_of,
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
@@ -92,6 +93,11 @@ impl TikvService {
             Command::Prewrite(prewrite) => prewrite.use_async_commit || prewrite.try_one_pc,
             other => matches!(other, Command::Commit(_)),
         };
+        let call = if in_stream {
+            Call::Streamed
+        } else {
+            Call::Unary
+        };
         let result = match self.check_cluster(context_of(&command)) {
             Err(refusal) => Err(refused(refusal)),
             Ok(()) if is_read(&command) => match self.read(command, deadline).await {
@@ -100,7 +106,7 @@ impl TikvService {
             },
             Ok(()) => self
                 .txn
-                .execute(command, deadline)
+                .execute_as(call, command, deadline)
                 .await
                 .map(|output| (output, None)),
         };

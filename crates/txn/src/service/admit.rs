@@ -26,11 +26,21 @@ const STORED_KEY_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a change in an entry, beside the client's key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 24;
 
+/// How a command has reached the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Call {
+    /// By itself. If its caller gives up, its future is dropped.
+    Unary,
+    /// In `BatchCommands`, where the store never learns that its caller has given up.
+    Streamed,
+}
+
 /// Where and until when a request runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub header: RequestHeader,
     pub api: Api,
+    pub call: Call,
     /// Without a timestamp.
     pub read: ReadAt,
 }
@@ -45,6 +55,7 @@ impl Target {
                 ..RequestHeader::default()
             },
             api,
+            call: Call::Unary,
             read: ReadAt::default(),
         }
     }
@@ -97,6 +108,7 @@ impl TxnService {
                 deadline,
             },
             api,
+            call: Call::Unary,
             read: ReadAt {
                 ts: Timestamp::ZERO,
                 ignores_locks,

@@ -1,6 +1,8 @@
 //! Pessimistic locks: acquiring them, waiting for them, and detecting deadlocks, also those of commits.
 //!
 //! A waiter that is woken tries again here, instead of returning an error: the Rust client would not retry it.
+//! But only a caller that is certainly still there gets the lock that way. The Go client can neither cancel a command on
+//! its stream, nor does it always roll back afterwards. It gets the released lock as an error instead, and asks again.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -20,7 +22,7 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_raft::planted;
 
 use super::steps::class_of;
-use super::{Target, TxnService};
+use super::{Call, Target, TxnService};
 use crate::command::pessimistic_lock::pessimistic_lock;
 use crate::concurrency::{Ticket, Turn, Wanted};
 use crate::coordinator::LOCK_WAIT_MAX;
@@ -126,7 +128,7 @@ impl TxnService {
             Err(_) => Duration::ZERO,
         };
         let until = target.deadline().min(self.host.now() + patience);
-        let mut turn: Option<Turn> = None;
+        let (mut turn, mut released): (Option<Turn>, Option<LockInfo>) = (None, None);
         loop {
             let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
             // The next waiter may queue for the latch now: it is behind this one.
@@ -157,6 +159,9 @@ impl TxnService {
             );
             let lock = match computed.await {
                 Ok((batch, response)) => {
+                    if let Some(lock) = released.filter(|_| target.call == Call::Streamed) {
+                        return Err(locked(lock).into());
+                    }
                     self.host
                         .sample_keys(&latched.snapshot.store.region, keys, true);
                     return self
@@ -218,7 +223,7 @@ impl TxnService {
                 self.metrics.lock_wait_timeouts.increment();
                 return Err(locked(lock).into());
             };
-            turn = woken.ok();
+            (turn, released) = (woken.ok(), Some(lock));
         }
     }
 

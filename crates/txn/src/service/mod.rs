@@ -27,8 +27,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use strata_proto::deadlock::WaitForEntry;
 
-pub use admit::RAW_V1_BYTES_MAX;
 pub(crate) use admit::Target;
+pub use admit::{Call, RAW_V1_BYTES_MAX};
 pub(crate) use settle::groups;
 pub(crate) use steps::Snapshot;
 pub use wire::{Refused, call_name, context_of};
@@ -94,8 +94,21 @@ impl TxnService {
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Response, Refused>> {
+        self.execute_as(Call::Unary, request, deadline)
+    }
+
+    /// As [`TxnService::execute`], for a command that may have come in a stream.
+    ///
+    /// # Panics
+    /// If the command is not transactional.
+    pub fn execute_as(
+        &self,
+        call: Call,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Response, Refused>> {
         let (respond, refuse) = (wire::error_responder(&request), Refused::later(&request));
-        let running = self.dispatch(request, deadline);
+        let running = self.dispatch(call, request, deadline);
         Box::pin(async move {
             match running.await {
                 Ok(response) => Ok(response),
@@ -113,13 +126,19 @@ impl TxnService {
     }
 
     /// Each command has its own allocation: one future for all would be as large as the largest.
-    fn dispatch(&self, request: Request, deadline: Duration) -> BoxFuture<'_, Result<Response>> {
+    fn dispatch(
+        &self,
+        call: Call,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Response>> {
         macro_rules! dispatch {
             ($($command:ident => $method:ident,)*) => {
                 match request {
                     $(Request::$command(mut request) => Box::pin(async move {
                         let context = request.context.take().unwrap_or_default();
-                        let target = self.admit(context, deadline).await?;
+                        let mut target = self.admit(context, deadline).await?;
+                        target.call = call;
                         self.$method(&target, request).await.map(Response::$command)
                     }),)*
                     other => panic!("{other:?} is not a transactional command"),

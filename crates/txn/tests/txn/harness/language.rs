@@ -18,7 +18,7 @@
 //! resolve START COMMIT KEY...       --txns=START:COMMIT,...
 //! delete_range, destroy_range       --start= --end=; the former also --notify-only
 //! any of these                      --region=KEY --store= --timeout= --api= --isolation= --stale --resolved=
-//!                                   --committed=
+//!                                   --committed= --streamed
 //!
 //! write START COMMIT MUTATION...    prewrites and commits each key
 //! advance MILLISECONDS              moves the clock
@@ -124,7 +124,7 @@ impl<'a> Line<'a> {
         self.number(name).unwrap_or(0)
     }
 
-    fn flag(&mut self, name: &str) -> bool {
+    pub fn flag(&mut self, name: &str) -> bool {
         self.options.remove(name).is_some()
     }
 

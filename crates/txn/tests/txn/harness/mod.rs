@@ -215,7 +215,12 @@ impl Cluster {
         request: Request,
         time: Duration,
     ) -> Call<Result<Response, Refusal>> {
-        self.spawn(respond(self.service(store_id), request, self.now() + time))
+        self.spawn(respond(
+            self.service(store_id),
+            strata_txn::Call::Unary,
+            request,
+            self.now() + time,
+        ))
     }
 
     /// Starts a command of the language that sends one request.
@@ -240,9 +245,13 @@ impl Cluster {
                 vec![result.map_or_else(render::refusal, |()| "ok".to_owned())]
             });
         }
+        let call = match line.flag("streamed") {
+            true => strata_txn::Call::Streamed,
+            false => strata_txn::Call::Unary,
+        };
         let request = line.request(context);
         self.spawn(async move {
-            let result = respond(service, request, deadline).await;
+            let result = respond(service, call, request, deadline).await;
             result.map_or_else(|refusal| vec![render::refusal(refusal)], render::response)
         })
     }

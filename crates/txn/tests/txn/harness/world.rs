@@ -22,7 +22,8 @@ use strata_raftstore::{
 };
 use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys, memcomparable};
 use strata_txn::{
-    Coordinator, GcOptions, Host, Refusal, Request, Response, SystemHost, Timestamp, TxnService,
+    Call, Coordinator, GcOptions, Host, Refusal, Request, Response, SystemHost, Timestamp,
+    TxnService,
 };
 
 use super::view::{CountingView, Work};
@@ -454,7 +455,7 @@ impl Host for Node {
         deadline: Duration,
     ) -> BoxFuture<'_, Option<Response>> {
         Box::pin(async move {
-            respond(self.world.service(store_id), request, deadline)
+            respond(self.world.service(store_id), Call::Unary, request, deadline)
                 .await
                 .ok()
         })
@@ -464,11 +465,12 @@ impl Host for Node {
 /// Executes a request as the server does: an abort goes into the response, and other refusals are region errors.
 pub async fn respond(
     service: Arc<TxnService>,
+    call: Call,
     request: Request,
     deadline: Duration,
 ) -> Result<Response, Refusal> {
     service
-        .execute(request, deadline)
+        .execute_as(call, request, deadline)
         .await
         .or_else(|refused| match refused.refusal.clone() {
             Refusal::Abort(text) => Ok(refused.into_response(|_| Err(text))),

@@ -351,3 +351,19 @@ fn a_commit_without_a_cycle_waits_for_older_and_newer_locks() {
     cluster.advance(ms(500));
     slow.expect("locked: a ...");
 }
+
+/// Its caller may have given up without telling the store.
+#[test]
+fn a_woken_waiter_in_a_stream_must_ask_again() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a --streamed");
+    let [streamed, unary, last] = ["20 a --streamed", "30 a", "40 a --streamed"]
+        .map(|line| cluster.start(&format!("lock {line} --wait=0")));
+    cluster.script("unlock 10 a");
+    streamed.expect("locked: a PessimisticLock start=10 ...");
+    unary.expect("ok");
+    assert!(last.is_pending());
+    cluster.script("prewrite 30 a=1 --for-update=30 --1pc => ok one_pc_commit=41");
+    last.expect("conflict: a PessimisticRetry with start=30 commit=41");
+    cluster.script("scan_lock max => none");
+}
