@@ -50,7 +50,7 @@ pub use faults::Faults;
 pub use faults::kind::{FaultKind, Strike};
 pub use planted::Planted;
 pub use scenario::Scenario;
-pub use txn::{TxnCounters, TxnSettings, TxnWorkload};
+pub use txn::{TikvBehaviors, TxnCounters, TxnSettings, TxnWorkload};
 pub use world::clock::{RATE_ONE, StoreClock};
 pub use world::disk::{Crash, Disk};
 pub use world::network::{Deliveries, Envelope, FilterId, Network, Verdict, Weather};

@@ -1,7 +1,7 @@
 //! Runs fixed seeds of the transactional family. `strata sim --txn` runs more.
 
 use strata_sim::swarm::{Plan, trace_file};
-use strata_sim::{Counters, RunReport, TxnCounters, TxnWorkload};
+use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 
 /// Number of fixed seeds.
 const SEEDS: u64 = 64;
@@ -77,6 +77,7 @@ fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
     (txn.pessimistic_percent, txn.long_permille) = (pessimistic_percent, 1000);
     (txn.stopped_percent, txn.duplicated_permille) = (0, 0);
     (txn.slow_syncs, txn.has_services) = (false, false);
+    txn.tikv = TikvBehaviors::default();
     (
         txn.lost_permille,
         txn.stragglers_permille,

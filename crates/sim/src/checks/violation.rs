@@ -17,6 +17,17 @@ pub enum Violation {
     /// A lock is older than the GC safe point, or garbage is not deleted.
     #[error("garbage collection: {0}")]
     GarbageCollection(String),
+    /// Garbage collection has rolled back a transaction that is unexpired and started after the safe point.
+    #[error("a live transaction is aborted: {0}")]
+    LiveTransactionAborted(String),
+    /// A request got its lock although its transaction's rollback had arrived while it waited.
+    #[error("transaction {start_ts} got the lock on {keys:?} after its wait was rolled back")]
+    CancelledWaiterLocked {
+        /// The transaction.
+        start_ts: u64,
+        /// The keys of the request.
+        keys: Vec<Bytes>,
+    },
     /// An acknowledged write is missing in the final value.
     #[error("key \"{}\": acknowledged write is lost: {detail}", .key.escape_ascii())]
     AcknowledgedWriteLost {

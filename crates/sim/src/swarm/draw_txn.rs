@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{Clients, LARGE, Plan};
 use crate::faults::kind::{FaultKind, Strike};
-use crate::txn::{TxnSettings, TxnWorkload};
+use crate::txn::{TikvBehaviors, TxnSettings, TxnWorkload};
 
 /// Time during which clients work.
 const LENGTH_MS: u64 = 8_000;
@@ -80,7 +80,10 @@ impl Plan {
                 group_keys: rng.random_range(2..=4),
                 ..plan.clients
             },
-            txn: Some(txn),
+            txn: Some(TxnSettings {
+                tikv: draw_behaviors(&mut rng),
+                ..txn
+            }),
             ..plan
         }
     }
@@ -109,5 +112,21 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
         duplicated_permille: one_of(rng, &[0, 20, 100]),
         stalled_permille: one_of(rng, &[0, 0, 3]),
         has_services: rng.random_ratio(1, 3),
+        tikv: TikvBehaviors::default(),
+    }
+}
+
+/// Half of the seeds have only the production client's behavior: the others remove locks early, which hides some races.
+fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
+    if rng.random() {
+        return TikvBehaviors::default();
+    }
+    TikvBehaviors {
+        rolls_back_unknown: rng.random(),
+        resolves_regions: rng.random(),
+        abandons_waits: rng.random(),
+        // It applies only to pessimistic transactions of one workload.
+        writes_unlocked: rng.random_ratio(3, 4),
+        collects_garbage: rng.random(),
     }
 }

@@ -1,15 +1,18 @@
 //! The [`Backend`] of the production client: a region cache, unreliable calls, and a fuse that stops a coordinator at
 //! a chosen step.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_client::Route;
+use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
 use strata_raftstore::Error;
 use strata_txn::Refusal;
@@ -18,7 +21,7 @@ use super::executor::Port;
 use super::host::serve;
 use super::rpc::{Callee, Lost, call};
 use super::system::{self, covers};
-use super::{Journal, TxnCounters};
+use super::{Journal, TikvBehaviors, Transactions, TxnCounters, prefixed};
 use crate::world::network::between;
 
 /// Timeout of one request.
@@ -31,8 +34,14 @@ const DUPLICATE_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_mi
 /// One client process.
 pub(super) struct SimBackend {
     pub port: Port,
-    journal: Arc<Mutex<Journal>>,
-    rng: Mutex<ChaCha8Rng>,
+    pub journal: Arc<Mutex<Journal>>,
+    pub api: ApiVersion,
+    /// All keys of its key space as the stores see them, sorted.
+    pub keys: Vec<Bytes>,
+    pub behaviors: TikvBehaviors,
+    /// The keys that pessimistic transactions write without a lock, by start timestamp.
+    pub unlocked: Mutex<BTreeSet<(u64, Bytes)>>,
+    pub rng: Mutex<ChaCha8Rng>,
     routes: Mutex<Vec<Arc<Route>>>,
     /// The calls that are left, and what is dropped with the last one.
     fuse: Mutex<Option<(u32, oneshot::Sender<()>)>>,
@@ -42,10 +51,14 @@ pub(super) struct SimBackend {
 type Stopped = fn(&mut TxnCounters) -> &mut u64;
 
 impl SimBackend {
-    pub(super) fn new(port: Port, journal: Arc<Mutex<Journal>>, seed: u64) -> Self {
+    pub(super) fn new(port: Port, txn: &Transactions, api: ApiVersion, seed: u64) -> Self {
         SimBackend {
             port,
-            journal,
+            journal: txn.journal.clone(),
+            api,
+            keys: txn.keys.iter().map(|key| prefixed(api, key)).collect(),
+            behaviors: txn.settings.tikv,
+            unlocked: Mutex::default(),
             rng: Mutex::new(ChaCha8Rng::seed_from_u64(seed)),
             routes: Mutex::default(),
             fuse: Mutex::default(),
@@ -84,6 +97,28 @@ impl SimBackend {
     fn draw(&self, permille: impl Fn(&Journal) -> u32) -> bool {
         let journal = self.journal.lock();
         !journal.is_stopping && self.rng.lock().random_ratio(permille(&journal), 1000)
+    }
+
+    /// Sends a request as it is. It is a step at which the coordinator may be stopped.
+    pub(super) async fn deliver(
+        &self,
+        route: &Route,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Response, Failure> {
+        let stopped: Stopped = match request {
+            Request::PessimisticLock(_) => |counters| &mut counters.stopped_at_lock,
+            Request::Prewrite(_) => |counters| &mut counters.stopped_at_prewrite,
+            Request::Commit(_) => |counters| &mut counters.stopped_at_commit,
+            Request::CheckTxnStatus(_)
+            | Request::CheckSecondaryLocks(_)
+            | Request::ResolveLock(_) => |counters| &mut counters.stopped_while_resolving,
+            _ => |counters| &mut counters.stopped_elsewhere,
+        };
+        let attempt = self.attempt(route, request, timeout.min(ATTEMPT_TIMEOUT));
+        let response = self.step(stopped, attempt).await?;
+        self.journal.lock().counters.add_response(&response);
+        Ok(response)
     }
 
     async fn attempt(
@@ -194,21 +229,8 @@ impl Backend for SimBackend {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, Failure>> {
-        let stopped: Stopped = match request {
-            Request::PessimisticLock(_) => |counters| &mut counters.stopped_at_lock,
-            Request::Prewrite(_) => |counters| &mut counters.stopped_at_prewrite,
-            Request::Commit(_) => |counters| &mut counters.stopped_at_commit,
-            Request::CheckTxnStatus(_)
-            | Request::CheckSecondaryLocks(_)
-            | Request::ResolveLock(_) => |counters| &mut counters.stopped_while_resolving,
-            _ => |counters| &mut counters.stopped_elsewhere,
-        };
-        Box::pin(async move {
-            let attempt = self.attempt(&route, request, timeout.min(ATTEMPT_TIMEOUT));
-            let response = self.step(stopped, attempt).await?;
-            self.journal.lock().counters.add_response(&response);
-            Ok(response)
-        })
+        self.journal.lock().live.on_request(&request);
+        Box::pin(async move { self.send_as_tikv(&route, request, timeout).await })
     }
 
     fn now(&self) -> Duration {

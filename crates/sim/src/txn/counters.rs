@@ -69,6 +69,34 @@ counters! {
     future_reads "future reads refused",
     /// Snapshots that a service safe point kept readable although a later point was requested.
     held_snapshots "snapshots held by a service",
+    /// Transactions that their clients rolled back after an unknown outcome, in two phases.
+    two_phase_unknown_rollbacks "two-phase commits rolled back after an unknown outcome",
+    /// Those that had tried async commit or 1PC.
+    async_unknown_rollbacks "async commits rolled back after an unknown outcome",
+    /// Those of both kinds that were committed nevertheless.
+    committed_unknown_rollbacks "rollbacks of committed transactions",
+    /// Keys that were rolled back with KvCleanup.
+    cleanups "KvCleanup requests",
+    /// Pessimistic locks that name a former primary key.
+    leftover_locks "leftover pessimistic locks",
+    /// KvResolveLock requests without keys that followed the release of a pessimistic lock.
+    region_rollbacks "regions rolled back for a pessimistic lock",
+    /// Those that listed the region's keys instead.
+    keyed_region_rollbacks "regions rolled back key by key",
+    /// Rollbacks that arrived while a request of their transaction was waiting for the lock.
+    cancelled_waits "lock waits rolled back",
+    /// Commits of pessimistic transactions with a key that they had not locked.
+    unlocked_commits "commits with unlocked keys",
+    /// Prewrites of such keys that were repeated because of a live lock.
+    unlocked_retries "prewrites of unlocked keys retried",
+    /// Garbage collections by a client that stops at the safe point that it is given.
+    bounded_client_gcs "client GCs up to the returned point",
+    /// Those by a client that ignores it.
+    unbounded_client_gcs "client GCs that ignore the returned point",
+    /// Unexpired locks after the safe point that they tried to resolve.
+    live_locks_met_by_gc "live locks met by client GCs",
+    /// Their KvResolveLock requests with a list of transactions.
+    batch_resolves "batches of transactions resolved",
     /// Rounds of garbage collection that completed.
     gc_rounds "GC rounds",
     /// Locks that GC resolved.

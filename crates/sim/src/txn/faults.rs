@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use strata_raftstore::{Request, RequestBody, SYSTEM_REGION_ID};
 use strata_storage::memcomparable;
 
-use super::key_prefix;
+use super::prefixed;
 use crate::cluster::Cluster;
 use crate::world::network::between;
 
@@ -46,7 +46,7 @@ impl Cluster {
     fn draw_boundary(&self, rng: &mut ChaCha8Rng) -> Bytes {
         let api = self.journal().spaces.choose(rng).expect("a space").api;
         let key = self.txn().keys.choose(rng).expect("a key");
-        memcomparable::encode(&[key_prefix(api), key].concat()).into()
+        memcomparable::encode(&prefixed(api, key)).into()
     }
 
     pub(crate) fn draw_txn_split(&mut self, rng: &mut ChaCha8Rng) {

@@ -149,12 +149,17 @@ impl Cluster {
                 if let Some(((_, started), (called, _))) = txn.begin.zip(txn.commit) {
                     counters.commits += 1;
                     counters.pessimistic_commits += u64::from(txn.is_pessimistic);
+                    let has_unlocked = txn.writes.values().any(|write| write.since_ts.is_none());
+                    counters.unlocked_commits += u64::from(has_unlocked);
                     counters.long_commits += u64::from(called - started > life_time);
                 } else if txn.outcome == Outcome::Unknown {
                     let mut commits = history.commits.iter();
                     let is_committed = commits.any(|record| record.start_ts == txn.start_ts);
                     counters.unknown_outcomes += 1;
                     counters.unknown_committed += u64::from(is_committed);
+                    let was_rolled_back = journal.rolled_back.contains(&txn.start_ts);
+                    counters.committed_unknown_rollbacks +=
+                        u64::from(is_committed && was_rolled_back);
                 }
             }
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::Rng;
+use strata_proto::kvrpcpb::Action;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
 use strata_raftstore::{
@@ -18,6 +19,7 @@ use strata_txn::{GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnSer
 use super::executor::{Port, Process};
 use super::rpc::{Callee, Handler, call};
 use super::system::{self, SystemTerm};
+use super::waits::LockRequests;
 use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, ProcessEvent};
 
@@ -30,6 +32,7 @@ pub(super) struct Node {
     pub service: TxnService,
     /// The last term in which this store has led region 1.
     pub system: Mutex<Option<Arc<SystemTerm>>>,
+    pub lock_requests: LockRequests,
 }
 
 pub(super) struct SimHost {
@@ -66,8 +69,24 @@ impl SimHost {
 pub(super) fn serve(request: Request) -> impl Handler<Result<Response, Refusal>> {
     move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
         Box::pin(async move {
+            let watched = node.watch(&request);
+            let checked = match &request {
+                Request::CheckTxnStatus(check) => Some((check.lock_ts, check.primary_key.clone())),
+                _ => None,
+            };
             let refused = match node.service.execute(request, deadline).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    node.check_waits(watched, &response);
+                    // This action leaves no record that the stored checks could see.
+                    if let (Some((start_ts, key)), Response::CheckTxnStatus(status)) =
+                        (checked, &response)
+                        && status.action() == Action::TtlExpirePessimisticRollback
+                    {
+                        let port = &node.host.port;
+                        port.submit(move |cluster| cluster.check_not_live(start_ts, &key, true));
+                    }
+                    return Ok(response);
+                }
                 Err(refused) => refused,
             };
             match refused.refusal.clone() {
@@ -242,6 +261,7 @@ impl Cluster {
             service: TxnService::new(host.clone(), options),
             host,
             system: Mutex::default(),
+            lock_requests: LockRequests::default(),
         });
         self.txn_mut().nodes.insert(id, node.clone());
         let collect = async move { node.service.collect_garbage().await };

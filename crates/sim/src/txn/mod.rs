@@ -6,7 +6,9 @@
 //! | `host`, `system` | the node around each store's service, and around the coordinator on region 1's leader |
 //! | `backend` | the environment of the production client |
 //! | `workload`, `snapshots`, `session` | draw transactions, and record them in a [`TxnHistory`] |
+//! | `tikv` | what the published TiKV clients do, and the production client does not |
 //! | `faults` | splits, leader transfers and stalled proposals |
+//! | `live`, `waits` | checks that GC spares live transactions, and that a cancelled waiter gets no lock |
 //! | `stored`, `finish` | checks of stored records, and the end of a run |
 
 mod backend;
@@ -15,14 +17,17 @@ mod executor;
 mod faults;
 mod finish;
 mod host;
+mod live;
 mod rpc;
 mod session;
 mod snapshots;
 mod stored;
 mod system;
+mod tikv;
+mod waits;
 mod workload;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,12 +38,14 @@ use strata_client::txn::ApiVersion;
 
 pub use counters::TxnCounters;
 pub(crate) use executor::Job;
+pub use tikv::TikvBehaviors;
 
 use crate::cluster::Cluster;
 use crate::swarm::Clients;
 use crate::txn_history::TxnHistory;
 use executor::{Executor, Process};
 use host::Node;
+use live::LiveTransactions;
 
 /// The process that restarts clients, and never ends.
 const SUPERVISOR: Process = Process::Client(0);
@@ -91,6 +98,9 @@ pub struct TxnSettings {
     pub duplicated_permille: u32,
     /// Share of changes whose thread stalls before it proposes them.
     pub stalled_permille: u32,
+    /// What the clients do as the published TiKV clients do.
+    #[serde(default)]
+    pub tikv: TikvBehaviors,
 }
 
 /// The state of a transactional run.
@@ -113,6 +123,9 @@ pub(crate) struct Transactions {
 struct Journal {
     spaces: Vec<Space>,
     counters: TxnCounters,
+    live: LiveTransactions,
+    /// The transactions that their clients have tried to roll back after an unknown outcome.
+    rolled_back: BTreeSet<u64>,
     /// The highest that region 1 has returned.
     txn_safe_point: u64,
     gc_safe_point: u64,
@@ -145,6 +158,11 @@ fn key_prefix(api: ApiVersion) -> &'static [u8] {
         ApiVersion::V2 => b"x\0\0\0",
         _ => b"",
     }
+}
+
+/// A client's key as the stores see it.
+fn prefixed(api: ApiVersion, key: &[u8]) -> Bytes {
+    [key_prefix(api), key].concat().into()
 }
 
 impl Cluster {

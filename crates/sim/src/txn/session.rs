@@ -148,7 +148,7 @@ impl Session<'_> {
         self.record(|record| {
             let write = record.writes.entry(key.clone()).or_insert(Write {
                 change: Change::Lock,
-                since_ts: lock_ts.unwrap_or(record.start_ts),
+                since_ts: Some(lock_ts.unwrap_or(record.start_ts)),
                 is_insert: false,
             });
             write.is_insert |= is_insert && write.change == Change::Lock;
@@ -234,6 +234,16 @@ impl Session<'_> {
         }
         self.on_write(key, value.map_or(Change::Delete, Change::Put), false);
         Ok(())
+    }
+
+    /// Whether the transaction has a primary key, and has not locked this key.
+    pub(super) fn may_skip_lock(&mut self, key: &Bytes) -> bool {
+        self.lock_ts(key).is_none() && self.record(|record| !record.writes.is_empty())
+    }
+
+    /// The backend has skipped the lock of a key that was just written.
+    pub(super) fn on_lock_skipped(&self, key: &Bytes) {
+        self.record(|record| record.writes.get_mut(key).expect("a write").since_ts = None);
     }
 
     pub(super) async fn insert(&mut self, key: &Bytes, value: Bytes) -> TxnResult<()> {

@@ -100,21 +100,29 @@ impl Replica<'_> {
 }
 
 impl Cluster {
-    /// Records the commits in a batch that a store has applied.
+    /// Records the locks and commits in a batch that a store has applied, and checks its rollbacks.
     pub(crate) fn observe_commits(&mut self, batch: &WriteBatch) {
-        let Some(txn) = &self.txn else { return };
+        if self.txn.is_none() {
+            return;
+        }
         for change in batch.changes() {
             let Change::Put { cf, key, value } = change else {
                 continue;
             };
+            if matches!(cf, Cf::Lock | Cf::Lock2) {
+                let lock = LockRecord::decode(value.clone()).expect("a lock record");
+                self.journal().live.on_lock(parse_key(key).0, &lock);
+            }
             let Some((api, _)) = FAMILIES.iter().find(|(_, [_, writes, _])| writes == cf) else {
                 continue;
             };
-            let ((key, commit_ts), (Some(kind), start_ts)) = (parse_key(key), parse_write(value))
-            else {
+            let ((key, commit_ts), (kind, start_ts)) = (parse_key(key), parse_write(value));
+            let Some(kind) = kind else {
+                self.check_not_live(start_ts, &key, false);
                 continue;
             };
-            let mut journal = txn.journal.lock();
+            let mut journal = self.journal();
+            journal.live.exempt(start_ts);
             let space = journal.spaces.iter_mut().find(|space| space.api == *api);
             let history = &mut space.expect("only clients write").history;
             history.commits.insert(CommitRecord {

@@ -60,6 +60,16 @@ impl System {
         result.map_err(|error| error.to_string())
     }
 
+    /// Tells the checkers a timestamp before anyone can use it.
+    fn publish_timestamp(&self, physical: i64, logical: i64) -> Timestamp {
+        let ts = Timestamp::compose(physical as u64, logical as u64);
+        self.node.host.port.submit(move |cluster| {
+            let newest = &mut cluster.journal().live.newest_ts;
+            *newest = ts.0.max(*newest);
+        });
+        ts
+    }
+
     /// Tells the checkers the safe points before any store can learn them.
     fn publish(&self, state: GcState) -> GcState {
         let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
@@ -83,7 +93,7 @@ impl SystemHost for System {
                 let body = match step.map_err(|error| error.to_string())? {
                     TimestampStep::Call(body) => body,
                     TimestampStep::Respond(ts) => {
-                        return Ok(Timestamp::compose(ts.physical as u64, ts.logical as u64));
+                        return Ok(self.publish_timestamp(ts.physical, ts.logical));
                     }
                 };
                 let response = self.execute(body).await.ok();

@@ -18,10 +18,10 @@ use strata_client::{Options, TxnClient, TxnError, TxnOptions};
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
 use super::executor::{Port, Process};
 use super::session::{Recorder, Session};
-use super::{TxnSettings, TxnWorkload};
+use super::{TxnSettings, TxnWorkload, prefixed};
 use crate::cluster::Cluster;
 use crate::cluster::effects::INJECTED;
-use crate::txn_history::{OPENING_BALANCE, appended, balance_of};
+use crate::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
 use crate::world::network::between;
 
 /// Timeout of one step of a transaction, with its retries.
@@ -30,6 +30,8 @@ const OPERATION_TIMEOUT: Duration = Duration::from_millis(2500);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Most calls before a coordinator is stopped, counted from the start of its transaction or its commit.
 const CALLS_BEFORE_STOP_MAX: u32 = 8;
+/// Time after which an impatient client gives up its transaction, even while it waits for a lock.
+const PATIENCE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 /// Padding of a long value.
 const LONG_VALUE_BYTES: usize = 300;
 
@@ -50,7 +52,8 @@ impl Cluster {
         let txn = self.txn_mut();
         txn.processes += 1;
         let port = txn.executor.port(Process::Client(txn.processes));
-        let backend = Arc::new(SimBackend::new(port.clone(), txn.journal.clone(), seed));
+        let api = txn.journal.lock().spaces[space].api;
+        let backend = Arc::new(SimBackend::new(port.clone(), txn, api, seed));
         let options = Options {
             operation_timeout: OPERATION_TIMEOUT,
             attempt_timeout: ATTEMPT_TIMEOUT,
@@ -58,7 +61,6 @@ impl Cluster {
             seed,
             ..Options::default()
         };
-        let api = txn.journal.lock().spaces[space].api;
         let recorder = Recorder {
             client: TxnClient::with_backend(backend.clone(), options).with_api_version(api),
             port,
@@ -98,6 +100,9 @@ impl Client {
                 0 => self.read_future(&recorder).await.and(None),
                 1 if self.settings.has_services => self.hold_snapshot(&recorder).await.and(None),
                 1..=12 => self.read_past(&recorder).await.and(None),
+                13..=14 if self.settings.tikv.collects_garbage => {
+                    self.backend.collect_garbage().await.and(None)
+                }
                 _ => self.transact(&recorder).await,
             };
             if was_stopped == Some(Stop::Crash) {
@@ -159,9 +164,16 @@ impl Client {
 
     async fn transact(&mut self, recorder: &Recorder) -> Option<Stop> {
         let options = self.draw_options();
-        let is_pessimistic = options.pessimistic;
+        let (is_pessimistic, mode, tikv) =
+            (options.pessimistic, options.commit_mode, self.settings.tikv);
         let mut session = self.judge(0, recorder.begin(options).await)?;
-        let start_ts = session.start_ts();
+        let (start_ts, position) = (session.start_ts(), session.position);
+        if is_pessimistic && tikv.resolves_regions && self.chance(15) {
+            let key = prefixed(self.backend.api, &self.key());
+            self.backend.clone().leave_lock(start_ts, key).await;
+        }
+        let is_impatient = is_pessimistic && tikv.abandons_waits && self.chance(25);
+        let patience = is_impatient.then(|| between(&mut self.rng, PATIENCE));
         let stop = self.chance(self.settings.stopped_percent).then(|| {
             let stop = if self.chance(75) {
                 Stop::Crash
@@ -172,20 +184,70 @@ impl Client {
         });
         let (backend, supervisor) = (self.backend.clone(), self.supervisor.clone());
         let stops_early = self.chance(30);
-        let body = self.body(&mut session, is_pessimistic);
+        let body = within(
+            &supervisor,
+            patience,
+            self.body(&mut session, is_pessimistic),
+        );
         let body = until_stopped(&backend, &supervisor, stop.filter(|_| stops_early), body);
         let result = match body.await {
             Err(stop) => return Some(stop),
             Ok(result) => result,
         };
-        if self.judge(start_ts, result).is_none() || self.chance(3) {
+        if result
+            .and_then(|result| self.judge(start_ts, result))
+            .is_none()
+            || self.chance(3)
+        {
             session.rollback().await;
             return None;
         }
-        let stop = stop.map(|(stop, calls)| (stop, calls.div_ceil(2)));
-        match until_stopped(&backend, &supervisor, stop, session.commit()).await {
+        let mut stop = stop.map(|(stop, calls)| (stop, calls.div_ceil(2)));
+        if tikv.rolls_back_unknown && self.chance(15) {
+            // The published clients give up much sooner than the production client.
+            stop = Some((
+                Stop::Drop,
+                self.rng.random_range(1..=CALLS_BEFORE_STOP_MAX / 2),
+            ));
+        }
+        let stop = match until_stopped(&backend, &supervisor, stop, session.commit()).await {
             Ok(result) => self.judge(start_ts, result).and(None),
             Err(stop) => Some(stop),
+        };
+        if tikv.rolls_back_unknown && stop != Some(Stop::Crash) {
+            self.roll_back_unknown(recorder, position, mode).await;
+        }
+        stop
+    }
+
+    /// Rolls back the transaction at this position in the history if its outcome is unknown.
+    async fn roll_back_unknown(&mut self, recorder: &Recorder, position: usize, mode: CommitMode) {
+        let (start_ts, mut keys) = {
+            let mut journal = recorder.journal.lock();
+            let txn = &journal.spaces[recorder.space].history.transactions[position];
+            if txn.outcome != Outcome::Unknown || txn.writes.is_empty() {
+                return;
+            }
+            let keys = txn.writes.keys().map(|key| prefixed(self.backend.api, key));
+            let (start_ts, keys) = (txn.start_ts, Vec::from_iter(keys));
+            journal.rolled_back.insert(start_ts);
+            match mode {
+                CommitMode::TwoPhase => journal.counters.two_phase_unknown_rollbacks += 1,
+                _ => journal.counters.async_unknown_rollbacks += 1,
+            }
+            (start_ts, keys)
+        };
+        keys.shuffle(&mut self.rng);
+        let uses_cleanup = self.chance(25);
+        let is_rolled_back = self
+            .backend
+            .roll_back_all(start_ts, keys, uses_cleanup)
+            .await;
+        let mut journal = recorder.journal.lock();
+        // A store cannot know of a commit whose records GC has deleted.
+        if is_rolled_back && start_ts > journal.gc_safe_point {
+            journal.spaces[recorder.space].history.transactions[position].outcome =
+                Outcome::Aborted;
         }
     }
 
@@ -251,10 +313,40 @@ impl Client {
                 let list = appended(list.as_ref(), session.position);
                 session.set(&key, Some(list)).await
             }
-            9..=11 => session.set(&key, None).await,
+            9..=11 => {
+                self.write_blindly(session, &key, None, is_pessimistic)
+                    .await
+            }
             12 => session.insert(&key, self.value(session, 0)).await,
-            _ => session.set(&key, Some(self.value(session, 0))).await,
+            _ => {
+                let value = Some(self.value(session, 0));
+                self.write_blindly(session, &key, value, is_pessimistic)
+                    .await
+            }
         }
+    }
+
+    /// Only a write that depends on no read may skip its lock: it can overwrite a concurrent commit.
+    async fn write_blindly(
+        &mut self,
+        session: &mut Session<'_>,
+        key: &Bytes,
+        value: Option<Bytes>,
+        is_pessimistic: bool,
+    ) -> TxnResult<()> {
+        let skips_lock = is_pessimistic
+            && self.settings.tikv.writes_unlocked
+            && session.may_skip_lock(key)
+            && self.chance(70);
+        if skips_lock {
+            let key = prefixed(self.backend.api, key);
+            self.backend.skip_lock(session.start_ts(), key);
+        }
+        session.set(key, value).await?;
+        if skips_lock {
+            session.on_lock_skipped(key);
+        }
+        Ok(())
     }
 
     /// An optimistic transaction's write conflicts by itself. A pessimistic one must read under its lock.
@@ -311,6 +403,21 @@ enum Stop {
     Crash,
     /// Its future is dropped.
     Drop,
+}
+
+/// Runs a future, and drops it after the timeout if there is one.
+async fn within<T>(
+    port: &Port,
+    timeout: Option<Duration>,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let Some(timeout) = timeout else {
+        return Some(future.await);
+    };
+    match select(pin!(future), pin!(port.sleep(timeout))).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) => None,
+    }
 }
 
 /// Runs a future, unless it is stopped after so many calls.

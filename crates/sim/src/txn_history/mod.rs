@@ -70,7 +70,8 @@ pub struct Write {
     /// The change.
     pub change: Change,
     /// No other transaction may commit the key after this timestamp: that of the snapshot or the pessimistic lock.
-    pub since_ts: u64,
+    /// `None`: a pessimistic transaction has written the key without locking it, so it may follow any commit.
+    pub since_ts: Option<u64>,
     /// The key must have had no value.
     pub is_insert: bool,
 }

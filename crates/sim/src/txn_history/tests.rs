@@ -46,7 +46,7 @@ impl TxnRecord {
     fn write(mut self, key: &str, change: Change) -> Self {
         let write = Write {
             change,
-            since_ts: self.start_ts,
+            since_ts: Some(self.start_ts),
             is_insert: false,
         };
         self.writes.insert(bytes(key), write);
@@ -65,7 +65,7 @@ impl TxnRecord {
     fn locked_at(mut self, key: &str, ts: u64) -> Self {
         self.is_pessimistic = true;
         self.reads.last_mut().expect("a read").lock_ts = Some(ts);
-        self.writes.get_mut(&bytes(key)).expect("a write").since_ts = ts;
+        self.writes.get_mut(&bytes(key)).expect("a write").since_ts = Some(ts);
         self
     }
 
@@ -133,6 +133,26 @@ fn writers_of_a_key_must_not_overlap() {
     let late = txn(20).read("a", Some("1")).put("a", "2").committed(40);
     let late = late.locked_at("a", 30);
     assert_eq!(check_timestamps(&history([first(), late])), Ok(()));
+}
+
+#[test]
+fn an_unlocked_key_may_follow_a_concurrent_commit_and_nothing_more() {
+    let unlocked = |commit_ts| {
+        let mut txn = txn(20).put("a", "2").put("b", "2").committed(commit_ts);
+        txn.writes.get_mut(&bytes("a")).expect("a write").since_ts = None;
+        txn
+    };
+    let check = |key, commit_ts| {
+        let other = txn(10).put(key, "1").committed(30);
+        check_timestamps(&history([other, unlocked(commit_ts)]))
+    };
+    assert_eq!(check("a", 31), Ok(()));
+    assert_finds(check("a", 30), "conflict");
+    // The other writer is still protected, and so are the transaction's other keys.
+    assert_finds(check("a", 29), "conflict");
+    assert_finds(check("b", 31), "conflict");
+    let stale = history([unlocked(31), txn(40).read("a", None)]);
+    assert_finds(check_timestamps(&stale), "wrong read");
 }
 
 #[test]

@@ -99,7 +99,9 @@ fn check_writers(versions: &Versions<'_>) -> Result<(), Anomaly> {
     for (key, of_key) in versions {
         let (mut previous, mut has_value) = (None::<&Version<'_>>, false);
         for version in of_key {
-            let (start_ts, since_ts) = (version.start_ts, version.write.since_ts);
+            // Even a key that was not locked has only one commit at each timestamp.
+            let since_ts = version.write.since_ts.unwrap_or(version.commit_ts - 1);
+            let start_ts = version.start_ts;
             if let Some(other) = previous.filter(|other| other.commit_ts > since_ts) {
                 return Err(Anomaly::MissedConflict(format!(
                     "transaction {start_ts} held key {key:?} from {since_ts} to {}, and {} committed it at {}",

@@ -1,0 +1,89 @@
+//! Checks that garbage collection, by a client or a store, never aborts a live transaction.
+//!
+//! A transaction is live while its primary lock is unexpired at the newest timestamp, and it started after the
+//! transaction safe point. Only a client that has a reason of its own may roll it back: its coordinator, or one that
+//! resolves a lock that it has met. A transaction that has stopped being live never counts as live again, so a replica
+//! that applies a record late causes no false report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use strata_client::txn::backend::Request;
+use strata_proto::stratapb::LockRecord;
+use strata_txn::Timestamp;
+
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+
+/// What is known about the transactions that have held locks, by start timestamp.
+#[derive(Default)]
+pub(super) struct LiveTransactions {
+    /// The highest timestamp that region 1 has given out.
+    pub newest_ts: u64,
+    /// The key and TTL of the primary lock. A former primary's lock has a lower TTL.
+    primaries: BTreeMap<u64, (Bytes, u64)>,
+    /// Those that are committed, have been expired, or that a client has given up.
+    ended: BTreeSet<u64>,
+}
+
+pub(super) fn has_expired(start_ts: u64, ttl_ms: u64, current_ts: u64) -> bool {
+    Timestamp(start_ts).physical_ms() + ttl_ms < Timestamp(current_ts).physical_ms()
+}
+
+impl LiveTransactions {
+    /// From now on, rollbacks of the transaction's keys are not violations.
+    pub(super) fn exempt(&mut self, start_ts: u64) {
+        self.ended.insert(start_ts);
+    }
+
+    /// The production client sends a request.
+    pub(super) fn on_request(&mut self, request: &Request) {
+        self.exempt(match request {
+            Request::BatchRollback(request) => request.start_version,
+            Request::ResolveLock(request) => request.start_version,
+            Request::CheckSecondaryLocks(request) => request.start_version,
+            Request::PessimisticRollback(request) => request.start_version,
+            _ => return,
+        });
+    }
+
+    /// A store has applied a lock.
+    pub(super) fn on_lock(&mut self, key: Bytes, lock: &LockRecord) {
+        let (start_ts, known) = (lock.start_ts, self.primaries.get(&lock.start_ts));
+        if lock.primary != key || known.is_some_and(|(_, ttl_ms)| *ttl_ms >= lock.ttl_ms) {
+            return;
+        }
+        let earlier = self.primaries.insert(start_ts, (key, lock.ttl_ms));
+        // A resolver may have seen it expired before this heartbeat.
+        if earlier.is_some_and(|(key, ttl_ms)| {
+            key == lock.primary && has_expired(start_ts, ttl_ms, self.newest_ts)
+        }) {
+            self.exempt(start_ts);
+        }
+    }
+}
+
+impl Cluster {
+    /// A store has rolled back a key, or with `is_release` has removed its pessimistic lock without a record.
+    pub(super) fn check_not_live(&mut self, start_ts: u64, key: &Bytes, is_release: bool) {
+        let mut journal = self.journal();
+        let (safe_point, live) = (journal.txn_safe_point, &mut journal.live);
+        let Some((primary, ttl_ms)) = live.primaries.get(&start_ts).cloned() else {
+            // The primary key is not locked yet, and now the transaction is bound to fail.
+            return live.exempt(start_ts);
+        };
+        let now = live.newest_ts;
+        if is_release && primary != key {
+            return;
+        }
+        let is_first = live.ended.insert(start_ts);
+        drop(journal);
+        if is_first && start_ts > safe_point && !has_expired(start_ts, ttl_ms, now) {
+            self.checker
+                .report(Violation::LiveTransactionAborted(format!(
+                    "key {key:?} of transaction {start_ts} is rolled back at {now}, although the TTL of its primary \
+                     key {primary:?} is {ttl_ms} ms and the safe point is {safe_point}"
+                )));
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! A client's own garbage collection: Go's `GC` and the Rust client's `gc`.
+//!
+//! It scans each region for old locks, asks their primary keys with the maximum timestamp, which in TiKV rolls back
+//! live transactions too, and resolves the region's locks with one request.
+
+use std::collections::BTreeMap;
+
+use rand::Rng;
+use strata_client::txn::backend::{Backend, Request, Response};
+use strata_proto::kvrpcpb::{
+    CheckSecondaryLocksRequest, LockInfo, PessimisticRollbackRequest, ResolveLockRequest,
+    ScanLockRequest, TxnInfo,
+};
+use strata_proto::stratapb::UpdateGc;
+use strata_proto::stratapb::update_gc::Change;
+use strata_txn::Timestamp;
+
+use super::{has_expired, is_pessimistic, keys_in};
+use crate::txn::backend::{ATTEMPT_TIMEOUT, SimBackend};
+use crate::txn::system::change_gc;
+
+/// Which client collects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Collector {
+    /// Stops at the point that AdvanceTxnSafePoint returns.
+    Go,
+    /// Ignores that point, as Go 2.0.7 does.
+    EarlierGo,
+    /// Ignores that point. It takes any live lock for an async commit, and treats pessimistic locks like others.
+    Rust,
+}
+
+impl SimBackend {
+    /// Collects up to the current timestamp.
+    pub(in crate::txn) async fn collect_garbage(&self) -> Option<()> {
+        let collectors = [Collector::Go, Collector::EarlierGo, Collector::Rust];
+        let collector = collectors[self.rng.lock().random_range(0..collectors.len())];
+        let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
+        let update = UpdateGc {
+            now_ms: Timestamp(now).physical_ms(),
+            change: Some(Change::Request(now)),
+        };
+        let reached = change_gc(&self.port, update, ATTEMPT_TIMEOUT)
+            .await?
+            .requested;
+        let max_version = match collector {
+            Collector::Go => {
+                self.journal.lock().counters.bounded_client_gcs += 1;
+                now.min(reached)
+            }
+            Collector::EarlierGo | Collector::Rust => {
+                self.journal.lock().counters.unbounded_client_gcs += 1;
+                now
+            }
+        };
+        let mut rest = &self.keys[..];
+        while let Some(start_key) = rest.first() {
+            let scan = |_: &_, context| {
+                Request::ScanLock(ScanLockRequest {
+                    context,
+                    max_version,
+                    start_key: start_key.clone(),
+                    ..ScanLockRequest::default()
+                })
+            };
+            let (route, Response::ScanLock(found)) = self.send_bare(start_key, scan).await? else {
+                return None;
+            };
+            rest = &rest[keys_in(&route, rest).len()..];
+            let txn_infos = self.decide_all(collector, &found.locks, now).await?;
+            if txn_infos.is_empty() {
+                continue;
+            }
+            self.journal.lock().counters.batch_resolves += 1;
+            let resolve = |_: &_, context| {
+                Request::ResolveLock(ResolveLockRequest {
+                    context,
+                    txn_infos: txn_infos.clone(),
+                    ..ResolveLockRequest::default()
+                })
+            };
+            self.send_bare(start_key, resolve).await?;
+        }
+        Some(())
+    }
+
+    async fn decide_all(
+        &self,
+        collector: Collector,
+        locks: &[LockInfo],
+        now: u64,
+    ) -> Option<Vec<TxnInfo>> {
+        let mut decided = BTreeMap::new();
+        for lock in locks {
+            if decided.contains_key(&lock.lock_version) {
+                continue;
+            }
+            {
+                let mut journal = self.journal.lock();
+                let is_live = lock.lock_version > journal.txn_safe_point && !has_expired(lock, now);
+                journal.counters.live_locks_met_by_gc += u64::from(is_live);
+            }
+            let status = self.status(lock, u64::MAX, false).await?;
+            let commit_ts = match status.lock_info {
+                _ if collector != Collector::Rust && is_pessimistic(lock) => {
+                    self.release(lock).await?;
+                    continue;
+                }
+                Some(primary) if primary.use_async_commit || collector == Collector::Rust => {
+                    self.decide_async(collector, lock, primary).await?
+                }
+                Some(_) => return None,
+                None => status.commit_version,
+            };
+            decided.insert(lock.lock_version, commit_ts);
+        }
+        let info = |(txn, status)| TxnInfo { txn, status };
+        Some(decided.into_iter().map(info).collect())
+    }
+
+    /// The status check has dealt with a primary lock.
+    async fn release(&self, lock: &LockInfo) -> Option<()> {
+        let request = |_: &_, context| {
+            Request::PessimisticRollback(PessimisticRollbackRequest {
+                context,
+                start_version: lock.lock_version,
+                for_update_ts: lock.lock_for_update_ts,
+                keys: vec![lock.key.clone()],
+            })
+        };
+        if lock.key != lock.primary_lock {
+            self.send_bare(&lock.key, request).await?;
+        }
+        Some(())
+    }
+
+    /// The commit timestamp that the client derives from the secondary keys, or 0.
+    async fn decide_async(
+        &self,
+        collector: Collector,
+        lock: &LockInfo,
+        primary: LockInfo,
+    ) -> Option<u64> {
+        // The Rust client overlooks the primary lock's minimum, and missing locks.
+        let is_careful = collector != Collector::Rust;
+        let mut commit_ts = if is_careful { primary.min_commit_ts } else { 0 };
+        let mut rest = primary.secondaries;
+        while let Some(first) = rest.first() {
+            let request = |route: &_, context| {
+                Request::CheckSecondaryLocks(CheckSecondaryLocksRequest {
+                    context,
+                    keys: keys_in(route, &rest),
+                    start_version: lock.lock_version,
+                })
+            };
+            let (route, Response::CheckSecondaryLocks(checked)) =
+                self.send_bare(first, request).await?
+            else {
+                return None;
+            };
+            // Neither client looks at the response's error.
+            if checked.commit_ts != 0 || (is_careful && checked.locks.is_empty()) {
+                return Some(checked.commit_ts);
+            }
+            for secondary in checked.locks {
+                if !secondary.use_async_commit {
+                    let status = self.status(lock, u64::MAX, true).await?;
+                    return (status.lock_ttl == 0).then_some(status.commit_version);
+                }
+                commit_ts = commit_ts.max(secondary.min_commit_ts);
+            }
+            let sent = keys_in(&route, &rest);
+            rest.retain(|key| !sent.contains(key));
+        }
+        Some(commit_ts)
+    }
+}

@@ -1,0 +1,94 @@
+//! Leftover pessimistic locks, and the Rust client's reaction to them.
+//!
+//! It takes the release of an expired pessimistic lock for the rollback of its transaction. But a leftover lock names a
+//! former primary key, so the transaction may be live or committed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::Rng;
+use strata_client::txn::backend::{Backend, Request, Response};
+use strata_proto::kvrpcpb::{LockInfo, Mutation, Op, PessimisticLockRequest, ResolveLockRequest};
+
+use super::{has_expired, keys_in};
+use crate::txn::backend::{ATTEMPT_TIMEOUT, SimBackend};
+use crate::world::network::between;
+
+/// TTL of a leftover lock. It gets no heartbeats, so it expires long before its transaction's other locks.
+const LEFTOVER_TTL_MS: u64 = 1;
+/// Time until another client meets it. Its transaction commits within about that time.
+const MEETING_DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(40));
+
+impl SimBackend {
+    /// Locks a key as a transaction's primary and forgets it, as Go does if a cancelled request is executed after its
+    /// rollback.
+    pub(in crate::txn) async fn leave_lock(self: Arc<Self>, start_version: u64, key: Bytes) {
+        let request = |_: &_, context| {
+            Request::PessimisticLock(PessimisticLockRequest {
+                context,
+                mutations: vec![Mutation {
+                    op: Op::PessimisticLock.into(),
+                    key: key.clone(),
+                    ..Mutation::default()
+                }],
+                primary_lock: key.clone(),
+                start_version,
+                for_update_ts: start_version,
+                lock_ttl: LEFTOVER_TTL_MS,
+                wait_timeout: -1,
+                ..PessimisticLockRequest::default()
+            })
+        };
+        match self.send_bare(&key, request).await {
+            Some((_, Response::PessimisticLock(response))) if response.errors.is_empty() => {}
+            _ => return,
+        }
+        self.journal.lock().counters.leftover_locks += 1;
+        let lock = LockInfo {
+            primary_lock: key.clone(),
+            lock_version: start_version,
+            key,
+            lock_ttl: LEFTOVER_TTL_MS,
+            lock_type: Op::PessimisticLock.into(),
+            ..LockInfo::default()
+        };
+        let (delay, other) = (between(&mut self.rng.lock(), MEETING_DELAY), self.clone());
+        self.port.spawn(Box::pin(async move {
+            other.port.sleep(delay).await;
+            other.resolve_region(&lock).await;
+        }));
+    }
+
+    /// Whether a lock's primary key holds an unexpired lock.
+    pub(super) async fn is_live(&self, lock: &LockInfo) -> Option<bool> {
+        let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
+        let primary = self.status(lock, now, false).await?.lock_info;
+        Some(primary.is_some_and(|primary| !has_expired(&primary, now)))
+    }
+
+    /// Applies the status of a pessimistic lock's primary key to all locks of its transaction in its region.
+    pub(super) async fn resolve_region(&self, lock: &LockInfo) -> Option<()> {
+        let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
+        let status = self.status(lock, now, false).await;
+        let commit_version = status.filter(|status| status.lock_ttl == 0)?.commit_version;
+        let names_keys = self.rng.lock().random_ratio(1, 3);
+        let keys = if names_keys { &self.keys[..] } else { &[] };
+        if commit_version == 0 {
+            let mut journal = self.journal.lock();
+            journal.live.exempt(lock.lock_version);
+            journal.counters.region_rollbacks += u64::from(!names_keys);
+            journal.counters.keyed_region_rollbacks += u64::from(names_keys);
+        }
+        let request = |route: &_, context| {
+            Request::ResolveLock(ResolveLockRequest {
+                context,
+                start_version: lock.lock_version,
+                commit_version,
+                keys: keys_in(route, keys),
+                ..ResolveLockRequest::default()
+            })
+        };
+        self.send_bare(&lock.key, request).await.map(drop)
+    }
+}

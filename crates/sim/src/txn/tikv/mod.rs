@@ -1,0 +1,120 @@
+//! What the published TiKV clients do and the production client does not. The stores must stay correct with them.
+//!
+//! | module | behavior |
+//! |---|---|
+//! | `commit` | rolls back after an unknown outcome; writes keys that a pessimistic transaction has not locked |
+//! | `locks` | leaves locks that name a former primary key; resolves a whole region after meeting one |
+//! | `gc` | runs its own garbage collection |
+//!
+//! They send bare requests, or change those of the production client in its backend. Keys here include the prefix of
+//! their API version. A function returns `None` if a fault or an error has cut it short.
+
+mod commit;
+mod gc;
+mod locks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use strata_client::Route;
+use strata_client::txn::ApiVersion;
+use strata_client::txn::backend::{Backend, Position, Request, Response};
+use strata_proto::kvrpcpb::{self, CheckTxnStatusRequest, CheckTxnStatusResponse, Context};
+use strata_proto::kvrpcpb::{LockInfo, Op};
+use strata_storage::memcomparable::encode;
+
+use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
+
+/// Attempts of a bare request, and the pause between two.
+const ATTEMPTS_MAX: u32 = 4;
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The behaviors of the published TiKV clients that a run's clients have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TikvBehaviors {
+    /// They roll back all keys after a commit with an unknown outcome.
+    pub rolls_back_unknown: bool,
+    /// They leave pessimistic locks behind, and resolve a transaction's locks in the whole region after meeting one.
+    pub resolves_regions: bool,
+    /// They stop waiting for a lock, and roll back while the request still waits on the store.
+    pub abandons_waits: bool,
+    /// Their pessimistic transactions write keys without locking them.
+    pub writes_unlocked: bool,
+    /// They request a safe point, and resolve all older locks.
+    pub collects_garbage: bool,
+}
+
+fn is_pessimistic(lock: &LockInfo) -> bool {
+    lock.lock_type() == Op::PessimisticLock
+}
+
+/// Those of the keys that are in the route's region.
+fn keys_in(route: &Route, keys: &[Bytes]) -> Vec<Bytes> {
+    let inside = keys.iter().filter(|key| route.contains(&encode(key)));
+    inside.cloned().collect()
+}
+
+impl SimBackend {
+    /// Sends a request to the region of a key, and retries region errors.
+    async fn send_bare(
+        &self,
+        key: &[u8],
+        request: impl Fn(&Route, Option<Context>) -> Request,
+    ) -> Option<(Arc<Route>, Response)> {
+        let api_version = match self.api {
+            ApiVersion::V1 => kvrpcpb::ApiVersion::V1,
+            _ => kvrpcpb::ApiVersion::V2,
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            let position = Position::At(encode(key).into());
+            if let Ok(route) = self.locate(position, ATTEMPT_TIMEOUT).await {
+                let context = Context {
+                    region_id: route.region.id,
+                    region_epoch: route.region.region_epoch,
+                    peer: Some(route.leader),
+                    api_version: api_version.into(),
+                    ..Context::default()
+                };
+                let request = request(&route, Some(context));
+                if let Ok(response) = self.deliver(&route, request, ATTEMPT_TIMEOUT).await {
+                    return Some((route, response));
+                }
+            }
+            self.port.sleep(RETRY_PAUSE).await;
+        }
+        None
+    }
+
+    /// The status of a lock's transaction, from the key that the lock names as its primary.
+    async fn status(
+        &self,
+        lock: &LockInfo,
+        current_ts: u64,
+        force_sync_commit: bool,
+    ) -> Option<CheckTxnStatusResponse> {
+        let request = |_: &_, context| {
+            Request::CheckTxnStatus(CheckTxnStatusRequest {
+                context,
+                primary_key: lock.primary_lock.clone(),
+                lock_ts: lock.lock_version,
+                caller_start_ts: 0,
+                current_ts,
+                rollback_if_not_exist: has_expired(lock, current_ts),
+                force_sync_commit,
+                resolving_pessimistic_lock: is_pessimistic(lock),
+                verify_is_primary: true,
+            })
+        };
+        match self.send_bare(&lock.primary_lock, request).await? {
+            (_, Response::CheckTxnStatus(status)) if status.error.is_none() => Some(status),
+            _ => None,
+        }
+    }
+}
+
+fn has_expired(lock: &LockInfo, current_ts: u64) -> bool {
+    super::live::has_expired(lock.lock_version, lock.lock_ttl, current_ts)
+}
