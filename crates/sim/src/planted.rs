@@ -21,7 +21,7 @@ impl Plan {
     /// The plan of a seed, from the family whose clients exercise the rule that `fault` breaks.
     #[must_use]
     pub fn draw_for(fault: Fault, seed: u64) -> Self {
-        match (Fault::ChangesInAnotherTerm..=Fault::RollbackWithoutRecord).contains(&fault) {
+        match (Fault::ChangesInAnotherTerm..=Fault::MaximumExpiresLiveLock).contains(&fault) {
             true => Plan::draw_txn(seed),
             false => Plan::draw(seed),
         }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
 use strata_client::txn::backend::Position;
 use strata_proto::metapb::{Peer, Region};
+use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, coordinate_request};
 use strata_raftstore::{Answer, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::{
@@ -153,6 +154,24 @@ pub(super) async fn coordinate(
 pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) -> Option<GcState> {
     let handler = |node, deadline| -> BoxFuture<'static, Result<_, String>> {
         Box::pin(async move { System::new(node, deadline)?.update_gc(update).await })
+    };
+    let result = call(port, Callee::SystemLeader, timeout, handler).await;
+    result.ok()?.ok()
+}
+
+/// Requests a safe point as AdvanceTxnSafePoint does, and returns the point that no hold is before.
+pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Duration) -> Option<u64> {
+    let handler = move |node, deadline| -> BoxFuture<'static, Result<_, String>> {
+        Box::pin(async move {
+            let system = System::new(node, deadline)?;
+            let now = system.timestamp().await?;
+            let update = UpdateGc {
+                now_ms: now.physical_ms(),
+                change: Some(Change::Request(target)),
+            };
+            let state = system.update_gc(update).await?;
+            Ok(system.term.coordinator.reachable_point(now, &state).0.0)
+        })
     };
     let result = call(port, Callee::SystemLeader, timeout, handler).await;
     result.ok()?.ok()

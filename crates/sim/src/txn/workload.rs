@@ -168,9 +168,10 @@ impl Client {
             (options.pessimistic, options.commit_mode, self.settings.tikv);
         let mut session = self.judge(0, recorder.begin(options).await)?;
         let (start_ts, position) = (session.start_ts(), session.position);
-        if is_pessimistic && tikv.resolves_regions && self.chance(15) {
+        let mut leftover = None;
+        if is_pessimistic && tikv.resolves_regions && self.chance(25) {
             let key = prefixed(self.backend.api, &self.key());
-            self.backend.clone().leave_lock(start_ts, key).await;
+            leftover = self.backend.leave_lock(start_ts, key).await;
         }
         let is_impatient = is_pessimistic && tikv.abandons_waits && self.chance(25);
         let patience = is_impatient.then(|| between(&mut self.rng, PATIENCE));
@@ -194,6 +195,9 @@ impl Client {
             Err(stop) => return Some(stop),
             Ok(result) => result,
         };
+        if let Some(lock) = leftover {
+            backend.meet_soon(lock);
+        }
         if result
             .and_then(|result| self.judge(start_ts, result))
             .is_none()

@@ -77,6 +77,10 @@ planted_faults! {
     planted_fault_delete_marker_removed_first MarkerDeletedFirst 0,
     planted_fault_read_below_the_safe_point ReadBelowSafePoint 1,
     planted_fault_rollback_without_a_record RollbackWithoutRecord 21,
+    planted_fault_rollback_trusts_its_caller RollbackTrustsCaller 45,
+    planted_fault_lock_resolution_trusts_its_caller ResolveTrustsCaller 9,
+    planted_fault_waiter_survives_its_rollback WaiterSurvivesRollback 9,
+    planted_fault_gc_of_a_client_expires_a_live_lock MaximumExpiresLiveLock 18,
 }
 
 #[test]

@@ -11,13 +11,10 @@ use strata_proto::kvrpcpb::{
     CheckSecondaryLocksRequest, LockInfo, PessimisticRollbackRequest, ResolveLockRequest,
     ScanLockRequest, TxnInfo,
 };
-use strata_proto::stratapb::UpdateGc;
-use strata_proto::stratapb::update_gc::Change;
-use strata_txn::Timestamp;
 
 use super::{has_expired, is_pessimistic, keys_in};
 use crate::txn::backend::{ATTEMPT_TIMEOUT, SimBackend};
-use crate::txn::system::change_gc;
+use crate::txn::system::advance_safe_point;
 
 /// Which client collects.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,13 +33,7 @@ impl SimBackend {
         let collectors = [Collector::Go, Collector::EarlierGo, Collector::Rust];
         let collector = collectors[self.rng.lock().random_range(0..collectors.len())];
         let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
-        let update = UpdateGc {
-            now_ms: Timestamp(now).physical_ms(),
-            change: Some(Change::Request(now)),
-        };
-        let reached = change_gc(&self.port, update, ATTEMPT_TIMEOUT)
-            .await?
-            .requested;
+        let reached = advance_safe_point(&self.port, now, ATTEMPT_TIMEOUT).await?;
         let max_version = match collector {
             Collector::Go => {
                 self.journal.lock().counters.bounded_client_gcs += 1;

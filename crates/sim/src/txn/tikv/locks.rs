@@ -17,13 +17,17 @@ use crate::world::network::between;
 
 /// TTL of a leftover lock. It gets no heartbeats, so it expires long before its transaction's other locks.
 const LEFTOVER_TTL_MS: u64 = 1;
-/// Time until another client meets it. Its transaction commits within about that time.
-const MEETING_DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(40));
+/// Time from the start of that transaction's commit until another client meets the lock.
+const MEETING_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(4));
 
 impl SimBackend {
     /// Locks a key as a transaction's primary and forgets it, as Go does if a cancelled request is executed after its
     /// rollback.
-    pub(in crate::txn) async fn leave_lock(self: Arc<Self>, start_version: u64, key: Bytes) {
+    pub(in crate::txn) async fn leave_lock(
+        &self,
+        start_version: u64,
+        key: Bytes,
+    ) -> Option<LockInfo> {
         let request = |_: &_, context| {
             Request::PessimisticLock(PessimisticLockRequest {
                 context,
@@ -42,17 +46,21 @@ impl SimBackend {
         };
         match self.send_bare(&key, request).await {
             Some((_, Response::PessimisticLock(response))) if response.errors.is_empty() => {}
-            _ => return,
+            _ => return None,
         }
         self.journal.lock().counters.leftover_locks += 1;
-        let lock = LockInfo {
+        Some(LockInfo {
             primary_lock: key.clone(),
             lock_version: start_version,
             key,
             lock_ttl: LEFTOVER_TTL_MS,
             lock_type: Op::PessimisticLock.into(),
             ..LockInfo::default()
-        };
+        })
+    }
+
+    /// Has another transaction meet a leftover lock shortly.
+    pub(in crate::txn) fn meet_soon(self: &Arc<Self>, lock: LockInfo) {
         let (delay, other) = (between(&mut self.rng.lock(), MEETING_DELAY), self.clone());
         self.port.spawn(Box::pin(async move {
             other.port.sleep(delay).await;

@@ -100,12 +100,12 @@ impl SimBackend {
                 context,
                 primary_key: lock.primary_lock.clone(),
                 lock_ts: lock.lock_version,
-                caller_start_ts: 0,
                 current_ts,
                 rollback_if_not_exist: has_expired(lock, current_ts),
                 force_sync_commit,
                 resolving_pessimistic_lock: is_pessimistic(lock),
                 verify_is_primary: true,
+                ..CheckTxnStatusRequest::default()
             })
         };
         match self.send_bare(&lock.primary_lock, request).await? {
