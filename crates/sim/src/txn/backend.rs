@@ -15,7 +15,7 @@ use strata_client::Route;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
 use strata_raftstore::Error;
-use strata_txn::Refusal;
+use strata_txn::{Call, Refusal};
 
 use super::executor::Port;
 use super::host::serve;
@@ -42,6 +42,8 @@ pub(super) struct SimBackend {
     /// The keys that pessimistic transactions write without a lock, by start timestamp.
     pub unlocked: Mutex<BTreeSet<(u64, Bytes)>>,
     pub rng: Mutex<ChaCha8Rng>,
+    /// Whether it sends its requests in a stream, as half of the processes do.
+    form: Call,
     routes: Mutex<Vec<Arc<Route>>>,
     /// The calls that are left, and what is dropped with the last one.
     fuse: Mutex<Option<(u32, oneshot::Sender<()>)>>,
@@ -60,6 +62,11 @@ impl SimBackend {
             behaviors: txn.settings.tikv,
             unlocked: Mutex::default(),
             rng: Mutex::new(ChaCha8Rng::seed_from_u64(seed)),
+            form: if seed & 1 == 0 {
+                Call::Unary
+            } else {
+                Call::Streamed
+            },
             routes: Mutex::default(),
             fuse: Mutex::default(),
         }
@@ -133,7 +140,14 @@ impl SimBackend {
         let store = route.leader.store_id;
         let duplicate = self.draw(|journal| journal.duplicated_permille);
         let duplicate = duplicate.then(|| request.clone());
-        let result = match call(&self.port, Callee::Store(store), timeout, serve(request)).await {
+        let result = match call(
+            &self.port,
+            Callee::Store(store),
+            timeout,
+            serve(self.form, request),
+        )
+        .await
+        {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(Refusal::Store(error))) => Err(self.on_region_error(route, *error)),
             Ok(Err(refusal)) => Err(Failure::Retry(format!("{refusal:?}"))),
@@ -154,10 +168,16 @@ impl SimBackend {
     fn send_duplicate(&self, store: u64, request: Request) {
         self.journal.lock().counters.duplicated_requests += 1;
         let delay = between(&mut self.rng.lock(), DUPLICATE_DELAY);
-        let port = self.port.clone();
+        let (port, form) = (self.port.clone(), self.form);
         self.port.spawn(Box::pin(async move {
             port.sleep(delay).await;
-            let _ = call(&port, Callee::Store(store), ATTEMPT_TIMEOUT, serve(request)).await;
+            let _ = call(
+                &port,
+                Callee::Store(store),
+                ATTEMPT_TIMEOUT,
+                serve(form, request),
+            )
+            .await;
         }));
     }
 

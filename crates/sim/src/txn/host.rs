@@ -14,7 +14,7 @@ use strata_raftstore::{
     Answer, Directory, KNOWN_LEVEL, ReadClass, ReadJob, Reply, ReplyFn, SYSTEM_REGION_ID,
 };
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
-use strata_txn::{GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnService};
+use strata_txn::{Call, GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnService};
 
 use super::executor::{Port, Process};
 use super::rpc::{Callee, Handler, call};
@@ -66,7 +66,7 @@ impl SimHost {
 }
 
 /// The handler of a transactional command. The error is what the server sends as a region error.
-pub(super) fn serve(request: Request) -> impl Handler<Result<Response, Refusal>> {
+pub(super) fn serve(form: Call, request: Request) -> impl Handler<Result<Response, Refusal>> {
     move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
         Box::pin(async move {
             let watched = node.watch(&request);
@@ -74,7 +74,7 @@ pub(super) fn serve(request: Request) -> impl Handler<Result<Response, Refusal>>
                 Request::CheckTxnStatus(check) => Some((check.lock_ts, check.primary_key.clone())),
                 _ => None,
             };
-            let refused = match node.service.execute(request, deadline).await {
+            let refused = match node.service.execute_as(form, request, deadline).await {
                 Ok(response) => {
                     node.check_waits(watched, &response);
                     // This action leaves no record that the stored checks could see.
@@ -194,7 +194,7 @@ impl Host for SimHost {
     ) -> BoxFuture<'_, Option<Response>> {
         let (callee, timeout) = (Callee::Store(store_id), self.time_until(deadline));
         Box::pin(async move {
-            let result = call(&self.port, callee, timeout, serve(request)).await;
+            let result = call(&self.port, callee, timeout, serve(Call::Unary, request)).await;
             result.ok()?.ok()
         })
     }

@@ -130,6 +130,10 @@ impl Client {
                 journal.counters.too_old += 1;
                 start_ts <= journal.txn_safe_point
             }
+            // The rollback of a whole region leaves a record on the pessimistic locks that it removes.
+            TxnError::Refused(text) if text.contains("it is already rolled back") => {
+                self.settings.tikv.resolves_regions
+            }
             TxnError::Refused(text) => {
                 text.contains(INJECTED) || text.contains("PessimisticLockNotFound")
             }
