@@ -1,24 +1,27 @@
 //! The [`Backend`] of the production client: a region cache, unreliable calls, and a fuse that stops a coordinator at
 //! a chosen step.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_client::Route;
+use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
 use strata_raftstore::Error;
-use strata_txn::Refusal;
+use strata_txn::{Call, Refusal};
 
 use super::executor::Port;
 use super::host::serve;
 use super::rpc::{Callee, Lost, call};
 use super::system::{self, covers};
-use super::{Journal, TxnCounters};
+use super::{Journal, TikvBehaviors, Transactions, TxnCounters, prefixed};
 use crate::world::network::between;
 
 /// Timeout of one request.
@@ -31,8 +34,16 @@ const DUPLICATE_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_mi
 /// One client process.
 pub(super) struct SimBackend {
     pub port: Port,
-    journal: Arc<Mutex<Journal>>,
-    rng: Mutex<ChaCha8Rng>,
+    pub journal: Arc<Mutex<Journal>>,
+    pub api: ApiVersion,
+    /// All keys of its key space as the stores see them, sorted.
+    pub keys: Vec<Bytes>,
+    pub behaviors: TikvBehaviors,
+    /// The keys that pessimistic transactions write without a lock, by start timestamp.
+    pub unlocked: Mutex<BTreeSet<(u64, Bytes)>>,
+    pub rng: Mutex<ChaCha8Rng>,
+    /// Whether it sends its requests in a stream, as half of the processes do.
+    form: Call,
     routes: Mutex<Vec<Arc<Route>>>,
     /// The calls that are left, and what is dropped with the last one.
     fuse: Mutex<Option<(u32, oneshot::Sender<()>)>>,
@@ -42,11 +53,20 @@ pub(super) struct SimBackend {
 type Stopped = fn(&mut TxnCounters) -> &mut u64;
 
 impl SimBackend {
-    pub(super) fn new(port: Port, journal: Arc<Mutex<Journal>>, seed: u64) -> Self {
+    pub(super) fn new(port: Port, txn: &Transactions, api: ApiVersion, seed: u64) -> Self {
         SimBackend {
             port,
-            journal,
+            journal: txn.journal.clone(),
+            api,
+            keys: txn.keys.iter().map(|key| prefixed(api, key)).collect(),
+            behaviors: txn.settings.tikv,
+            unlocked: Mutex::default(),
             rng: Mutex::new(ChaCha8Rng::seed_from_u64(seed)),
+            form: if seed & 1 == 0 {
+                Call::Unary
+            } else {
+                Call::Streamed
+            },
             routes: Mutex::default(),
             fuse: Mutex::default(),
         }
@@ -86,6 +106,28 @@ impl SimBackend {
         !journal.is_stopping && self.rng.lock().random_ratio(permille(&journal), 1000)
     }
 
+    /// Sends a request as it is. It is a step at which the coordinator may be stopped.
+    pub(super) async fn deliver(
+        &self,
+        route: &Route,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Response, Failure> {
+        let stopped: Stopped = match request {
+            Request::PessimisticLock(_) => |counters| &mut counters.stopped_at_lock,
+            Request::Prewrite(_) => |counters| &mut counters.stopped_at_prewrite,
+            Request::Commit(_) => |counters| &mut counters.stopped_at_commit,
+            Request::CheckTxnStatus(_)
+            | Request::CheckSecondaryLocks(_)
+            | Request::ResolveLock(_) => |counters| &mut counters.stopped_while_resolving,
+            _ => |counters| &mut counters.stopped_elsewhere,
+        };
+        let attempt = self.attempt(route, request, timeout.min(ATTEMPT_TIMEOUT));
+        let response = self.step(stopped, attempt).await?;
+        self.journal.lock().counters.add_response(&response);
+        Ok(response)
+    }
+
     async fn attempt(
         &self,
         route: &Route,
@@ -98,7 +140,14 @@ impl SimBackend {
         let store = route.leader.store_id;
         let duplicate = self.draw(|journal| journal.duplicated_permille);
         let duplicate = duplicate.then(|| request.clone());
-        let result = match call(&self.port, Callee::Store(store), timeout, serve(request)).await {
+        let result = match call(
+            &self.port,
+            Callee::Store(store),
+            timeout,
+            serve(self.form, request),
+        )
+        .await
+        {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(Refusal::Store(error))) => Err(self.on_region_error(route, *error)),
             Ok(Err(refusal)) => Err(Failure::Retry(format!("{refusal:?}"))),
@@ -119,10 +168,16 @@ impl SimBackend {
     fn send_duplicate(&self, store: u64, request: Request) {
         self.journal.lock().counters.duplicated_requests += 1;
         let delay = between(&mut self.rng.lock(), DUPLICATE_DELAY);
-        let port = self.port.clone();
+        let (port, form) = (self.port.clone(), self.form);
         self.port.spawn(Box::pin(async move {
             port.sleep(delay).await;
-            let _ = call(&port, Callee::Store(store), ATTEMPT_TIMEOUT, serve(request)).await;
+            let _ = call(
+                &port,
+                Callee::Store(store),
+                ATTEMPT_TIMEOUT,
+                serve(form, request),
+            )
+            .await;
         }));
     }
 
@@ -194,21 +249,8 @@ impl Backend for SimBackend {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, Failure>> {
-        let stopped: Stopped = match request {
-            Request::PessimisticLock(_) => |counters| &mut counters.stopped_at_lock,
-            Request::Prewrite(_) => |counters| &mut counters.stopped_at_prewrite,
-            Request::Commit(_) => |counters| &mut counters.stopped_at_commit,
-            Request::CheckTxnStatus(_)
-            | Request::CheckSecondaryLocks(_)
-            | Request::ResolveLock(_) => |counters| &mut counters.stopped_while_resolving,
-            _ => |counters| &mut counters.stopped_elsewhere,
-        };
-        Box::pin(async move {
-            let attempt = self.attempt(&route, request, timeout.min(ATTEMPT_TIMEOUT));
-            let response = self.step(stopped, attempt).await?;
-            self.journal.lock().counters.add_response(&response);
-            Ok(response)
-        })
+        self.journal.lock().live.on_request(&request);
+        Box::pin(async move { self.send_as_tikv(&route, request, timeout).await })
     }
 
     fn now(&self) -> Duration {

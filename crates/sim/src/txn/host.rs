@@ -7,17 +7,19 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::Rng;
+use strata_proto::kvrpcpb::Action;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
 use strata_raftstore::{
     Answer, Directory, KNOWN_LEVEL, ReadClass, ReadJob, Reply, ReplyFn, SYSTEM_REGION_ID,
 };
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
-use strata_txn::{GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnService};
+use strata_txn::{Call, GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnService};
 
 use super::executor::{Port, Process};
 use super::rpc::{Callee, Handler, call};
 use super::system::{self, SystemTerm};
+use super::waits::LockRequests;
 use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, ProcessEvent};
 
@@ -30,6 +32,7 @@ pub(super) struct Node {
     pub service: TxnService,
     /// The last term in which this store has led region 1.
     pub system: Mutex<Option<Arc<SystemTerm>>>,
+    pub lock_requests: LockRequests,
 }
 
 pub(super) struct SimHost {
@@ -63,11 +66,27 @@ impl SimHost {
 }
 
 /// The handler of a transactional command. The error is what the server sends as a region error.
-pub(super) fn serve(request: Request) -> impl Handler<Result<Response, Refusal>> {
+pub(super) fn serve(form: Call, request: Request) -> impl Handler<Result<Response, Refusal>> {
     move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
         Box::pin(async move {
-            let refused = match node.service.execute(request, deadline).await {
-                Ok(response) => return Ok(response),
+            let watched = node.watch(&request);
+            let checked = match &request {
+                Request::CheckTxnStatus(check) => Some((check.lock_ts, check.primary_key.clone())),
+                _ => None,
+            };
+            let refused = match node.service.execute_as(form, request, deadline).await {
+                Ok(response) => {
+                    node.check_waits(watched, &response);
+                    // This action leaves no record that the stored checks could see.
+                    if let (Some((start_ts, key)), Response::CheckTxnStatus(status)) =
+                        (checked, &response)
+                        && status.action() == Action::TtlExpirePessimisticRollback
+                    {
+                        let port = &node.host.port;
+                        port.submit(move |cluster| cluster.check_not_live(start_ts, &key, true));
+                    }
+                    return Ok(response);
+                }
                 Err(refused) => refused,
             };
             match refused.refusal.clone() {
@@ -175,7 +194,7 @@ impl Host for SimHost {
     ) -> BoxFuture<'_, Option<Response>> {
         let (callee, timeout) = (Callee::Store(store_id), self.time_until(deadline));
         Box::pin(async move {
-            let result = call(&self.port, callee, timeout, serve(request)).await;
+            let result = call(&self.port, callee, timeout, serve(Call::Unary, request)).await;
             result.ok()?.ok()
         })
     }
@@ -242,6 +261,7 @@ impl Cluster {
             service: TxnService::new(host.clone(), options),
             host,
             system: Mutex::default(),
+            lock_requests: LockRequests::default(),
         });
         self.txn_mut().nodes.insert(id, node.clone());
         let collect = async move { node.service.collect_garbage().await };

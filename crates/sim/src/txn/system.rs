@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
 use strata_client::txn::backend::Position;
 use strata_proto::metapb::{Peer, Region};
+use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, coordinate_request};
 use strata_raftstore::{Answer, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::{
@@ -60,6 +61,16 @@ impl System {
         result.map_err(|error| error.to_string())
     }
 
+    /// Tells the checkers a timestamp before anyone can use it.
+    fn publish_timestamp(&self, physical: i64, logical: i64) -> Timestamp {
+        let ts = Timestamp::compose(physical as u64, logical as u64);
+        self.node.host.port.submit(move |cluster| {
+            let newest = &mut cluster.journal().live.newest_ts;
+            *newest = ts.0.max(*newest);
+        });
+        ts
+    }
+
     /// Tells the checkers the safe points before any store can learn them.
     fn publish(&self, state: GcState) -> GcState {
         let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
@@ -83,7 +94,7 @@ impl SystemHost for System {
                 let body = match step.map_err(|error| error.to_string())? {
                     TimestampStep::Call(body) => body,
                     TimestampStep::Respond(ts) => {
-                        return Ok(Timestamp::compose(ts.physical as u64, ts.logical as u64));
+                        return Ok(self.publish_timestamp(ts.physical, ts.logical));
                     }
                 };
                 let response = self.execute(body).await.ok();
@@ -143,6 +154,24 @@ pub(super) async fn coordinate(
 pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) -> Option<GcState> {
     let handler = |node, deadline| -> BoxFuture<'static, Result<_, String>> {
         Box::pin(async move { System::new(node, deadline)?.update_gc(update).await })
+    };
+    let result = call(port, Callee::SystemLeader, timeout, handler).await;
+    result.ok()?.ok()
+}
+
+/// Requests a safe point as AdvanceTxnSafePoint does, and returns the point that no hold is before.
+pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Duration) -> Option<u64> {
+    let handler = move |node, deadline| -> BoxFuture<'static, Result<_, String>> {
+        Box::pin(async move {
+            let system = System::new(node, deadline)?;
+            let now = system.timestamp().await?;
+            let update = UpdateGc {
+                now_ms: now.physical_ms(),
+                change: Some(Change::Request(target)),
+            };
+            let state = system.update_gc(update).await?;
+            Ok(system.term.coordinator.reachable_point(now, &state).0.0)
+        })
     };
     let result = call(port, Callee::SystemLeader, timeout, handler).await;
     result.ok()?.ok()
