@@ -59,12 +59,15 @@ test: setup ## unit, golden and fixed-seed tests, and the core process tests
 	scripts/nextest.sh default $(PLANTED)
 	cargo test $(WORKSPACE) --doc -q
 
+# The commit of the latest release.
+LATEST := 7b38889e
+
 test-extended: build ## all other process tests, the browser, clients, the upgrade and the alerts
 	scripts/test-tools.sh chromium promtool go java
 	cd monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml
-	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(WITH_RELEASE) core \
+	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(WITH_RELEASE) core \
 		--test process --test nemesis $(EXTERNAL) --ignore-default-filter \
-		-E 'not default() - (binary(upgrade) and test(first_release))'
+		-E 'not default() - (binary(upgrade) and not test(latest_release))'
 
 # RESTART=10: a node of each cluster is restarted every ten seconds while the clients make their calls.
 RESTART ?=
@@ -75,7 +78,7 @@ test-clients: build ## run the official Go, Java and Python clients against clus
 UPGRADE := $(WITH_RELEASE) default --test upgrade
 
 test-upgrade: build ## upgrade a cluster of the latest release node by node, under load
-	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
+	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
 
 SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 $(WITH_RELEASE) default
 
@@ -84,6 +87,7 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000)) && \
 		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000))
 	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
+	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) second_release
 	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
 		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
 	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Writes tests/fixtures/COMMIT.tar.gz: the data directory of a killed node of that release, with half of
-# its keys flushed and half in its logs. Run it once for each release.
+# its keys flushed and half in its logs, and COMMIT.strata: a backup of the same keys. Run it once for
+# each new release.
 #
 #   scripts/make-fixture.sh COMMIT [PORT]
 set -euo pipefail
@@ -9,7 +10,7 @@ cd "$(dirname "$0")/.."
 commit=${1:?usage: scripts/make-fixture.sh COMMIT [PORT]}
 export STRATA_ENDPOINTS=127.0.0.1:${2:-23790}
 strata=$(scripts/released.sh "$commit")
-archive=$PWD/tests/fixtures/$commit.tar.gz
+fixture=$PWD/tests/fixtures/$commit
 scratch=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -rf "$scratch"' EXIT
 cd "$scratch"
@@ -23,9 +24,16 @@ write() {
     for n in {10..50}; do "$strata" kv put "$1/$n" "value $n"; done
     "$strata" kv delete-range "$1/10" "$1/20"
     "$strata" kv delete "$1/50"
+    for api in v1 v2; do
+        printf 'put %s old\n' "$1/"{deleted,long,short} | "$strata" txn --api $api
+        "$strata" txn --api $api put "$1/long" "$(printf '%01000d' 0)"
+        "$strata" txn --api $api put "$1/short" $api
+        "$strata" txn --api $api delete "$1/deleted"
+    done
+    "$strata" backup create - >"$fixture.strata"
     kill "-$2" $!
     wait $! || true
 }
 write flushed TERM
 write logged KILL
-tar --exclude 'LOG*' --owner 0 --group 0 --numeric-owner --sort name -czf "$archive" -C data .
+tar --exclude 'LOG*' --owner 0 --group 0 --numeric-owner --sort name -czf "$fixture.tar.gz" -C data .

@@ -1,103 +1,23 @@
-//! From the latest release to this version and back, node by node, while clients write.
+//! From the latest release to this version and back, node by node, under raw and transactional load.
 
 use nix::sys::signal::Signal;
-use strata_client::txn::ApiVersion;
-use strata_client::{RawClient, TxnClient};
-use strata_proto::kvrpcpb::{Mutation, PrewriteRequest};
-use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_tests::{
-    Cluster, ClusterOptions, Finished, Load, LoadOptions, eventually, eventually_sync, strata,
-};
+use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, strata};
 
-use crate::released;
+use crate::bank::Bank;
+use crate::{levels, released, wait_for_highest_level, wait_for_lowered_record};
 
-fn key(job: u64) -> Vec<u8> {
-    format!("job/{job:08}").into_bytes()
-}
+/// The highest cluster level that the release knows.
+const LEVEL: u64 = 5;
 
-/// Runs `strata store drain` until it reaches a scheduler that has heard from all stores.
-async fn drain(cluster: &Cluster, id: &str) -> Finished {
+async fn assert_backup_works(cluster: &Cluster) {
     let endpoints = cluster.endpoints_flag();
-    let words = [
-        "--endpoints",
-        &endpoints,
-        "--timeout",
-        "60",
-        "store",
-        "drain",
-        id,
-    ];
-    eventually_sync("a decision on the drain", || {
-        let done = strata(&words, b"");
-        let is_early = done.stderr.contains("which waits for store");
-        if is_early { Err(done) } else { Ok(done) }
-    })
-    .await
-}
-
-/// Until the scheduler has recorded a rollback, upgrading the other nodes would raise the cluster's level.
-async fn wait_for_lowered_record(client: &RawClient, id: u64) {
-    eventually("the rollback to be recorded", || async {
-        let store = eventually("a store", || client.scheduler().store(id)).await;
-        let is_new = store
-            .labels
-            .iter()
-            .any(|label| label.key == "strata-level" && label.value.parse::<u64>().unwrap() > 2);
-        if is_new { Err(store.labels) } else { Ok(()) }
-    })
-    .await;
-}
-
-/// While a node runs the release, upgraded nodes refuse transactions and name it, backups are refused, and `strata why KEY` works.
-async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
-    let (old, new): (Vec<u64>, Vec<u64>) = cluster
-        .running()
-        .into_iter()
-        .partition(|id| cluster.spec(*id).program.is_some());
-    if old.is_empty() {
-        return;
-    }
-    let request = PrewriteRequest {
-        mutations: vec![Mutation {
-            key: "txn".into(),
-            ..Default::default()
-        }],
-        primary_lock: "txn".into(),
-        start_version: 1,
-        ..Default::default()
-    };
-    for id in new {
-        // The scheduler's record of a restarted store may lag.
-        eventually("an outdated store to be named", async || {
-            let mut store = TikvClient::connect(format!("http://{}", cluster.address(id))).await?;
-            let response = store.kv_prewrite(request.clone()).await?.into_inner();
-            let abort = response.errors.first().map_or("", |error| &error.abort);
-            let is_named = |id| abort.contains(&format!("store {id} runs an earlier version"));
-            anyhow::ensure!(old.iter().any(is_named), "{response:?}");
-            Ok(())
-        })
-        .await;
-    }
-    let endpoints = cluster.endpoints_flag();
-    eventually_sync("a backup to be refused", || {
+    eventually_sync("a backup", || {
         let backup = strata(&["--endpoints", &endpoints, "backup", "create", "-"], b"");
-        backup
-            .stderr
-            .contains("upgrade all nodes")
-            .then_some(())
-            .ok_or(backup)
-    })
-    .await;
-    eventually_sync("a key's diagnosis without locks", || {
-        let why = strata(&["--endpoints", &endpoints, "why", "txn"], b"");
-        (why.code == 0 && !why.stdout.contains("lock"))
-            .then_some(())
-            .ok_or(why)
+        (backup.code == 0).then_some(()).ok_or(backup.stderr)
     })
     .await;
 }
 
-/// The versions delete ranges and lay out tables differently, and must still hold the same data.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     let mut cluster = Cluster::prepare(ClusterOptions::default());
@@ -106,67 +26,57 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     }
     cluster.start_all();
     cluster.wait_ready().await;
+    wait_for_highest_level(&cluster).await;
     let client = cluster.client().await;
+    let bank = Bank::open(&client).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
-    let early = cluster.prepare_join();
-    cluster.start_node(early);
-    assert_eq!(cluster.ended(early).await.code(), Some(3));
-    assert!(cluster.output(early).contains("upgrade all nodes first"));
+    // A node of each Raft engine is rolled back: one opens tables of this version, and one replays its logs.
     let steps = [
-        (1, None),
-        (2, None),
-        (1, Some(released())),
-        (3, None),
-        (1, None),
+        (1, None, Signal::SIGTERM),
+        (2, None, Signal::SIGTERM),
+        (1, Some(released()), Signal::SIGTERM),
+        (3, None, Signal::SIGKILL),
+        (2, Some(released()), Signal::SIGKILL),
+        (1, None, Signal::SIGTERM),
+        (2, None, Signal::SIGTERM),
     ];
-    for (first, (id, program)) in (0..).step_by(3000).zip(steps) {
-        let refused = drain(&cluster, "3").await.expect(3);
-        assert!(refused.stderr.contains("upgrade"), "{refused:?}");
-        let jobs = (first..first + 3000).map(|job| (key(job).into(), "job".into()));
-        eventually("a batch", || client.batch_put(jobs.clone().collect(), 0)).await;
-        // A stop flushes, so the other version opens tables of this one.
-        cluster.stop(id, Signal::SIGTERM).await;
+    for (id, program, signal) in steps {
+        load.wait_for(200).await;
+        bank.wait_for_commits().await;
+        assert_backup_works(&cluster).await;
+        for id in cluster.ids() {
+            let (level, _) = eventually_sync("a level", || levels(&cluster, id)).await;
+            assert_eq!(level, LEVEL, "node {id}");
+        }
+        match signal {
+            Signal::SIGKILL => cluster.kill(id),
+            _ => cluster.stop(id, signal).await,
+        }
         let is_rollback = program.is_some();
         cluster.spec_mut(id).program = program;
         cluster.start_node(id);
         cluster.wait_ready().await;
         if is_rollback {
-            wait_for_lowered_record(&client, id).await;
+            wait_for_lowered_record(&client, id, LEVEL).await;
         }
-        assert_transactions_wait_for_the_upgrade(&cluster).await;
-        for head in (1..20).chain([2000, 2001]).map(|job| key(first + job)) {
-            eventually("a trim", || client.delete_range(b"job/", &head)).await;
-        }
-        let left = eventually("a checksum", || client.checksum(b"job/", b"job0")).await;
-        assert_eq!(left.pairs, 999);
-        load.wait_for(200).await;
     }
-    // With the last node the level rises: transactions work, stores can be replaced, and none can be rolled back.
-    cluster.wait_caught_up(1).await;
-    for api in [ApiVersion::V1, ApiVersion::V2] {
-        let transactions = TxnClient::new(client.scheduler().clone()).with_api_version(api);
-        eventually("a commit", || {
-            transactions.run(async |txn| txn.put(b"txn", "1").await)
-        })
-        .await;
-        let read = eventually("a read", || {
-            transactions.run(async |txn| txn.get(b"txn").await)
-        });
-        assert_eq!(read.await, Some("1".into()));
+
+    // With the last node the level rises. The release then refuses the directories, and leaves them usable.
+    wait_for_highest_level(&cluster).await;
+    for id in [1, 2] {
+        bank.wait_for_commits().await;
+        cluster.kill(id);
+        cluster.spec_mut(id).program = Some(released());
+        cluster.start_node(id);
+        assert_eq!(cluster.ended(id).await.code(), Some(3));
+        let (output, reason) = (cluster.output(id), format!("supports only up to {LEVEL}"));
+        assert!(output.contains(&reason), "{output}");
+        cluster.spec_mut(id).program = None;
+        cluster.start_node(id);
+        cluster.wait_ready().await;
     }
-    cluster.start_node(early);
-    cluster.wait_caught_up(early).await;
-    drain(&cluster, "1").await.expect(0);
-    cluster.kill(1);
-    cluster.spec_mut(1).program = Some(released());
-    cluster.start_node(1);
-    assert_eq!(cluster.ended(1).await.code(), Some(3));
-    let output = cluster.output(1);
-    let reasons = ["the cluster is at level", "is newer than"];
-    assert!(
-        reasons.iter().any(|reason| output.contains(reason)),
-        "{output}"
-    );
     load.wait_for(200).await;
+    bank.wait_for_commits().await;
+    bank.close().await;
     load.stop().await.assert_all(&cluster).await;
 }

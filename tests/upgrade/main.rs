@@ -1,16 +1,18 @@
 //! From a release to this version, node by node, while clients write. Each test needs the binary of its
 //! release in `STRATA_RELEASED`.
 
+mod bank;
 mod latest;
+mod second;
 
 use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use rand::{RngCore as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
-use strata_client::Error;
+use strata_client::{Error, RawClient};
 use strata_tests::{
-    Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, eventually, eventually_sync, strata,
+    Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, eventually, eventually_sync,
 };
 
 /// The binary of the release.
@@ -18,6 +20,38 @@ fn released() -> PathBuf {
     let path = std::env::var_os("STRATA_RELEASED");
     path.expect("run by `make test-upgrade` or `make soak`, which build the release")
         .into()
+}
+
+/// Until the scheduler has recorded a rollback to `level`, upgrading the other nodes would raise the cluster's level.
+async fn wait_for_lowered_record(client: &RawClient, id: u64, level: u64) {
+    eventually("the rollback to be recorded", || async {
+        let store = eventually("a store", || client.scheduler().store(id)).await;
+        let is_new = store.labels.iter().any(|label| {
+            label.key == "strata-level" && label.value.parse::<u64>().unwrap() > level
+        });
+        if is_new { Err(store.labels) } else { Ok(()) }
+    })
+    .await;
+}
+
+/// The cluster level that a node uses, and the highest one that it knows.
+fn levels(cluster: &Cluster, id: u64) -> anyhow::Result<(u64, u64)> {
+    let status: serde_json::Value = serde_json::from_str(&cluster.page(id, "/status")?.body)?;
+    let levels = status["level"]
+        .as_u64()
+        .zip(status["supported_level"].as_u64());
+    levels.ok_or_else(|| anyhow::anyhow!("{status}"))
+}
+
+async fn wait_for_highest_level(cluster: &Cluster) {
+    for id in cluster.running() {
+        eventually_sync("the cluster to be at the highest level", || {
+            let (level, supported) = levels(cluster, id)?;
+            anyhow::ensure!(level == supported, "node {id} is at level {level}");
+            Ok(())
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,20 +102,7 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
         cluster.wait_ready().await;
         load.wait_for(200).await;
     }
-    let endpoints = cluster.endpoints_flag();
-    let status = || {
-        strata(
-            &["--endpoints", &endpoints, "status", "--format", "json"],
-            b"",
-        )
-    };
-    eventually_sync("the cluster to be at the highest level", || {
-        // The command prints no JSON if it times out during an election.
-        let status: serde_json::Value = serde_json::from_str(&status().stdout).unwrap_or_default();
-        (status["level"] == 5).then_some(()).ok_or(status)
-    })
-    .await;
-    // The store that leads the first region hears of it with its next report.
+    wait_for_highest_level(&cluster).await;
     eventually("the empty key to be written", || client.put(b"", "value")).await;
     assert_eq!(
         eventually("the empty key to be read", || client.get(b""))

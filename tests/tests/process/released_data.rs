@@ -1,16 +1,59 @@
-//! Data directories that released binaries wrote, from `tests/fixtures`.
+//! Data directories and archives that released binaries wrote, from `tests/fixtures`.
 
 use std::process::Command;
 
-use strata_client::Scan;
-use strata_tests::{Cluster, ClusterOptions};
+use bytes::Bytes;
+use strata_client::txn::ApiVersion;
+use strata_client::{RawClient, Scan, TxnClient};
+use strata_tests::{Cluster, ClusterOptions, eventually, strata};
 
-/// Expects what `scripts/make-fixture.sh` writes.
-async fn assert_opens(archive: &str) {
-    let mut cluster = Cluster::prepare(ClusterOptions {
+fn one_node() -> ClusterOptions {
+    ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()
-    });
+    }
+}
+
+fn shown(pairs: Vec<(Bytes, Bytes)>) -> Vec<String> {
+    let show =
+        |(key, value): (Bytes, Bytes)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
+    pairs.into_iter().map(show).collect()
+}
+
+/// Expects the raw keys that `scripts/make-fixture.sh` writes, and then `added`.
+async fn assert_raw_data(client: &RawClient, added: &[String]) {
+    let mut expected = vec!["expiring=value".to_owned()];
+    for prefix in ["flushed", "logged"] {
+        expected.extend((20..50).map(|n| format!("{prefix}/{n}=value {n}")));
+    }
+    expected.extend_from_slice(added);
+    assert_eq!(shown(client.scan(Scan::default()).await.unwrap()), expected);
+    assert!(client.ttl(b"expiring").await.unwrap() > Some(0));
+}
+
+/// Expects the transactional keys that the script writes, and overwrites one with the same value.
+async fn assert_transactional_data(client: &RawClient) {
+    for (api, name) in [(ApiVersion::V1, "v1"), (ApiVersion::V2, "v2")] {
+        let client = TxnClient::new(client.scheduler().clone()).with_api_version(api);
+        let expected = ["flushed", "logged"].map(|prefix| {
+            [
+                format!("{prefix}/long={}", "0".repeat(1000)),
+                format!("{prefix}/short={name}"),
+            ]
+        });
+        let found = eventually("a scan", async || {
+            client.begin().await?.scan(Scan::default()).await
+        });
+        assert_eq!(shown(found.await), expected.concat());
+        eventually("a commit", || {
+            client.run(async |txn| txn.put(b"logged/short", name).await)
+        })
+        .await;
+    }
+}
+
+async fn assert_opens(archive: &str, has_transactions: bool) {
+    let mut cluster = Cluster::prepare(one_node());
     let directory = &cluster.spec(1).folder;
     std::fs::create_dir(directory).unwrap();
     let tar = Command::new("tar")
@@ -18,35 +61,55 @@ async fn assert_opens(archive: &str) {
         .arg(directory)
         .status();
     assert!(tar.unwrap().success());
-    let mut expected = vec!["expiring=value".to_owned()];
-    for prefix in ["flushed", "logged"] {
-        expected.extend((20..50).map(|n| format!("{prefix}/{n}=value {n}")));
-    }
+    let mut added = Vec::new();
     // The second start opens what the first one has migrated.
     for start in 0..2 {
         cluster.start_node(1);
         cluster.wait_ready().await;
         let client = cluster.client().await;
-        let pairs = client.scan(Scan::default()).await.unwrap().into_iter();
-        let found =
-            pairs.map(|(key, value)| format!("{}={}", key.escape_ascii(), value.escape_ascii()));
-        assert_eq!(found.collect::<Vec<_>>(), expected);
-        assert!(client.ttl(b"expiring").await.unwrap() > Some(0));
+        assert_raw_data(&client, &added).await;
+        if has_transactions {
+            assert_transactional_data(&client).await;
+        }
         client
             .put(format!("new/{start}").as_bytes(), "value")
             .await
             .unwrap();
-        expected.push(format!("new/{start}=value"));
+        added.push(format!("new/{start}=value"));
         cluster.kill(1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_release_0_1_0_opens_whole() {
-    assert_opens("fixtures/3ee33d5.tar.gz").await;
+    assert_opens("fixtures/3ee33d5.tar.gz", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_release_0_2_0_opens_whole() {
-    assert_opens("fixtures/a383571.tar.gz").await;
+    assert_opens("fixtures/a383571.tar.gz", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_release_0_3_0_opens_whole() {
+    assert_opens("fixtures/7b38889e.tar.gz", true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archive_of_release_0_3_0_is_restored_whole() {
+    let cluster = Cluster::start_with(one_node().stable()).await;
+    let endpoints = cluster.endpoints_flag();
+    let words = [
+        "--endpoints",
+        &endpoints,
+        "--timeout",
+        "20",
+        "backup",
+        "restore",
+        "fixtures/7b38889e.strata",
+    ];
+    strata(&words, b"").expect(0);
+    let client = cluster.client().await;
+    assert_raw_data(&client, &[]).await;
+    assert_transactional_data(&client).await;
 }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use super::*;
 
 /// Every file below a directory, with its content and the time of its last change.
-fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
+pub(super) fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -21,7 +21,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
     found
 }
 
-fn salvage(file: &Path, directories: &[&Path]) -> Finished {
+pub(super) fn salvage(file: &Path, directories: &[&Path]) -> Finished {
     let words = [
         "backup",
         "salvage",
@@ -132,8 +132,8 @@ async fn bad_input_salvage_of_different_clusters_or_of_too_few_replicas() {
 }
 
 #[test]
-fn data_of_both_releases_is_salvaged() {
-    for release in ["3ee33d5", "a383571"] {
+fn data_of_each_release_is_salvaged() {
+    for (release, keys) in [("3ee33d5", 61), ("a383571", 61), ("7b38889e", 69)] {
         let (data, output) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut tar = std::process::Command::new("tar");
         tar.args([
@@ -148,7 +148,7 @@ fn data_of_both_releases_is_salvaged() {
         let summary = strata(&["backup", "verify", text(&file), "--format", "json"], b"").expect(0);
         assert_eq!(
             serde_json::from_str::<Value>(&summary.stdout).unwrap()["keys"],
-            61,
+            keys,
             "{release}"
         );
     }
