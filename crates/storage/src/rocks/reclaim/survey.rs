@@ -35,6 +35,9 @@ const END_ENTRIES_MAX: usize = 8;
 const END_BYTES_MAX: usize = 32 << 10;
 /// A sample ends at this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
+/// Smaller tables of locks are left to RocksDB. Each flush writes one with little but tombstones, and compacting
+/// it would cause the next flush.
+const LOCK_TABLE_BYTES_MIN: u64 = 1 << 20;
 /// Deleted ranges that are remembered between two rounds. The last one grows to cover any further ones.
 const DELETED_RANGES_MAX: usize = 256;
 
@@ -142,8 +145,11 @@ impl RocksEngine {
             }
         }
         let mut due = Vec::new();
-        for cf in [Cf::Raw, Cf::Raw2] {
+        for cf in Cf::DATA {
             for table in self.tables(cf)? {
+                if matches!(cf, Cf::Lock | Cf::Lock2) && table.bytes < LOCK_TABLE_BYTES_MIN {
+                    continue;
+                }
                 let survey = previous.remove(&table.name);
                 let turn = survey.as_ref().map_or(Some(0), |survey| survey.stale_turn);
                 known.extend(survey.map(|survey| (table.name.clone(), survey)));
@@ -233,7 +239,8 @@ impl RocksEngine {
         };
         survey.deleted_bytes = bytes.saturating_sub(spans.iter().map(|span| span.bytes).sum());
         survey.certain_bytes = survey.deleted_bytes;
-        if table.bytes < bytes / OWN_PART {
+        // Only raw values expire.
+        if !matches!(cf, Cf::Raw | Cf::Raw2) || table.bytes < bytes / OWN_PART {
             return Ok(survey);
         }
         for span in spans {

@@ -94,6 +94,31 @@ fn deleted_range_is_reclaimed_once_no_snapshot_sees_it() {
     assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 1));
 }
 
+#[test]
+fn deleted_range_is_reclaimed_in_every_column_family() {
+    for cf in Cf::DATA {
+        let (_directory, engine) = default_engine();
+        write(&engine, |b| {
+            (0..4000).for_each(|n| b.put(cf, key(n), noise(n, 1000)))
+        });
+        engine.flush().unwrap();
+        assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 4), "{cf}");
+        write(&engine, |b| b.delete_range(cf, key(500), key(3500)));
+        reclaim(&engine, 0);
+        assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 1), "{cf}");
+    }
+}
+
+#[test]
+fn released_locks_cause_no_compaction() {
+    let (_directory, engine) = default_engine();
+    write(&engine, |b| {
+        (0..100).for_each(|n| b.delete(Cf::Lock, key(n)))
+    });
+    engine.flush().unwrap();
+    assert_eq!(reclaim(&engine, 0), 0);
+}
+
 /// As when one region of many leaves a store that takes writes in all others.
 #[test]
 fn small_deleted_range_is_reclaimed_beside_scattered_writes() {
