@@ -58,8 +58,10 @@ pub fn code(outcome: Outcome) -> ExitCode {
         Err(Failure::Error(line)) => (format!("error: {line}"), 3),
         Err(Failure::Silent(code)) => return ExitCode::from(code),
     };
-    if !line.is_empty() {
-        crate::output::note(&one_line(&line));
+    match code {
+        _ if line.is_empty() => {}
+        1 => crate::output::note(&one_line(&line)),
+        _ => crate::output::alert(&one_line(&line)),
     }
     ExitCode::from(code)
 }

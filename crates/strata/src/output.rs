@@ -2,15 +2,21 @@
 
 use crate::args::Format;
 use crate::exit::{Failure, Outcome};
+use crate::output_file::{Stream, has_data};
 use serde_json::Value;
 use std::io::Write;
 
-/// Prints one JSON value a line, or the text that `text` makes.
+/// Prints one JSON value a line, or the text that `text` makes; on stderr if stdout carries a file's data.
 ///
 /// # Errors
 /// When stdout cannot be written; a reader that closed the pipe is no error.
 pub fn print(format: Format, json: &Value, text: impl FnOnce() -> String) -> Outcome {
-    write_out(format!("{}\n", render(format, json, text)).as_bytes())
+    let line = render(format, json, text);
+    if has_data(Stream::Stdout) {
+        note(&line);
+        return Ok(());
+    }
+    write_out(format!("{line}\n").as_bytes())
 }
 
 /// What [`print()`] prints, without the final newline.
@@ -34,8 +40,15 @@ pub fn write_out(bytes: &[u8]) -> Outcome {
     }
 }
 
-/// Prints a line on stderr. A closed terminal is no error.
+/// Prints a line on stderr, unless that carries a file's data. A closed terminal is no error.
 pub fn note(line: &str) {
+    if !has_data(Stream::Stderr) {
+        alert(line);
+    }
+}
+
+/// Prints a line on stderr in any case: after an error, the data is of no use.
+pub fn alert(line: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
 

@@ -1,18 +1,84 @@
 //! A file that appears under its name only when it is complete and synced. Until then it has a temporary name of its
 //! own, so an earlier file stays intact and overlapping commands do not mix their output.
+//!
+//! A path may also lead to stdout or stderr, as `/dev/stdout` does. The data is then written to that stream, and
+//! `output` keeps summaries and notes away from it.
 
-use std::fs::{self, File, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tempfile::TempPath;
+
+use crate::output;
 
 /// Most symbolic links that are followed, as in Linux.
 const LINKS_MAX: usize = 40;
 const PRIVATE_MODE: u32 = 0o600;
 /// The mode of a new file, before the umask.
 const DEFAULT_MODE: u32 = 0o666;
+
+/// Whether each [`Stream`] carries data.
+static HAS_DATA: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
+
+/// An output stream of the process.
+#[derive(Clone, Copy)]
+pub enum Stream {
+    Stdout,
+    Stderr,
+}
+
+impl Stream {
+    fn duplicate(self) -> io::Result<File> {
+        let handle = match self {
+            Stream::Stdout => io::stdout().as_fd().try_clone_to_owned(),
+            Stream::Stderr => io::stderr().as_fd().try_clone_to_owned(),
+        };
+        handle.map(File::from)
+    }
+
+    /// A terminal or `/dev/null` does not count: no program reads the data back from it.
+    fn writes_to(self, file: &Metadata) -> bool {
+        let own = self.duplicate().and_then(|own| own.metadata());
+        !file.file_type().is_char_device()
+            && own.is_ok_and(|own| (own.dev(), own.ino()) == (file.dev(), file.ino()))
+    }
+
+    /// Whether `path` leads to the file, pipe or socket of this stream.
+    pub fn is_at(self, path: &Path) -> bool {
+        fs::metadata(path).is_ok_and(|found| self.writes_to(&found))
+    }
+
+    /// Reserves the stream for data, and stderr too if it has the same destination.
+    pub fn reserve(self) -> io::Result<File> {
+        let file = self.duplicate()?;
+        HAS_DATA[self as usize].store(true, Ordering::Relaxed);
+        if Stream::Stderr.writes_to(&file.metadata()?) {
+            HAS_DATA[Stream::Stderr as usize].store(true, Ordering::Relaxed);
+        }
+        Ok(file)
+    }
+}
+
+/// Whether a stream is reserved for data.
+pub fn has_data(stream: Stream) -> bool {
+    HAS_DATA[stream as usize].load(Ordering::Relaxed)
+}
+
+fn stream_at(path: &Path) -> Option<Stream> {
+    [Stream::Stdout, Stream::Stderr]
+        .into_iter()
+        .find(|stream| stream.is_at(path))
+}
+
+/// As [`File::create`], but reserves a stream that `path` leads to.
+pub fn create_in_place(path: &Path) -> io::Result<File> {
+    stream_at(path).map_or_else(|| File::create(path), Stream::reserve)
+}
 
 /// Who may read the file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,13 +93,17 @@ pub enum Access {
 pub struct OutputFile {
     /// Where to write.
     pub file: File,
-    /// The temporary and the final path. `None` for a device or a pipe, which is written directly.
+    /// The temporary and the final path. `None` for a stream, a device or a pipe, which is written directly.
     rename: Option<(TempPath, PathBuf)>,
 }
 
 impl OutputFile {
     /// Begins to write `path`, or the file that it links to.
     pub fn create(path: &Path, access: Access) -> io::Result<Self> {
+        if let Some(stream) = stream_at(path) {
+            let file = stream.reserve()?;
+            return Ok(OutputFile { file, rename: None });
+        }
         let existing = fs::metadata(path).ok();
         if existing.as_ref().is_some_and(|found| !found.is_file()) {
             // This fails for a directory.
@@ -93,9 +163,28 @@ fn directory_of(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Makes the name of a file durable.
+/// Makes the name of a file durable. It only warns, once, if the directory may be written but not read, or if its
+/// file system cannot sync directories: the file is complete then.
 pub fn sync_directory_of(path: &Path) -> io::Result<()> {
-    File::open(directory_of(path))?.sync_all()
+    static WARNING: Once = Once::new();
+    let directory = directory_of(path);
+    match File::open(directory).and_then(|opened| opened.sync_all()) {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::PermissionDenied | ErrorKind::InvalidInput | ErrorKind::Unsupported
+            ) =>
+        {
+            WARNING.call_once(|| {
+                output::note(&format!(
+                    "warning: cannot sync the directory {}: {error}; run `sync` so that the file survives a power cut",
+                    directory.display()
+                ));
+            });
+            Ok(())
+        }
+        synced => synced,
+    }
 }
 
 #[cfg(test)]

@@ -243,7 +243,9 @@ fn run_one(global: &Global, plan: &Plan, trace_to: Option<&Path>) -> Outcome {
         }
     };
     if let (Some(path), Some(trace)) = (trace_to, trace) {
-        let written = std::fs::write(path, trace_file::write(plan, &trace));
+        let written = crate::output_file::create_in_place(path).and_then(|mut file| {
+            std::io::Write::write_all(&mut file, trace_file::write(plan, &trace).as_ref())
+        });
         written.map_err(|error| of_file(path, error))?;
     }
     match run {
@@ -286,7 +288,9 @@ fn print_failure(global: &Global, failure: Box<swarm::Failure>) -> Outcome {
     let faults = failure.plan.strikes.len();
     if global.format == Format::Text {
         let events = &failure.trace;
-        output::write_out(format!("{events}\n\n{failure}\n\nshrinking ...\n").as_bytes())?;
+        output::print(global.format, &json!(null), || {
+            format!("{events}\n\n{failure}\n\nshrinking ...")
+        })?;
     }
     let violations = texts(&failure.violations);
     let events = failure.trace.to_string();

@@ -19,7 +19,7 @@ use strata_client::{Options, RawClient};
 
 use crate::args::{BackupCommand, Global};
 use crate::exit::{Failure, Outcome};
-use crate::output_file::{Access, OutputFile};
+use crate::output_file::{Access, OutputFile, Stream, has_data};
 use crate::signals::until_stopped;
 use crate::{connect, output, processor, text};
 use report::StageBar;
@@ -125,24 +125,18 @@ impl<'a> Destination<'a> {
     /// Also returns a handle to write to.
     fn open(path: &'a Path) -> Result<(Self, File), Failure> {
         let cannot = |error| Failure::error(format!("cannot write {}: {error}", path.display()));
-        let (file, handle) = if !is_standard_stream(path) {
+        let (file, handle) = if is_standard_stream(path) || Stream::Stdout.is_at(path) {
+            (None, Stream::Stdout.reserve().map_err(cannot)?)
+        } else {
             let file = OutputFile::create(path, Access::Private).map_err(cannot)?;
             let handle = file.file.try_clone().map_err(cannot)?;
             (Some(file), handle)
-        } else if io::stdout().is_terminal() {
+        };
+        if handle.is_terminal() {
             return Err(Failure::CommandLine(
                 "an archive is binary: redirect stdout, or specify a file".into(),
             ));
-        } else {
-            (
-                None,
-                io::stdout()
-                    .as_fd()
-                    .try_clone_to_owned()
-                    .map_err(cannot)?
-                    .into(),
-            )
-        };
+        }
         Ok((Destination { path, file }, handle))
     }
 
@@ -243,8 +237,12 @@ async fn salvage(
     processor::check()?;
     // If the limit is too low, opening a directory fails with a message.
     let _ = strata_server::raise_file_limit();
-    let directories = Directories::open(data_dirs)?;
     let (destination, output) = Destination::open(path)?;
+    if has_data(Stream::Stderr) {
+        return Err(Failure::CommandLine(
+            "a salvage reports damage on stderr: write the archive elsewhere".into(),
+        ));
+    }
     let mut builder = tempfile::Builder::new();
     let created = builder
         .prefix("strata-salvage-")
@@ -261,6 +259,7 @@ async fn salvage(
         .unwrap_or_default();
     let identity = (random_id()?, now.as_millis() as u64);
     let (inside, progress) = (scratch.path().to_owned(), bar.clone());
+    let directories = Directories::open(data_dirs)?;
     let summary =
         on_thread(move || directories.salvage(identity, &inside, output, &*progress)).await?;
     bar.clear();

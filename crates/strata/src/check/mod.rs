@@ -186,7 +186,7 @@ fn read(file: &Path) -> Result<History, Failure> {
 }
 
 fn create(file: &Path) -> Result<std::fs::File, Failure> {
-    std::fs::File::create(file).map_err(|error| cannot("written", file, &error))
+    crate::output_file::create_in_place(file).map_err(|error| cannot("written", file, &error))
 }
 
 fn cannot(what: &str, file: &Path, error: &std::io::Error) -> Failure {

@@ -9,7 +9,7 @@ use super::rows::{self, Row};
 use crate::args::{ExportArgs, Format, Global, Rows};
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
-use crate::output_file::{Access, OutputFile};
+use crate::output_file::{Access, OutputFile, Stream};
 use crate::signals::until_stopped;
 use crate::{output, progress, text};
 use bytes::Bytes;
@@ -198,7 +198,10 @@ pub fn write_whole(path: &Path, bytes: &[u8]) -> Outcome {
 impl Target {
     fn open(name: impl AsRef<Path>) -> Result<Self, Failure> {
         let path = name.as_ref().to_owned();
-        if path.as_os_str() == "-" {
+        if path.as_os_str() == "-" || Stream::Stdout.is_at(&path) {
+            Stream::Stdout
+                .reserve()
+                .map_err(|error| cannot_write(&path, &error))?;
             return Ok(Target::Stdout);
         }
         let file =

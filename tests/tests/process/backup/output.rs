@@ -1,0 +1,104 @@
+//! Commands that write data to a path: summaries never mix with it, and a directory need not be readable.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use strata_tests::strata_binary;
+
+use super::*;
+
+/// Ways to get a command's data into the file `out`: the path, and what follows it in the shell.
+const REDIRECTIONS: [(&str, &str); 6] = [
+    ("/dev/stdout", "| cat > out"),
+    ("/dev/stdout", "> out"),
+    ("out", "> out"),
+    ("/dev/fd/3", "3>&1 | cat > out"),
+    ("/dev/stdout", "> out 2>&1"),
+    ("/dev/stderr", "2> out"),
+];
+
+/// Runs a shell command in which `$0` is the binary, and returns its exit code and stderr.
+fn shell(directory: &Path, script: &str) -> (i32, String) {
+    let mut bash = Command::new("bash");
+    bash.args(["-o", "pipefail", "-c", script])
+        .arg(strata_binary());
+    let done = bash.current_dir(directory).output().unwrap();
+    (
+        done.status.code().unwrap(),
+        String::from_utf8_lossy(&done.stderr).into_owned(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_summary_mixes_with_data() {
+    let mut cluster = one_node().await;
+    run(&cluster, &["kv", "put", "key", "value"], b"").expect(0);
+    let rows = run(&cluster, &["kv", "export", "-"], b"").expect(0).stdout;
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("out");
+    let strata_at = format!(
+        "\"$0\" --endpoints {} --timeout 20",
+        cluster.endpoints_flag()
+    );
+    let write = |command: &str, (path, redirection): (&str, &str)| {
+        let script = format!("{strata_at} {command} {path} {redirection}");
+        let (code, stderr) = shell(directory.path(), &script);
+        assert_eq!(code, 0, "{script}: {stderr}");
+        let needs_summary = command.starts_with("backup") && !redirection.contains("2>");
+        assert!(!needs_summary || stderr.contains("archive"), "{script}");
+        String::from_utf8_lossy(&fs::read(&out).unwrap()).into_owned()
+    };
+    let verify = || strata(&["backup", "verify", text(&out)], b"").expect(0);
+    for to in REDIRECTIONS
+        .into_iter()
+        .chain([("-", "> out"), ("-", "> out 2>&1")])
+    {
+        write("backup create", to);
+        verify();
+        assert_eq!(write("kv export", to), rows, "{to:?}");
+        assert_eq!(write("kv get key --file", to), "value", "{to:?}");
+    }
+    write("check --clients 1 --seconds 1 --history", REDIRECTIONS[0]);
+    strata(&["check", "--verify", text(&out)], b"").expect(0);
+
+    cluster.kill(1);
+    let data = format!(
+        "backup salvage --data-dir {} --scratch-dir .",
+        text(&cluster.spec(1).folder)
+    );
+    for to in &REDIRECTIONS[..2] {
+        write(&data, *to);
+        verify();
+    }
+    // Its warnings must not be lost.
+    assert_eq!(
+        shell(directory.path(), &format!("\"$0\" {data} - > out 2>&1")).0,
+        2
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_to_a_directory_that_cannot_be_listed_only_warns() {
+    let cluster = one_node().await;
+    let directory = tempfile::tempdir().unwrap();
+    let set_mode =
+        |mode| fs::set_permissions(&directory, fs::Permissions::from_mode(mode)).unwrap();
+    set_mode(0o333);
+    // In a user namespace, the mode also applies to root.
+    let script = format!(
+        "unshare --user \"$0\" --endpoints {} --timeout 20 backup create out",
+        cluster.endpoints_flag()
+    );
+    let (code, stderr) = shell(directory.path(), &script);
+    set_mode(0o700);
+    assert!(
+        code == 0 && stderr.contains("warning: cannot sync the directory"),
+        "{stderr}"
+    );
+    strata(
+        &["backup", "verify", text(&directory.path().join("out"))],
+        b"",
+    )
+    .expect(0);
+}
