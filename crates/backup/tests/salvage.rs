@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_backup::Space;
+use prost::Message;
 use strata_backup::archive::Reader;
 use strata_backup::salvage::{Survivor, salvage};
+use strata_backup::{Progress, Space, Stage};
+use strata_proto::kvrpcpb::Op;
 use strata_proto::raft_serverpb::PeerState;
-use strata_proto::stratapb::{ArchiveHeader, RawSpace};
+use strata_proto::stratapb::{ArchiveHeader, LockRecord, RawSpace};
 use strata_sim::swarm::Plan;
 use strata_sim::txn_history::{OPENING_BALANCE, balance_of};
 use strata_sim::{
@@ -24,6 +27,18 @@ use strata_storage::{
 struct Salvaged {
     header: ArchiveHeader,
     pairs: BTreeMap<(Space, Bytes), Bytes>,
+    warnings: Vec<String>,
+}
+
+#[derive(Default)]
+struct Warnings(Mutex<Vec<String>>);
+
+impl Progress for Warnings {
+    fn begin(&self, _: Stage, _: Option<u64>) {}
+    fn advance(&self, _: u64) {}
+    fn warn(&self, line: &str) {
+        self.0.lock().unwrap().push(line.to_owned());
+    }
 }
 
 fn copy(kv: &MemEngine) -> MemEngine {
@@ -50,18 +65,19 @@ fn salvage_stores(cluster: &mut Cluster, ids: &[u64]) -> Salvaged {
     let survivor = |id: &u64| {
         let store = cluster.store(*id);
         Survivor {
+            name: format!("store {id}"),
             store_id: *id,
             kv: copy(&store.engines.kv),
             raft: &store.engines.raft,
             snapshots: SnapshotManager::open(store.files.kill(), u64::MAX).unwrap(),
         }
     };
-    let mut archive = Vec::new();
+    let (mut archive, warnings) = (Vec::new(), Warnings::default());
     salvage(
         &Vec::from_iter(ids.iter().map(survivor)),
         ArchiveHeader::default(),
         &mut archive,
-        &(),
+        &warnings,
     )
     .unwrap();
     let (mut reader, mut pairs) = (Reader::new(&archive[..]).unwrap(), BTreeMap::new());
@@ -77,6 +93,7 @@ fn salvage_stores(cluster: &mut Cluster, ids: &[u64]) -> Salvaged {
     Salvaged {
         header: reader.header().clone(),
         pairs,
+        warnings: warnings.0.into_inner().unwrap(),
     }
 }
 
@@ -204,6 +221,44 @@ fn ranges_without_a_replica_are_reported() {
         lost += u32::from(is_lost);
     }
     assert!(lost > 0);
+}
+
+#[test]
+fn a_lock_whose_primary_key_is_missing_is_reported() {
+    let mut cluster = started(ClusterOptions {
+        replicas: 3,
+        ..ClusterOptions::new(5, 1)
+    });
+    let key_where = |is_held: bool| {
+        let holds = |key: &Bytes| {
+            let region = cluster.region_of(&strata_storage::memcomparable::encode(key));
+            region.peers.iter().any(|peer| peer.store_id == 1)
+        };
+        let mut keys = (0..=u8::MAX).map(|byte| Bytes::from(vec![byte]));
+        keys.find(|key| holds(key) == is_held).unwrap()
+    };
+    let (held, lost) = (key_where(true), key_where(false));
+    cluster.crash_store(1, Crash::Power);
+    for (primary, warnings) in [(held.clone(), 0), (lost, 1)] {
+        let lock = LockRecord {
+            kind: Op::Del.into(),
+            primary,
+            start_ts: 1,
+            ..LockRecord::default()
+        };
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Lock, keys::mvcc_key(&held, None), lock.encode_to_vec());
+        let kv = copy(&cluster.store(1).engines.kv);
+        kv.write(&batch, Durability::Synced).unwrap();
+        cluster.store_mut(1).engines.kv = kv;
+        let found = salvage_stores(&mut cluster, &[1]).warnings;
+        assert_eq!(found.len(), warnings, "{found:?}");
+        assert!(
+            found
+                .iter()
+                .all(|line| line.contains("outdated: 1 are locked"))
+        );
+    }
 }
 
 #[test]

@@ -57,7 +57,8 @@ pub use engine::{
 pub use error::{Error, IdentFault, RecordFault, StartFault};
 pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};
 pub use folder::{
-    DataFolder, ExpectedIdentity, FolderError, FolderReader, TRANSACTION_LEVEL, change_raft_engine,
+    DataFolder, ExpectedIdentity, FolderError, FolderReader, SalvagedFolder, TRANSACTION_LEVEL,
+    change_raft_engine,
 };
 pub use key_range::KeyRange;
 pub use live_spans::{LiveSpan, live_spans};

@@ -142,6 +142,21 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalFault)> {
     Ok(())
 }
 
+/// The bytes of a log that precede its first damaged record. A manifest has the same form.
+pub(crate) fn intact_bytes(log: &[u8]) -> usize {
+    for (start, block) in (0..).step_by(BLOCK_BYTES).zip(log.chunks(BLOCK_BYTES)) {
+        let mut at = 0;
+        while let Some((header, rest)) = block[at..].split_at_checked(HEADER_BYTES) {
+            let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+            match rest.get(..length) {
+                Some(payload) if checksum_holds(header, payload) => at += HEADER_BYTES + length,
+                _ => return start + at,
+            }
+        }
+    }
+    log.len()
+}
+
 pub(crate) fn checksum_holds(header: &[u8], payload: &[u8]) -> bool {
     /// RocksDB stores checksums masked, because a log may hold checksums as payload.
     const MASK_DELTA: u32 = 0xa282_ead8;
@@ -214,6 +229,16 @@ mod tests {
         let mut preallocated = log();
         preallocated.resize(preallocated.len() + 100_000, 0);
         assert_eq!(check(preallocated), Ok(()));
+    }
+
+    #[test]
+    fn intact_bytes_end_at_the_damaged_record() {
+        assert_eq!(intact_bytes(&log()), log().len());
+        for (flipped, intact) in [(0, 0), (111, 107), (BLOCK_BYTES + 200, BLOCK_BYTES + 107)] {
+            let mut damaged = log();
+            damaged[flipped] ^= 1;
+            assert_eq!(intact_bytes(&damaged), intact);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! No client finishes the transactions that hold locks, so each lock is decided from the records of its transaction,
 //! as a reader would decide it. A lock whose transaction cannot be shown to have committed is ignored.
 
+use std::cell::Cell;
 use std::ops::ControlFlow::{self, Continue};
 
 use bytes::Bytes;
@@ -18,7 +19,8 @@ use crate::timestamp::Timestamp;
 /// The data that has survived: ascending, disjoint ranges, each with the engine that holds it.
 pub type SalvagedRanges<'a> = [(Region, &'a dyn ReadView)];
 
-/// Visits all keys of an API version with their values, in order, until `visit` breaks.
+/// Visits all keys of an API version with their values, in order, until `visit` breaks. Returns the number of
+/// locks that were ignored because the outcome of their transaction is in a lost range.
 ///
 /// # Errors
 /// An engine failed, or a record is corrupt.
@@ -26,13 +28,17 @@ pub fn salvage(
     ranges: &SalvagedRanges<'_>,
     version: ApiVersion,
     visit: &mut dyn FnMut(Bytes, Bytes) -> ControlFlow<()>,
-) -> Result<(), String> {
+) -> Result<u64, String> {
     let api = if version == ApiVersion::V2 {
         Api::V2
     } else {
         Api::V1
     };
-    let salvage = Salvage { ranges, api };
+    let salvage = Salvage {
+        ranges,
+        api,
+        undecided: Cell::new(0),
+    };
     for (region, view) in ranges {
         let reader = Reader::new(*view, api, region, usize::MAX);
         let flow = salvage.visit_range(&reader, visit);
@@ -40,12 +46,13 @@ pub fn salvage(
             break;
         }
     }
-    Ok(())
+    Ok(salvage.undecided.get())
 }
 
 struct Salvage<'a> {
     ranges: &'a SalvagedRanges<'a>,
     api: Api,
+    undecided: Cell<u64>,
 }
 
 impl Salvage<'_> {
@@ -84,18 +91,25 @@ impl Salvage<'_> {
     fn is_committed(&self, lock: &Lock) -> Result<bool> {
         let primary = match self.state(&lock.primary, lock.start_ts)? {
             KeyState::Prewritten(primary) if primary.use_async_commit => primary,
+            KeyState::Lost => {
+                self.undecided.set(self.undecided.get() + 1);
+                return Ok(false);
+            }
             state => return Ok(matches!(state, KeyState::Committed)),
         };
         // An async commit has happened once all its keys are prewritten for it.
-        let mut all_prewritten = true;
+        let (mut all_prewritten, mut is_lost) = (true, false);
         for key in &primary.secondaries {
             match self.state(key, lock.start_ts)? {
                 KeyState::Committed => return Ok(true),
                 KeyState::Prewritten(lock) if lock.use_async_commit => {}
+                KeyState::Lost => is_lost = true,
                 _ => all_prewritten = false,
             }
         }
-        Ok(all_prewritten)
+        self.undecided
+            .set(self.undecided.get() + u64::from(all_prewritten && is_lost));
+        Ok(all_prewritten && !is_lost)
     }
 
     fn state(&self, key: &[u8], start_ts: Timestamp) -> Result<KeyState> {
@@ -108,7 +122,7 @@ impl Salvage<'_> {
             .last()
             .filter(|(region, _)| holds(region))
         else {
-            return Ok(KeyState::Neither);
+            return Ok(KeyState::Lost);
         };
         let reader = Reader::new(*view, self.api, region, usize::MAX);
         Ok(match reader.own_lock(key, start_ts)? {
@@ -125,8 +139,10 @@ impl Salvage<'_> {
 enum KeyState {
     Committed,
     Prewritten(Lock),
-    /// Not prewritten, rolled back, or in a range that is lost.
+    /// Not prewritten, or rolled back.
     Neither,
+    /// In none of the ranges.
+    Lost,
 }
 
 fn visit_versions(

@@ -8,59 +8,124 @@ use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::metapb::Region;
 
 /// A replica whose log has been applied.
+#[derive(Clone)]
 pub(super) struct Replica {
     /// Its store's place among the survivors.
     pub(super) store: usize,
     pub(super) region: Region,
     /// Term and index of its last entry.
     pub(super) last: (u64, u64),
+    pub(super) quality: Quality,
 }
 
-/// Returns ascending ranges, each under the id of its region and with its store, and the ranges that no replica covers.
-/// A replica that has missed a split still fills the gaps between those that have not.
-pub(super) fn choose(mut replicas: Vec<Replica>) -> (Vec<(Region, usize)>, Vec<KeyRange>) {
-    replicas.sort_by_key(|replica| {
-        let epoch = replica.region.region_epoch.unwrap_or_default();
-        Reverse((epoch.version, epoch.conf_ver, replica.last))
-    });
-    // The uncovered ranges by their start. An empty end is unbounded.
-    let mut gaps = BTreeMap::from([(Bytes::new(), Bytes::new())]);
-    let is_before = |key: &Bytes, end: &Bytes| end.is_empty() || key < end;
+/// How far a replica can be trusted, the best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Quality {
+    Whole,
+    /// It is read as if no key were locked, because its locks are unreadable.
+    WithoutLocks,
+    /// All data of a store whose list of regions is unreadable.
+    Unlisted,
+}
+
+impl Replica {
+    fn progress(&self) -> (u64, u64, (u64, u64)) {
+        let epoch = self.region.region_epoch.unwrap_or_default();
+        (epoch.version, epoch.conf_ver, self.last)
+    }
+}
+
+/// A range, and where it is read.
+pub(super) struct Part<'a> {
+    pub(super) range: KeyRange,
+    pub(super) replica: &'a Replica,
+    /// Whether a more advanced replica has this range, but cannot read it.
+    pub(super) is_behind: bool,
+}
+
+/// Returns ascending parts, and the ranges that no replica can read. A replica that has missed a split still fills
+/// the gaps between those that have not. `unreadable` returns the disjoint, ascending gaps within a range of a replica.
+pub(super) fn choose(
+    replicas: &[Replica],
+    mut unreadable: impl FnMut(&Replica, &KeyRange) -> Vec<KeyRange>,
+) -> (Vec<Part<'_>>, Vec<KeyRange>) {
+    let mut replicas = Vec::from_iter(replicas);
+    replicas.sort_by_key(|replica| (Reverse(replica.progress()), replica.quality));
+    // The uncovered ranges by their start: the end, and the progress of the best replica that has failed there.
+    let mut gaps = BTreeMap::from([(Bytes::new(), (Bytes::new(), None))]);
     let mut chosen = Vec::new();
-    for Replica { store, region, .. } in replicas {
+    for replica in replicas {
+        let region = &replica.region;
         let before_end = match region.end_key.is_empty() {
             true => gaps.range::<Bytes, _>(..),
             false => gaps.range(..region.end_key.clone()),
         };
         let overlapping = before_end
             .rev()
-            .take_while(|(_, end)| is_before(&region.start_key, end));
-        for (start, end) in
-            Vec::from_iter(overlapping.map(|(start, end)| (start.clone(), end.clone())))
+            .take_while(|(_, (end, _))| is_before(&region.start_key, end));
+        for (start, (end, failed)) in
+            Vec::from_iter(overlapping.map(|(start, gap)| (start.clone(), gap.clone())))
         {
-            let mut part = Region {
-                id: region.id,
-                start_key: start.clone(),
-                end_key: end.clone(),
-                ..Region::default()
-            };
             gaps.remove(&start);
+            let mut rest = range(&start, &end);
             if start < region.start_key {
-                part.start_key = region.start_key.clone();
-                gaps.insert(start, region.start_key.clone());
+                rest.start_key = region.start_key.clone();
+                gaps.insert(start, (region.start_key.clone(), failed));
             }
             if !region.end_key.is_empty() && is_before(&region.end_key, &end) {
-                part.end_key = region.end_key.clone();
-                gaps.insert(region.end_key.clone(), end);
+                rest.end_key = region.end_key.clone();
+                gaps.insert(region.end_key.clone(), (end, failed));
             }
-            chosen.push((part, store));
+            let progress = Some(replica.progress());
+            let mut take = |range| {
+                chosen.push(Part {
+                    range,
+                    replica,
+                    is_behind: failed > progress,
+                })
+            };
+            let mut is_finished = false;
+            for gap in unreadable(replica, &rest) {
+                if rest.start_key < gap.start_key {
+                    take(range(&rest.start_key, &gap.start_key));
+                }
+                is_finished = gap.end_key == rest.end_key;
+                rest.start_key = gap.end_key.clone();
+                gaps.insert(gap.start_key, (gap.end_key, failed.max(progress)));
+            }
+            if !is_finished {
+                take(rest);
+            }
         }
     }
-    chosen.sort_by(|(one, _), (other, _)| one.start_key.cmp(&other.start_key));
-    let missing = gaps
-        .into_iter()
-        .map(|(start_key, end_key)| KeyRange { start_key, end_key });
+    chosen.sort_by(|one, other| one.range.start_key.cmp(&other.range.start_key));
+    let missing = gaps.iter().map(|(start, (end, _))| range(start, end));
     (chosen, missing.collect())
+}
+
+/// The same keys as disjoint, ascending ranges.
+pub(super) fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.sort_by(|one, other| one.start_key.cmp(&other.start_key));
+    ranges.dedup_by(|next, kept| {
+        let touches = kept.end_key.is_empty() || next.start_key <= kept.end_key;
+        if touches && !kept.end_key.is_empty() && is_before(&kept.end_key, &next.end_key) {
+            kept.end_key = next.end_key.clone();
+        }
+        touches
+    });
+    ranges
+}
+
+fn range(start: &Bytes, end: &Bytes) -> KeyRange {
+    KeyRange {
+        start_key: start.clone(),
+        end_key: end.clone(),
+    }
+}
+
+/// An empty end is unbounded.
+fn is_before(key: &Bytes, end: &Bytes) -> bool {
+    end.is_empty() || key < end
 }
 
 #[cfg(test)]
@@ -74,6 +139,11 @@ mod tests {
 
     /// Each replica is on its own store.
     fn chosen(replicas: &[Case]) -> String {
+        chosen_with(replicas, &[])
+    }
+
+    /// With unreadable ranges by store. A `?` marks a part that is behind.
+    fn chosen_with(replicas: &[Case], damage: &[(usize, &'static str, &'static str)]) -> String {
         let replica = |(store, &(start, end, version, conf_ver, last)): (usize, &Case)| {
             let region_epoch = Some(RegionEpoch { version, conf_ver });
             let region = Region {
@@ -86,15 +156,28 @@ mod tests {
                 store,
                 region,
                 last,
+                quality: Quality::Whole,
             }
         };
-        let (chosen, missing) = choose(replicas.iter().enumerate().map(replica).collect());
+        let replicas = Vec::from_iter(replicas.iter().enumerate().map(replica));
+        let (chosen, missing) = choose(&replicas, |replica, asked| {
+            let own = damage.iter().filter(|(store, ..)| *store == replica.store);
+            let gaps = own.map(|&(_, start, end)| range(&start.into(), &end.into()));
+            gaps.filter(|gap| {
+                asked.start_key <= gap.start_key && is_before(&gap.start_key, &asked.end_key)
+            })
+            .collect()
+        });
         let range = |start: &Bytes, end: &Bytes| {
             format!("{}..{}", start.escape_ascii(), end.escape_ascii())
         };
-        let chosen = chosen
-            .iter()
-            .map(|(part, store)| format!("{}@{store}", range(&part.start_key, &part.end_key)));
+        let chosen = chosen.iter().map(|part| {
+            let (keys, store) = (
+                range(&part.range.start_key, &part.range.end_key),
+                part.replica.store,
+            );
+            format!("{keys}@{store}{}", if part.is_behind { "?" } else { "" })
+        });
         let missing = missing
             .iter()
             .map(|gap| format!("!{}", range(&gap.start_key, &gap.end_key)));
@@ -114,6 +197,26 @@ mod tests {
         assert_eq!(
             chosen(&[("", "", 1, 1, (6, 9)), ("", "", 1, 2, (5, 8))]),
             "..@1"
+        );
+    }
+
+    #[test]
+    fn unreadable_ranges_come_from_the_next_replica() {
+        let replicas = [
+            ("", "", 1, 1, (5, 9)),
+            ("", "", 1, 1, (5, 9)),
+            ("", "", 1, 1, (5, 8)),
+        ];
+        let damage = [
+            (0, "", "b"),
+            (0, "d", "h"),
+            (0, "x", ""),
+            (1, "e", "g"),
+            (2, "f", "g"),
+        ];
+        assert_eq!(
+            chosen_with(&replicas, &damage),
+            "..b@1 b..d@0 d..e@1 e..f@2? g..h@1 h..x@0 x..@1 !f..g"
         );
     }
 

@@ -7,18 +7,23 @@ use strata_proto::stratapb::{
     ArchiveHeader, ClusterDecisions, StoreIdent, StoreIncarnation, Version1Use,
 };
 use strata_scheduler::find_record;
-use strata_storage::{Cf, EngineOptions, FolderReader, RecordKind, keys, record};
+use strata_storage::{Cf, EngineOptions, FolderError, RecordKind, SalvagedFolder, keys, record};
 
-use super::{Survivor, salvage};
+use super::{OUTDATED, Survivor, salvage};
 use crate::archive::Summary;
-use crate::{Error, Progress, Result};
+use crate::{Error, Progress, Result, Stage};
 
 /// The directories of distinct stores of one cluster. No node can start on them while this exists.
-pub struct Directories(Vec<Directory>);
+pub struct Directories {
+    opened: Vec<Directory>,
+    /// Why the others could not be opened.
+    skipped: Vec<String>,
+}
 
 struct Directory {
     path: PathBuf,
-    reader: FolderReader,
+    copy: PathBuf,
+    folder: SalvagedFolder,
     decisions: ClusterDecisions,
 }
 
@@ -32,40 +37,35 @@ fn engine_options() -> EngineOptions {
     }
 }
 
-fn failure(path: &Path, error: impl std::fmt::Display) -> Error {
-    Error::Salvage(format!("{}: {error}", path.display()))
+/// Replaces the path of a scratch copy, which RocksDB's messages contain, by that of its original.
+fn with_original(message: &str, copy: &Path, path: &Path) -> String {
+    let directory = |path: &Path| path.join("").display().to_string();
+    message.replace(&directory(copy), &directory(path))
 }
 
 impl Directory {
-    fn open(path: &Path) -> Result<Self> {
-        let reader = FolderReader::open(path, &engine_options())
-            .map_err(|error| Error::Salvage(error.to_string()))?;
+    fn new(path: &Path, copy: PathBuf, folder: SalvagedFolder) -> Result<Self> {
         let key = keys::cluster_decisions();
-        let decisions = record::get(
-            &reader.engines().kv,
-            Cf::Raft,
-            RecordKind::ClusterDecisions,
-            &key,
-        );
-        let decisions: ClusterDecisions = decisions
-            .map_err(|error| failure(path, error))?
-            .unwrap_or_default();
+        let decisions = record::get(&folder.kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
+        // Without them, the mode of API v1 follows from the data.
+        let decisions: ClusterDecisions = decisions.unwrap_or(None).unwrap_or_default();
         if decisions.level > strata_raftstore::KNOWN_LEVEL {
-            return Err(failure(
-                path,
-                "a newer version has written it: salvage it with that version",
-            ));
+            return Err(Error::Salvage(format!(
+                "{}: a newer version has written it: salvage it with that version",
+                path.display()
+            )));
         }
         Ok(Directory {
             path: path.to_owned(),
-            reader,
+            copy,
+            folder,
             decisions,
         })
     }
 
     /// Clusters that were bootstrapped with the same flags have the same id, but stores also record the random
     /// incarnations of each other's directories.
-    fn is_foreign(&self, other: &StoreIdent) -> Result<bool> {
+    fn is_foreign(&self, other: &StoreIdent) -> bool {
         let listed = self
             .decisions
             .stores
@@ -73,60 +73,87 @@ impl Directory {
             .and_then(|list| find_record(list, other.store_id));
         let key = keys::store_incarnation(other.store_id);
         let met = record::get(
-            &self.reader.engines().kv,
+            &self.folder.kv,
             Cf::Raft,
             RecordKind::StoreIncarnation,
             &key,
         );
-        let met: Option<StoreIncarnation> = met.map_err(|error| failure(&self.path, error))?;
+        let met: Option<StoreIncarnation> = met.unwrap_or(None);
         let listed = listed
             .map(|(_, record)| record.incarnation)
             .filter(|known| *known != 0);
         let known = listed.or(met.map(|met| met.incarnation));
-        Ok(self.reader.ident().cluster_id != other.cluster_id
-            || known.is_some_and(|known| known != other.incarnation))
+        self.folder.ident.cluster_id != other.cluster_id
+            || known.is_some_and(|known| known != other.incarnation)
+    }
+
+    fn check_fits(&self, new: &Directory) -> Result<()> {
+        let (old_ident, new_ident) = (&self.folder.ident, &new.folder.ident);
+        let conflict = if self.is_foreign(new_ident) || new.is_foreign(old_ident) {
+            "belong to different clusters"
+        } else if old_ident.store_id == new_ident.store_id {
+            "belong to the same store"
+        } else {
+            return Ok(());
+        };
+        let (old, new) = (self.path.display(), new.path.display());
+        Err(Error::Salvage(format!(
+            "{old} and {new} {conflict}: omit one of them"
+        )))
     }
 }
 
 impl Directories {
-    /// Locks the directories and checks that they belong together.
+    /// Locks the directories, copies them to `scratch` and checks that they belong together. `scratch` is an empty
+    /// directory, which the caller removes.
     ///
     /// # Errors
-    /// One of them is in use, is no data directory, or belongs to another cluster.
-    pub fn open(paths: &[PathBuf]) -> Result<Self> {
-        let mut all: Vec<Directory> = Vec::new();
-        for path in paths {
-            let new = Directory::open(path)?;
-            for old in &all {
-                let (old_ident, new_ident) = (old.reader.ident(), new.reader.ident());
-                let conflict = if old.is_foreign(new_ident)? || new.is_foreign(old_ident)? {
-                    "belong to different clusters"
-                } else if old_ident.store_id == new_ident.store_id {
-                    "belong to the same store"
-                } else {
+    /// One of them is in use, is no data directory, or belongs to another cluster; all are too damaged to be opened;
+    /// or `scratch` cannot be written.
+    pub fn open(paths: &[PathBuf], scratch: &Path) -> Result<Self> {
+        let (mut opened, mut skipped) = (Vec::<Directory>::new(), Vec::new());
+        for (number, path) in paths.iter().enumerate() {
+            let copy = scratch.join(number.to_string());
+            let cause = match SalvagedFolder::open(path, &copy, &engine_options()) {
+                Ok(folder) => {
+                    let new = Directory::new(path, copy, folder)?;
+                    opened.iter().try_for_each(|old| old.check_fits(&new))?;
+                    opened.push(new);
                     continue;
-                };
-                let (old, new) = (old.path.display(), path.display());
-                return Err(Error::Salvage(format!(
-                    "{old} and {new} {conflict}: omit one of them"
-                )));
-            }
-            all.push(new);
+                }
+                Err(FolderError::Engine(error)) => with_original(&error.cause(), &copy, path),
+                Err(FolderError::EnginesLost { .. }) => "it has no store identity".into(),
+                Err(error) => return Err(Error::Salvage(error.to_string())),
+            };
+            skipped.push(format!("{} cannot be opened ({cause})", path.display()));
         }
-        Ok(Directories(all))
+        if opened.is_empty() {
+            return Err(Error::Salvage(format!(
+                "{}: add the directories of other nodes, or restore a backup",
+                skipped.join(", ")
+            )));
+        }
+        Ok(Directories { opened, skipped })
     }
 
-    /// Writes an archive with this id and time. `scratch` is an empty directory, which the caller removes.
+    /// Writes an archive with this id and time.
     ///
     /// # Errors
-    /// As [`salvage`], and if the scratch directory cannot be written.
+    /// As [`salvage`].
     pub fn salvage(
         &self,
         (id, created_ms): (u64, u64),
-        scratch: &Path,
         output: impl Write,
         progress: &dyn Progress,
     ) -> Result<Summary> {
+        let copies = self
+            .opened
+            .iter()
+            .map(|directory| (&*directory.copy, &*directory.path));
+        let progress = WithOriginals(progress, copies.collect());
+        for line in &self.skipped {
+            progress.warn(&format!("{line}; {OUTDATED}"));
+        }
         let mut header = ArchiveHeader {
             id,
             created_ms,
@@ -135,24 +162,49 @@ impl Directories {
         let mut stores = Vec::new();
         for Directory {
             path,
-            reader,
+            folder,
             decisions,
-        } in &self.0
+            ..
+        } in &self.opened
         {
-            let store_id = reader.ident().store_id;
-            let copy = reader.scratch_copy(&scratch.join(store_id.to_string()), &engine_options());
-            let (kv, snapshots) = copy.map_err(|error| failure(path, error))?;
+            let name = path.display().to_string();
+            for line in &folder.damage {
+                progress.warn(&format!("{name}: {line}"));
+            }
+            if folder.lacks_logs {
+                progress.warn(&format!("{name}: its logs are incomplete; {OUTDATED}"));
+            }
             stores.push(Survivor {
-                store_id,
-                kv,
-                raft: &reader.engines().raft,
-                snapshots,
+                name,
+                store_id: folder.ident.store_id,
+                kv: folder.kv.clone(),
+                raft: &*folder.raft,
+                snapshots: folder.snapshots.clone(),
             });
-            header.cluster_id = reader.ident().cluster_id;
+            header.cluster_id = folder.ident.cluster_id;
             if decisions.v1() != Version1Use::Undecided {
                 header.api_v1 = decisions.v1;
             }
         }
-        salvage(&stores, header, output, progress)
+        salvage(&stores, header, output, &progress)
+    }
+}
+
+/// Applies [`with_original`] to warnings, for each copy and its original.
+struct WithOriginals<'a>(&'a dyn Progress, Vec<(&'a Path, &'a Path)>);
+
+impl Progress for WithOriginals<'_> {
+    fn begin(&self, stage: Stage, total_bytes: Option<u64>) {
+        self.0.begin(stage, total_bytes);
+    }
+
+    fn advance(&self, bytes: u64) {
+        self.0.advance(bytes);
+    }
+
+    fn warn(&self, line: &str) {
+        let replace =
+            |line: String, (copy, path): &(&Path, &Path)| with_original(&line, copy, path);
+        self.0.warn(&self.1.iter().fold(line.to_owned(), replace));
     }
 }

@@ -2,10 +2,14 @@
 //!
 //! Copy     Each data engine is opened in scratch space, and the Raft engines are only read (`directories`).
 //! Replay   Interrupted snapshot installs are finished, and the logs are applied to their ends (`replay`).
-//! Choose   Each range comes from its most advanced replica (`choose`).
+//! Choose   Each range of each key space comes from the most advanced replica that can read it (`choose`, `damage`).
+//!          That takes a pass of its own, because the archive begins with the list of missing ranges.
 //! Read     Raw values are copied, and locks are decided as far as the surviving records allow.
+//!
+//! Invariant: a key that damage has cost is in a missing range, or a warning says that values may be outdated.
 
 mod choose;
+mod damage;
 mod directories;
 mod replay;
 
@@ -13,20 +17,28 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 use strata_client::txn::ApiVersion;
-use strata_proto::kvrpcpb;
+use strata_proto::kvrpcpb::{self, KeyRange};
+use strata_proto::metapb::Region;
 use strata_proto::stratapb::{ArchiveHeader, RawSpace, StoredPair, Version1Use};
 use strata_raftstore::dump;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
-use strata_storage::{Engine, ReadView};
+use strata_storage::{Cf, Engine, ReadView, keys};
 use strata_txn::SalvagedRanges;
 
 use crate::archive::{Summary, Writer, bytes_of};
 use crate::space::Api;
 use crate::{Error, Progress, Result, Space, Stage};
+use choose::{Part, Quality, Replica, choose, merged};
+use damage::WithoutLocks;
 pub use directories::Directories;
+
+/// Ends a warning about writes that a directory has lost.
+const OUTDATED: &str = "unless another directory has its latest writes, the archive may hold outdated or deleted values";
 
 /// The state of a stopped store.
 pub struct Survivor<'a, E: SnapshotEngine> {
+    /// Its directory, for messages.
+    pub name: String,
     /// Its id.
     pub store_id: u64,
     /// A copy of its data engine, which is changed.
@@ -40,7 +52,7 @@ pub struct Survivor<'a, E: SnapshotEngine> {
 /// Writes an archive of what the stores hold. `header` is completed: marked as salvaged, and with the missing ranges.
 ///
 /// # Errors
-/// The output failed, or a store's data is corrupt.
+/// The output or a copy cannot be written, or a record is malformed although its checksum matches.
 pub fn salvage<E: SnapshotEngine>(
     stores: &[Survivor<'_, E>],
     mut header: ArchiveHeader,
@@ -48,34 +60,33 @@ pub fn salvage<E: SnapshotEngine>(
     progress: &dyn Progress,
 ) -> Result<Summary> {
     let mut replicas = Vec::new();
-    for (place, store) in stores.iter().enumerate() {
+    for place in 0..stores.len() {
         let replayed = replay::replay(place, stores, progress);
-        replicas.extend(replayed.map_err(|error| {
-            let id = store.store_id;
-            Error::Salvage(format!("store {id} cannot be salvaged: {error}"))
-        })?);
+        replicas.extend(replayed.map_err(|error| Error::Salvage(error.to_string()))?);
     }
-    let (chosen, missing) = choose::choose(replicas);
-    if chosen.is_empty() {
+    if replicas.is_empty() {
         return Err(Error::Salvage(
             "the directories hold no replica of any region".into(),
         ));
     }
-    let views = Vec::from_iter(stores.iter().map(|store| Engine::snapshot(&store.kv)));
-    let ranges = Vec::from_iter(
-        chosen
-            .into_iter()
-            .map(|(range, place)| (range, &views[place] as &dyn ReadView)),
-    );
-    (header.salvaged, header.missing) = (true, missing);
+    let snapshots = Vec::from_iter(stores.iter().map(|store| Engine::snapshot(&store.kv)));
+    let sources = Vec::from_iter(stores.iter().zip(&snapshots).map(|(store, view)| Source {
+        name: &store.name,
+        view,
+        without_locks: WithoutLocks(view),
+    }));
+    progress.begin(Stage::Verifying, None);
+    let mut missing = Vec::new();
+    let ranges = Space::ALL.map(|space| plan(space, &replicas, &sources, &mut missing, progress));
+    (header.salvaged, header.missing) = (true, merged(missing));
     // A follower may have applied transactions before it heard of the decision.
-    read_txn(&ranges, ApiVersion::V1, &mut |_| {
+    read_txn(&ranges[Space::TxnV1 as usize], ApiVersion::V1, &mut |_| {
         header.set_api_v1(Version1Use::Transactional);
         ControlFlow::Break(())
     })?;
     progress.begin(Stage::Reading, None);
     let mut writer = Writer::new(output, header)?;
-    for space in Space::ALL {
+    for (space, ranges) in Space::ALL.into_iter().zip(&ranges) {
         let mut written = Ok(());
         let mut write = |pair: StoredPair| {
             progress.advance(bytes_of(&pair));
@@ -86,24 +97,131 @@ pub fn salvage<E: SnapshotEngine>(
                 ControlFlow::Break(())
             }
         };
-        match space.api() {
-            Api::Txn(api) => read_txn(&ranges, api, &mut write)?,
-            Api::Raw(raw) => read_raw(&ranges, raw, &mut write)?,
-        }
+        let undecided = match space.api() {
+            Api::Txn(api) => read_txn(ranges, api, &mut write)?,
+            Api::Raw(raw) => read_raw(ranges, raw, &mut write).map(|()| 0)?,
+        };
         written?;
+        if undecided > 0 {
+            progress.warn(&format!(
+                "{space} keys may be outdated: {undecided} are locked by transactions whose outcome is in a missing range"
+            ));
+        }
     }
     Ok(writer.finish()?)
+}
+
+/// The data of a store after its replay.
+struct Source<'a> {
+    name: &'a str,
+    view: &'a dyn ReadView,
+    without_locks: WithoutLocks<'a>,
+}
+
+impl Source<'_> {
+    fn view(&self, quality: Quality) -> &dyn ReadView {
+        match quality {
+            Quality::WithoutLocks => &self.without_locks,
+            Quality::Whole | Quality::Unlisted => self.view,
+        }
+    }
+}
+
+/// Decides where a key space is read, adds to `missing` what it may lack, and reports the damage.
+fn plan<'a>(
+    space: Space,
+    replicas: &[Replica],
+    sources: &'a [Source<'_>],
+    missing: &mut Vec<KeyRange>,
+    progress: &dyn Progress,
+) -> Vec<(Region, &'a dyn ReadView)> {
+    let families = match space.api() {
+        Api::Txn(ApiVersion::V1) => vec![Cf::Write, Cf::Default, Cf::Lock],
+        Api::Txn(_) => vec![Cf::Write2, Cf::Default2, Cf::Lock2],
+        Api::Raw(raw) => vec![keys::raw_cf(raw)],
+    };
+    let mut candidates = replicas.to_vec();
+    if matches!(space.api(), Api::Txn(_)) {
+        // Few locks hold a committed value, so their loss should not cost the range.
+        let whole = replicas
+            .iter()
+            .filter(|replica| replica.quality == Quality::Whole);
+        candidates.extend(whole.map(|replica| Replica {
+            quality: Quality::WithoutLocks,
+            ..replica.clone()
+        }));
+    }
+    let warn = |replica: &Replica, range: &KeyRange, what: &str| {
+        let (name, range) = (sources[replica.store].name, shown(range));
+        progress.warn(&format!("{name}: {space} keys {range} {what}"));
+    };
+    let (parts, gaps) = choose(&candidates, |replica, range| {
+        let view = sources[replica.store].view(replica.quality);
+        let found = families
+            .iter()
+            .flat_map(|cf| damage::unreadable(view, *cf, range));
+        let gaps = found.map(|(gap, error)| {
+            if replica.quality != Quality::WithoutLocks {
+                warn(replica, &gap, &format!("are unreadable ({error})"));
+            }
+            gap
+        });
+        merged(gaps.collect())
+    });
+    missing.extend(gaps);
+    let range_of = |Part {
+                        range,
+                        replica,
+                        is_behind,
+                    }: Part<'_>| {
+        match replica.quality {
+            // Nothing says which ranges the store had.
+            Quality::Unlisted => missing.push(range.clone()),
+            Quality::WithoutLocks => warn(
+                replica,
+                &range,
+                "may be outdated: they are read without their locks",
+            ),
+            Quality::Whole if is_behind => warn(
+                replica,
+                &range,
+                "may be outdated: this replica is behind the damaged one",
+            ),
+            Quality::Whole => {}
+        }
+        let region = Region {
+            id: replica.region.id,
+            start_key: range.start_key,
+            end_key: range.end_key,
+            ..Region::default()
+        };
+        (region, sources[replica.store].view(replica.quality))
+    };
+    parts.into_iter().map(range_of).collect()
+}
+
+fn shown(range: &KeyRange) -> String {
+    let bound = |key: &[u8], open: &str| match key {
+        [] => open.to_owned(),
+        key => format!("\"{}\"", key.escape_ascii()),
+    };
+    let (start, end) = (
+        bound(&range.start_key, "the first key"),
+        bound(&range.end_key, "the end"),
+    );
+    format!("from {start} to {end}")
 }
 
 type Visit<'a> = &'a mut dyn FnMut(StoredPair) -> ControlFlow<()>;
 
 fn unreadable(error: impl std::fmt::Display) -> Error {
     Error::Salvage(format!(
-        "a replica cannot be read ({error}): try fewer directories"
+        "a replica cannot be read ({error}): repeat the command, or omit the directory that holds it"
     ))
 }
 
-fn read_txn(ranges: &SalvagedRanges<'_>, api: ApiVersion, visit: Visit<'_>) -> Result<()> {
+/// Returns the number of locks that could not be decided.
+fn read_txn(ranges: &SalvagedRanges<'_>, api: ApiVersion, visit: Visit<'_>) -> Result<u64> {
     let version = if api == ApiVersion::V1 {
         kvrpcpb::ApiVersion::V1
     } else {

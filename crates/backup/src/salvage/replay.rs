@@ -17,11 +17,12 @@ use strata_raftstore::{
 use strata_scheduler::SchedulerMachine;
 use strata_storage::snapshot::{Installed, Installer, SnapshotEngine, SnapshotError};
 use strata_storage::{
-    Cf, Durability, EngineError, keys, read_all_region_states, read_apply_state, read_raft_state,
+    Cf, Durability, EngineError, WriteBatch, keys, read_all_region_states, read_apply_state,
+    read_raft_state, write_apply_state,
 };
 
-use super::Survivor;
-use super::choose::Replica;
+use super::choose::{Quality, Replica};
+use super::{OUTDATED, Survivor};
 use crate::Progress;
 
 /// Bytes of entries that are read at a time, and of a batch that they write.
@@ -31,29 +32,57 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Replays the store at `place`, and returns its replicas of user regions. A corrupt log or snapshot affects only its
-/// own replica, because the store may be the last one.
+/// Replays the store at `place`, and returns its replicas of user regions. Damage affects as few of them as possible,
+/// because the store may be the last one.
 pub(super) fn replay<E: SnapshotEngine>(
     place: usize,
     stores: &[Survivor<'_, E>],
     progress: &dyn Progress,
-) -> Result<Vec<Replica>> {
+) -> std::result::Result<Vec<Replica>, ScratchFailure> {
     let store = &stores[place];
-    let warn = |region_id, what: &str, error: &dyn std::fmt::Display| {
+    let warn = |what: &str, error: &dyn std::fmt::Display| {
         progress.warn(&format!(
-            "region {region_id} on store {} {what}: {error}",
-            store.store_id
+            "{}: {what} ({}); {OUTDATED}",
+            store.name,
+            cause_of(error)
         ));
     };
+    let unreplayed = |region: Region, quality| {
+        // Reading a region needs its apply state.
+        let mut batch = WriteBatch::new();
+        write_apply_state(&mut batch, region.id, &RaftApplyState::default());
+        store
+            .kv
+            .write(&batch, Durability::Unsynced)
+            .map_err(ScratchFailure::new)?;
+        Ok(Replica {
+            store: place,
+            region,
+            last: (0, 0),
+            quality,
+        })
+    };
+    let states = match read_all_region_states(&store.kv) {
+        Ok(states) => states,
+        Err(error) => {
+            warn(
+                "its list of regions is unreadable, so no log is applied",
+                &error,
+            );
+            return Ok(vec![unreplayed(Region::default(), Quality::Unlisted)?]);
+        }
+    };
     let mut waiting = Vec::new();
-    for state in read_all_region_states(&store.kv)? {
+    for state in states {
         let peer_state = state.state();
         let region = state.region.filter(|region| region.id != SYSTEM_REGION_ID);
         let Some(region) = region.filter(|_| peer_state != PeerState::Tombstone) else {
             continue;
         };
+        let skipped = format!("region {} is skipped", region.id);
         if find_peer_on(&region, store.store_id).is_none() {
-            return Err(format!("region {} has no peer on it", region.id).into());
+            warn(&skipped, &"it has no peer on this store");
+            continue;
         }
         let installed = if peer_state == PeerState::Applying {
             finish_install(store, region.id)
@@ -63,35 +92,59 @@ pub(super) fn replay<E: SnapshotEngine>(
         match installed {
             Ok(()) => waiting.push(region),
             Err(
-                error @ (SnapshotError::FilesMissing { .. }
-                | SnapshotError::FileChecksum { .. }
-                | SnapshotError::FileLength { .. }),
-            ) => warn(region.id, "is skipped", &error),
-            Err(error) => return Err(error.into()),
+                error @ (SnapshotError::DiskFull { .. }
+                | SnapshotError::Storage(strata_storage::Error::Engine(
+                    EngineError::WriteFailed { .. },
+                ))),
+            ) => return Err(ScratchFailure::new(error)),
+            Err(error) => warn(&skipped, &error),
         }
     }
     let mut replicas = Vec::new();
     while let Some(region) = waiting.pop() {
-        let state = read_apply_state(&store.kv, region.id)?;
-        let state = state.ok_or_else(|| format!("region {} has no apply state", region.id))?;
+        let cut_short = format!("region {} lacks the end of its log", region.id);
+        let state = read_apply_state(&store.kv, region.id).map_err(|error| error.to_string());
+        let state =
+            match state.and_then(|state| state.ok_or_else(|| "it has no apply state".into())) {
+                Ok(state) => state,
+                Err(error) => {
+                    warn(&cut_short, &error);
+                    replicas.push(unreplayed(region, Quality::Whole)?);
+                    continue;
+                }
+            };
         let mut replica = Replica {
             store: place,
             region,
             last: (state.applied_term, state.applied_index),
+            quality: Quality::Whole,
         };
-        match replay_region(stores, &mut replica, state, &mut waiting) {
-            Err(error) if error.is::<ScratchFailure>() => return Err(error),
-            Err(error) => warn(replica.region.id, "lacks the end of its log", &error),
-            Ok(()) => {}
+        if let Err(error) = replay_region(stores, &mut replica, state, &mut waiting) {
+            match error.downcast() {
+                Ok(failure) => return Err(*failure),
+                Err(error) => warn(&cut_short, &error),
+            }
         }
         replicas.push(replica);
     }
     Ok(replicas)
 }
 
+/// A message without its advice, which is for running nodes.
+fn cause_of(error: &dyn std::fmt::Display) -> String {
+    let message = error.to_string();
+    message.split("; ").next().unwrap_or_default().to_owned()
+}
+
 #[derive(Debug, thiserror::Error)]
-#[error("the scratch directory cannot be written: {0}")]
-struct ScratchFailure(EngineError);
+#[error("the scratch directory cannot be written ({0}): specify another --scratch-dir")]
+pub(super) struct ScratchFailure(String);
+
+impl ScratchFailure {
+    fn new(error: impl std::fmt::Display) -> Self {
+        ScratchFailure(cause_of(&error))
+    }
+}
 
 fn finish_install<E: SnapshotEngine>(
     store: &Survivor<'_, E>,
@@ -135,6 +188,13 @@ fn replay_region<E: SnapshotEngine>(
     let (mut next, mut is_removed) = (state.applied_index + 1, false);
     while next <= last_index && !is_removed {
         let mut entries = read_entries(store, region_id, next, last_index)?;
+        // A log that was cut at its damage may end in entries that a later leader has replaced.
+        if entries
+            .first()
+            .is_some_and(|entry| entry.term < replica.last.0)
+        {
+            return Err(format!("entry {next} is obsolete").into());
+        }
         next += entries.len() as u64;
         // A later leader may have replaced such an entry, and its epoch would outrank that leader's writes.
         let is_doubtful =
@@ -155,7 +215,7 @@ fn replay_region<E: SnapshotEngine>(
             store
                 .kv
                 .write(&output.batch, Durability::Unsynced)
-                .map_err(ScratchFailure)?;
+                .map_err(ScratchFailure::new)?;
             for applied in output.applied {
                 replica.last = (applied.state.applied_term, applied.state.applied_index);
                 for change in applied.changes {

@@ -22,7 +22,7 @@ use crate::record::{self, RecordKind};
 use crate::rocks::RaftEngineKind;
 
 const FORMAT_FILE: &str = "FORMAT";
-const LOCK_FILE: &str = "LOCK";
+pub(super) const LOCK_FILE: &str = "LOCK";
 const IDENT_FILE: &str = "IDENT";
 /// The version in `FORMAT` where the raft engine is a RocksDB. All else is as in
 /// [`FORMAT_VERSION`], which the identities name in either case.

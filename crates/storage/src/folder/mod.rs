@@ -14,7 +14,8 @@
 //! Open   Checks that only read come first: format, identity against the command line, whether the
 //!        folder may be written ([`files`]). Then the lock is taken, the engines' logs are scanned
 //!        and the engines opened; last, the identities in both engines are compared.
-//! Look   [`FolderReader`] opens the folder of a stopped node without writing to it.
+//! Look   [`FolderReader`] opens the folder of a stopped node without writing to it, and
+//!        [`SalvagedFolder`] one that may be damaged.
 //! Change [`change_raft_engine`] copies the raft engine into one of the other kind.
 //!        `FORMAT` alone says which one counts; the other is removed by the next start.
 //! New    A folder without identity is new: [`DataFolder::bootstrap`] makes it a store's.
@@ -29,7 +30,7 @@ mod change;
 mod error;
 mod files;
 mod reader;
-mod scratch;
+mod salvage;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,6 +50,7 @@ pub use change::change_raft_engine;
 pub use error::FolderError;
 pub use files::TRANSACTION_LEVEL;
 pub use reader::FolderReader;
+pub use salvage::SalvagedFolder;
 
 /// The store's identity on the command line. It must match a folder that is initialised; `None`
 /// fields are not checked.

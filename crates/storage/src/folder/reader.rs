@@ -3,7 +3,7 @@
 //! Format and identity are checked as for a start, the lock is shared with other readers
 //! and refused beside a node. Nothing in the folder is written.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use strata_proto::stratapb::StoreIdent;
@@ -17,7 +17,6 @@ use crate::rocks::{EngineOptions, OpenWith, RaftEngineKind};
 /// A data folder that is only read. No node can start on it meanwhile.
 #[derive(Debug)]
 pub struct FolderReader {
-    path: PathBuf,
     engines: Engines<DiskReader>,
     ident: StoreIdent,
     raft_engine: RaftEngineKind,
@@ -63,15 +62,10 @@ impl FolderReader {
         let ident = bootstrap::read_ident(&engines)?.ok_or_else(no_store)?;
         ExpectedIdentity::default().check(path, &ident)?;
         Ok(Self {
-            path: path.to_owned(),
             engines,
             ident,
             raft_engine,
         })
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        &self.path
     }
 
     /// Its engines, as of the opening.

@@ -44,7 +44,7 @@ use crate::rocks::{
 use crate::wal::WalDamage;
 use reach::Reach;
 
-pub(crate) use reach::open_read_only;
+pub(crate) use reach::{cut_at_damage, open_read_only};
 
 /// Most entries that a batch deletes one by one.
 const SINGLE_REMOVALS_MAX: u64 = 4096;

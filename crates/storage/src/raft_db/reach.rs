@@ -63,6 +63,23 @@ pub(crate) fn open_read_only(
     Ok(RocksReader::new(inner))
 }
 
+/// Truncates the logs of a scratch copy where they break off, even within the synced batches.
+pub(crate) fn cut_at_damage(folder: &Path, options: &EngineOptions) -> Result<(), OpenError> {
+    let unreadable = |error: io::Error| OpenError::unreadable_logs(folder, &error);
+    let with = OpenWith {
+        cache: &options.new_cache(),
+        create: false,
+        keep: None,
+    };
+    let logs = scan_logs(folder).map_err(unreadable)?;
+    let first = logs
+        .iter()
+        .find_map(|log| log.batches)
+        .map_or(0, |(first, _)| first);
+    let tables = number_in_tables(folder, options, &with).unwrap_or(first.saturating_sub(1));
+    reach(tables, 0, logs).cut(folder).map_err(unreadable)
+}
+
 impl Reach {
     /// Scans a folder, and refuses one that must not be opened.
     pub fn of(

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::files::{LogFile, LogFolder};
 use super::index::{Held, Index, Item, Place};
-use super::recovery::{RecoveryError, recover};
+use super::recovery::{Recovered, RecoveryError, recover};
 use super::state::{Reclaimed, SCAN_BYTES, State};
 use super::synced_marker::SyncedMarker;
 use crate::batch::WriteBatch;
@@ -61,6 +61,16 @@ impl<D: LogFolder> Log<D> {
     /// to.
     pub fn open(folder: D, file_bytes: u64, write: bool) -> Result<Self, RecoveryError> {
         let found = recover(&folder, write)?;
+        Self::from_recovered(folder, file_bytes, write, found)
+    }
+
+    /// As [`Log::open`], after the files were read.
+    pub fn from_recovered(
+        folder: D,
+        file_bytes: u64,
+        write: bool,
+        found: Recovered<D::File>,
+    ) -> Result<Self, RecoveryError> {
         let folder = Arc::new(folder);
         let mut state = State::new(folder.clone(), file_bytes, found);
         let marker = match write {

@@ -98,6 +98,16 @@ impl RaftLogEngine {
             _keep: keep,
         })
     }
+
+    /// As [`RaftLogEngine::open_read_only`], with the records that precede any damage.
+    pub(crate) fn open_until_damage(folder: &Path) -> Result<Self, RecoveryError> {
+        let folder = DiskFolder::new(folder);
+        let found = recovery::recover_until_damage(&folder)?;
+        Ok(Self {
+            log: Arc::new(Log::from_recovered(folder, 0, false, found)?),
+            _keep: None,
+        })
+    }
 }
 
 #[cfg(test)]

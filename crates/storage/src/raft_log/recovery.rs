@@ -125,6 +125,19 @@ pub(super) struct Recovered<F> {
     pub unproven: u64,
 }
 
+impl<F> Recovered<F> {
+    fn new(spare: Vec<(u32, F, u64)>) -> Self {
+        Recovered {
+            index: Index::default(),
+            live: Vec::new(),
+            spare,
+            next_generation: 1,
+            next_sequence: 1,
+            unproven: FILE_HEADER_BYTES,
+        }
+    }
+}
+
 /// Reads all files of `folder`, to write to them later if `write`.
 pub(super) fn recover<D: LogFolder>(
     folder: &D,
@@ -174,15 +187,7 @@ pub(super) fn recover<D: LogFolder>(
     }
     let old = by_generation.into_iter();
     let spare = old.map(|(generation, (number, file, _))| (number, file, generation));
-    let spare = spare.collect();
-    let mut found = Recovered {
-        index: Index::default(),
-        live: Vec::new(),
-        spare,
-        next_generation: 1,
-        next_sequence: 1,
-        unproven: FILE_HEADER_BYTES,
-    };
+    let mut found = Recovered::new(spare.collect());
     let mut files = counting.into_iter().peekable();
     while let Some((generation, (number, file, header))) = files.next() {
         let until = files.peek().map(|(_, (_, _, next))| next.first_sequence);
@@ -206,6 +211,47 @@ pub(super) fn recover<D: LogFolder>(
             mark: header.mark,
             end: scanned.end,
         });
+    }
+    Ok(found)
+}
+
+/// Reads the records up to the first that is damaged or missing. The result must not be written to.
+pub(super) fn recover_until_damage<D: LogFolder>(folder: &D) -> io::Result<Recovered<D::File>> {
+    let mut by_generation = BTreeMap::new();
+    for number in folder.list()? {
+        if let Ok(file) = folder.open(number, false)
+            && let Ok(Some(header)) = read_header(&file)
+        {
+            by_generation.insert(header.generation, (number, file, header));
+        }
+    }
+    let newest = by_generation.values().next_back();
+    let oldest = newest.map_or(0, |(.., header)| header.oldest_generation);
+    let (mut found, mut next_sequence) = (Recovered::new(Vec::new()), None);
+    for (generation, (number, file, header)) in by_generation.split_off(&oldest) {
+        if next_sequence.is_some_and(|next| next != header.first_sequence) {
+            break;
+        }
+        let length = file.length()?;
+        let scan = FileScan {
+            folder,
+            number,
+            file: &file,
+            header,
+            length,
+            marked: 0,
+        };
+        let scanned = scan.run(None, &mut found.index);
+        found.live.push(LiveFile {
+            number,
+            length,
+            file: Arc::new(file),
+            generation,
+            mark: header.mark,
+            end: length,
+        });
+        let Ok(scanned) = scanned else { break };
+        next_sequence = Some(scanned.next_sequence);
     }
     Ok(found)
 }

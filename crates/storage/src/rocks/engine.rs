@@ -34,6 +34,9 @@ use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
 /// keys and is hidden from callers.
 pub(crate) const BATCH_NUMBER_KEY: [u8; 16] = [0xff; 16];
 
+/// Options with which a table fails when it is read instead of when the database opens, and may be a stand-in.
+const TOLERATE_DAMAGE: &str = "paranoid_checks=false;verify_sst_unique_id_in_manifest=false";
+
 /// Why a table was not ingested.
 pub(super) enum IngestError {
     /// It is damaged or no table; nothing was changed.
@@ -86,6 +89,16 @@ pub(crate) struct OpenWith<'a> {
     pub(crate) keep: Option<Arc<dyn Send + Sync>>,
 }
 
+/// What a database is opened for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Node,
+    /// A scratch copy. It is not compacted, so that a range that could be read stays readable.
+    Copy,
+    /// The same, and it opens although tables are damaged.
+    DamagedCopy,
+}
+
 impl RocksEngine {
     /// Opens the engine in `folder`, or makes it there. Most callers open a whole
     /// [`DataFolder`](crate::DataFolder) instead.
@@ -108,6 +121,16 @@ impl RocksEngine {
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
+        Self::open_for(kind, folder, options, with, Purpose::Node)
+    }
+
+    pub(super) fn open_for(
+        kind: EngineKind,
+        folder: &Path,
+        options: &EngineOptions,
+        with: OpenWith<'_>,
+        purpose: Purpose,
+    ) -> Result<Self, OpenError> {
         options.validate()?;
         check_current(kind, folder)?;
         if kind == EngineKind::Kv {
@@ -115,7 +138,8 @@ impl RocksEngine {
         }
         let clocks = ExpiryClocks::new();
         let families = to_open(kind, folder).map(|cf| {
-            let settings = options.column_family(cf, with.cache, &clocks);
+            let mut settings = options.column_family(cf, with.cache, &clocks);
+            settings.set_disable_auto_compactions(purpose != Purpose::Node);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
         let refused = |error| OpenError::Refused {
@@ -124,9 +148,17 @@ impl RocksEngine {
             detail: advised(error),
         };
         options.start_threads().map_err(refused)?;
-        let database = options.database(kind, with.create);
+        let mut database = options.database(kind, with.create);
+        if purpose == Purpose::DamagedCopy {
+            database = database
+                .get_options_from_string(TOLERATE_DAMAGE)
+                .map_err(refused)?;
+        }
         let db = Database::open_cf_descriptors(&database, folder, families).map_err(refused)?;
-        let flush_number = FlushNumber::in_database(&db).map_err(refused)?;
+        let flush_number = match FlushNumber::in_database(&db) {
+            Err(_) if purpose == Purpose::DamagedCopy => FlushNumber::default(),
+            number => number.map_err(refused)?,
+        };
         Ok(Self {
             inner: Arc::new(Inner {
                 flush_number,

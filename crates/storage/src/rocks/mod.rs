@@ -4,9 +4,11 @@
 //! directory before RocksDB opens it, [`engine`] opens and writes, [`read`] reads, [`snapshot`] reads an
 //! earlier state, [`flush`] makes writes durable, [`tombstones`] keeps deletions cheap, [`reclaim`] frees the
 //! space of deleted and expired values, [`filter`] drops expired raw values in compaction, [`table`] writes
-//! and ingests the sorted tables of snapshots, [`reader`] opens without writing.
+//! and ingests the sorted tables of snapshots, [`reader`] opens without writing, and [`damaged`] opens a
+//! copy for a salvage.
 //! Only RocksDB has threads here, for flushes and compaction.
 
+mod damaged;
 mod engine;
 mod families;
 mod filter;
@@ -22,7 +24,7 @@ mod table;
 mod tombstones;
 
 pub use engine::RocksEngine;
-pub(crate) use engine::{BATCH_NUMBER_KEY, Inner, OpenWith};
+pub(crate) use engine::{BATCH_NUMBER_KEY, Inner, OpenWith, Purpose};
 pub use opening::OpenError;
 pub(crate) use opening::{check_current, check_raft_folder};
 pub use options::{EngineOptions, OptionsError, RaftEngineKind};

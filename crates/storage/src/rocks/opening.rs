@@ -100,6 +100,16 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// The message without its advice, which is for starting a node.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        let message = self.to_string();
+        message
+            .rsplit_once("; ")
+            .map_or(&*message, |(cause, _)| cause)
+            .to_owned()
+    }
+
     /// The raft engine in `folder`, a RocksDB, is not as its logs say, or RocksDB refuses.
     pub(crate) fn refused(folder: &Path, detail: String) -> Self {
         Self::Refused {

@@ -76,8 +76,8 @@ interruption, run it again to resume.")]
   strata backup salvage rescued.strata --data-dir /var/lib/strata
   strata backup salvage rescued.strata --data-dir node-1 node-4 --scratch-dir /var/tmp
 
-The directories are not modified. If no directory has a replica of some range, the archive is
-written without it, and the exit code is 1.")]
+The directories are not modified. If no directory has a readable replica of some range, the
+archive is written without it, and the exit code is 1. Warnings name all damage.")]
     Salvage {
         /// Archive to write, or `-` for stdout.
         file: PathBuf,

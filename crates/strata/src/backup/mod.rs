@@ -259,9 +259,11 @@ async fn salvage(
         .unwrap_or_default();
     let identity = (random_id()?, now.as_millis() as u64);
     let (inside, progress) = (scratch.path().to_owned(), bar.clone());
-    let directories = Directories::open(data_dirs)?;
-    let summary =
-        on_thread(move || directories.salvage(identity, &inside, output, &*progress)).await?;
+    let paths = data_dirs.to_vec();
+    let summary = on_thread(move || {
+        Directories::open(&paths, &inside)?.salvage(identity, output, &*progress)
+    })
+    .await?;
     bar.clear();
     destination.finish(global, &summary)?;
     match summary.header.missing.len() as u64 {

@@ -5,6 +5,7 @@
 mod bad_input;
 mod copies;
 mod create;
+mod damage;
 mod output;
 mod restore;
 mod salvage;

@@ -1,0 +1,131 @@
+//! Finds the key ranges of a replica that cannot be read.
+//!
+//! A scan ends at the first damaged block, and no error says which keys that block holds. So the first key at which a
+//! scan can start again is found by search. A damaged block may hold the newest version or the tombstone of any key
+//! in its range, so that range is unreadable even where other tables have values.
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use bytes::Bytes;
+use strata_proto::kvrpcpb::KeyRange;
+use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys, memcomparable};
+
+/// Most bytes that the search adds to the last readable key. With longer keys it skips more than it must.
+const SEARCH_BYTES_MAX: usize = 256;
+
+/// The unreadable parts of a range in one column family, in ascending order, with their causes. Bounds are region
+/// boundaries, and never separate the versions of a key.
+pub(super) fn unreadable(
+    view: &dyn ReadView,
+    cf: Cf,
+    range: &KeyRange,
+) -> Vec<(KeyRange, EngineError)> {
+    let (mut start, end) = keys::data_range(&range.start_key, &range.end_key);
+    let is_readable = |from: &[u8]| {
+        view.scan_once(cf, from, Some(&end), &mut |_, _| Break(()))
+            .is_ok()
+    };
+    let boundary = |key: &[u8]| match key < &end[..] {
+        true => Bytes::copy_from_slice(&key[1..]),
+        false => range.end_key.clone(),
+    };
+    let mut gaps = Vec::new();
+    while start < end {
+        let mut last = Vec::new();
+        let scanned = view.scan_once(cf, &start, Some(&end), &mut |key, _| {
+            key.clone_into(&mut last);
+            Continue(())
+        });
+        let Err(error) = scanned else { break };
+        let (mut lost_from, mut search_from) = (start.clone(), start);
+        if !last.is_empty() {
+            // A scan reads ahead, so one that includes the last key may fail as well.
+            let (first, after) = versions_of(cf, &last);
+            let is_whole = view
+                .scan_once(cf, &first, Some(&after), &mut |_, _| Continue(()))
+                .is_ok();
+            lost_from = lost_from.max(if is_whole { after.clone() } else { first });
+            search_from = after;
+        }
+        let resumed = next_readable(&search_from, is_readable);
+        start = match versions_of(cf, &resumed) {
+            (first, _) if first == resumed && resumed > lost_from => resumed,
+            (_, after) => after,
+        };
+        // The error may lie beyond the last key of the range.
+        let lost_from = if lost_from < end {
+            lost_from
+        } else {
+            versions_of(cf, &last).0
+        };
+        let (start_key, end_key) = (boundary(&lost_from), boundary(&start));
+        gaps.push((KeyRange { start_key, end_key }, error));
+    }
+    gaps
+}
+
+/// The range of the engine keys that belong to the same user key as `key`.
+fn versions_of(cf: Cf, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    match memcomparable::decode(&key[1..]) {
+        Ok((_, length)) if !matches!(cf, Cf::Raw | Cf::Raw2) => {
+            (key[..=length].to_vec(), after_prefix(&key[..=length]))
+        }
+        _ => (key.to_vec(), [key, &[0]].concat()),
+    }
+}
+
+/// The first key after all that begin with the prefix of a data key.
+fn after_prefix(prefix: &[u8]) -> Vec<u8> {
+    let last = prefix
+        .iter()
+        .rposition(|byte| *byte != u8::MAX)
+        .unwrap_or(0);
+    [&prefix[..last], &[prefix[last] + 1]].concat()
+}
+
+/// A key at or soon after `from` at which a scan can start. All keys beyond the data keys are readable.
+fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+    if is_readable(from) {
+        return from.to_vec();
+    }
+    // The damage ends among the keys with this prefix. The longest one skips the fewest readable blocks.
+    let mut prefix = from.to_vec();
+    while prefix.len() > 1 && !is_readable(&after_prefix(&prefix)) {
+        prefix.pop();
+    }
+    let bytes = Vec::from_iter(0..=u8::MAX);
+    while prefix.len() < from.len() + SEARCH_BYTES_MAX {
+        let with = |byte| [&prefix[..], &[byte]].concat();
+        match bytes.partition_point(|byte| &with(*byte)[..] <= from || !is_readable(&with(*byte))) {
+            0 => return with(0),
+            unreadable => prefix.push(bytes[unreadable - 1]),
+        }
+    }
+    after_prefix(&prefix)
+}
+
+/// A view in which no key is locked.
+pub(super) struct WithoutLocks<'a>(pub(super) &'a dyn ReadView);
+
+impl ReadView for WithoutLocks<'_> {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        match cf {
+            Cf::Lock | Cf::Lock2 => Ok(None),
+            _ => self.0.get(cf, key),
+        }
+    }
+
+    fn scan(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        match cf {
+            Cf::Lock | Cf::Lock2 => Ok(()),
+            _ => self.0.scan(cf, start, end, direction, visit),
+        }
+    }
+}

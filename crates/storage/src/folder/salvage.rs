@@ -1,0 +1,306 @@
+//! A stopped node's data directory, opened for a salvage: as much of it as can be read, without changing it.
+//!
+//! The data engine is a writable copy in scratch space. RocksDB never modifies a table file, so the copy has
+//! symbolic links to them, and takes space only for what is written afterwards.
+//!
+//! | damaged or missing | consequence |
+//! |---|---|
+//! | `FORMAT`, `LOCK`, `IDENT`, `CURRENT` | none |
+//! | a table | reads of its damaged part fail |
+//! | the Raft engine | it is read up to the damage, or not at all |
+//! | a manifest | the engine has the state before the damage, if any: nothing else says which tables are current |
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use strata_proto::raft_serverpb::PeerState;
+use strata_proto::stratapb::StoreIdent;
+
+use super::files::{self, FolderLock};
+use super::{ExpectedIdentity, FolderError};
+use crate::disk::DiskReader;
+use crate::engine::{Cf, EngineKind, ReadView};
+use crate::mem::MemEngine;
+use crate::raft_log::RaftLogEngine;
+use crate::record::{self, RecordKind};
+use crate::region_records::read_all_region_states;
+use crate::rocks::{EngineOptions, OpenError, OpenWith, Purpose, RaftEngineKind, RocksEngine};
+use crate::snapshot::{DiskFiles, SNAPSHOT_FOLDER, SnapshotManager};
+use crate::{keys, raft_db, wal};
+
+/// What can be read of a data directory. No node can start on it while this exists.
+pub struct SalvagedFolder {
+    /// The store's identity.
+    pub ident: StoreIdent,
+    /// A copy of the data engine.
+    pub kv: RocksEngine,
+    /// The Raft engine, or an earlier state of it.
+    pub raft: Box<dyn ReadView + Send + Sync>,
+    /// A copy of the snapshots whose installation was interrupted.
+    pub snapshots: SnapshotManager<DiskFiles>,
+    /// The damage that was found, one line each.
+    pub damage: Vec<String>,
+    /// Whether writes that were not flushed may be lost.
+    pub lacks_logs: bool,
+    _lock: Option<Arc<FolderLock>>,
+}
+
+/// The state of [`SalvagedFolder::open`].
+struct Opening<'a> {
+    path: &'a Path,
+    scratch: &'a Path,
+    options: &'a EngineOptions,
+    damage: Vec<String>,
+    lacks_logs: bool,
+}
+
+impl SalvagedFolder {
+    /// Opens `path`, with copies in the new directory `scratch`.
+    ///
+    /// # Errors
+    /// `Engine` and `EnginesLost` if the directory is too damaged. Any other error is not caused by damage: for
+    /// example, the directory is in use, or `scratch` cannot be written.
+    pub fn open(path: &Path, scratch: &Path, options: &EngineOptions) -> Result<Self, FolderError> {
+        let lock = match path.join(files::LOCK_FILE).exists() {
+            true => Some(Arc::new(files::lock_shared(path)?)),
+            false => None,
+        };
+        let raft_engine = raft_engine_of(path)?;
+        let noted = files::read_ident(path).unwrap_or(None);
+        if noted.is_none() && !path.join("kv").exists() {
+            let folder = path.to_owned();
+            return Err(FolderError::NoStore { folder });
+        }
+        let options = &EngineOptions {
+            raft_engine,
+            ..options.clone()
+        };
+        let mut opening = Opening {
+            path,
+            scratch,
+            options,
+            damage: Vec::new(),
+            lacks_logs: false,
+        };
+        let kv = opening.open_kv()?;
+        let mut raft = opening.open_raft()?;
+        let of_raft = ident_in(&*raft, Cf::RaftLog);
+        let ident = ident_in(&kv, Cf::Raft).or(noted).or(of_raft.clone());
+        let folder = path.to_owned();
+        let ident = ident.ok_or(FolderError::EnginesLost { folder })?;
+        ExpectedIdentity::default().check(path, &ident)?;
+        if of_raft.is_some_and(|other| other.incarnation != ident.incarnation) {
+            opening.lose_logs("the Raft engine belongs to another store".into());
+            raft = Box::new(MemEngine::new(EngineKind::Raft));
+        }
+        Ok(SalvagedFolder {
+            snapshots: opening.copy_snapshots(&kv)?,
+            ident,
+            kv,
+            raft,
+            damage: opening.damage,
+            lacks_logs: opening.lacks_logs,
+            _lock: lock,
+        })
+    }
+}
+
+/// The kind that `FORMAT` names, unless that is unreadable or only the other kind exists.
+fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, FolderError> {
+    let named = match files::read_format(path) {
+        Err(error @ (FolderError::NewerFormat { .. } | FolderError::NotAFolder { .. })) => {
+            return Err(error);
+        }
+        named => named.unwrap_or(None).unwrap_or_default(),
+    };
+    let exists = |kind: &RaftEngineKind| {
+        let entries = fs::read_dir(files::engine_folder(path, EngineKind::Raft, *kind));
+        entries.is_ok_and(|mut entries| entries.next().is_some())
+    };
+    Ok([named, named.other()]
+        .into_iter()
+        .find(exists)
+        .unwrap_or(named))
+}
+
+fn ident_in(engine: &dyn ReadView, cf: Cf) -> Option<StoreIdent> {
+    record::get(engine, cf, RecordKind::StoreIdent, &keys::store_ident()).unwrap_or(None)
+}
+
+impl Opening<'_> {
+    fn open_kv(&mut self) -> Result<RocksEngine, FolderError> {
+        let (kind, copy) = (EngineKind::Kv, self.copy_database("kv")?);
+        // Only this mode recovers a damaged write-ahead log up to the damage. Once it has, the log is empty.
+        if RocksEngine::open_copy(kind, &copy, self.options, Purpose::Copy).is_err() {
+            self.cut_manifest("kv")?;
+            for log in wal::log_files(&copy).map_err(|error| self.failure(&error))? {
+                if log.metadata().is_ok_and(|found| found.len() > 0) {
+                    self.lose_logs("a write-ahead log in kv cannot be recovered".into());
+                }
+                fs::remove_file(log).map_err(|error| self.failure(&error))?;
+            }
+        }
+        Ok(self.open_damaged(kind, "kv")?)
+    }
+
+    fn open_raft(&mut self) -> Result<Box<dyn ReadView + Send + Sync>, FolderError> {
+        let (kind, options) = (EngineKind::Raft, self.options);
+        let folder = files::engine_folder(self.path, kind, options.raft_engine);
+        let with = OpenWith {
+            cache: &options.new_cache(),
+            create: false,
+            keep: None,
+        };
+        match DiskReader::open(kind, &folder, options, with) {
+            Ok(intact) => return Ok(Box::new(intact)),
+            // A crash has torn a write that was never acknowledged.
+            Err(OpenError::UnfinishedRaftLog(_)) => {}
+            Err(error) => self.lose_logs(error.cause()),
+        }
+        let rest: Result<Box<dyn ReadView + Send + Sync>, OpenError> = match options.raft_engine {
+            RaftEngineKind::Log => RaftLogEngine::open_until_damage(&folder)
+                .map(|log| Box::new(log) as _)
+                .map_err(|error| OpenError::of_raft_log(&folder, error)),
+            RaftEngineKind::RocksDb => {
+                let copy = self.copy_database("raftdb")?;
+                self.cut_manifest("raftdb")?;
+                raft_db::cut_at_damage(&copy, options)
+                    .and_then(|()| self.open_damaged(kind, "raftdb"))
+                    .map(|db| Box::new(db) as _)
+            }
+        };
+        Ok(rest.unwrap_or_else(|error| {
+            if !self.lacks_logs {
+                self.lose_logs(error.cause());
+            }
+            Box::new(MemEngine::new(kind))
+        }))
+    }
+
+    fn open_damaged(&mut self, kind: EngineKind, name: &str) -> Result<RocksEngine, OpenError> {
+        let (engine, lost) =
+            RocksEngine::open_damaged(kind, &self.scratch.join(name), self.options)?;
+        let lines = lost
+            .iter()
+            .map(|table| format!("{name}/{table} is missing or corrupt"));
+        self.damage.extend(lines);
+        Ok(engine)
+    }
+
+    fn lose_logs(&mut self, cause: String) {
+        self.damage.push(cause);
+        self.lacks_logs = true;
+    }
+
+    /// Copies a database, and repairs the file `CURRENT` of the copy if there is only one manifest that it can name.
+    fn copy_database(&mut self, name: &str) -> Result<PathBuf, FolderError> {
+        let copied = self.copy_files(name, |file| !file.starts_with("LOG"))?;
+        let copy = self.scratch.join(name);
+        let manifests = Vec::from_iter(copied.iter().filter(|file| file.starts_with("MANIFEST-")));
+        if let [manifest] = manifests[..] {
+            fs::write(copy.join("CURRENT"), format!("{manifest}\n"))
+                .map_err(|error| self.failure(&error))?;
+        }
+        Ok(copy)
+    }
+
+    /// Truncates the manifest of a copy at its first damaged record, which leaves an earlier state of the database.
+    fn cut_manifest(&mut self, name: &str) -> Result<(), FolderError> {
+        let copy = self.scratch.join(name);
+        let current = fs::read_to_string(copy.join("CURRENT")).unwrap_or_default();
+        let manifest = Path::new(current.trim_end())
+            .file_name()
+            .unwrap_or_default();
+        // Only a copied file may be written: a table is a link to its original.
+        let is_manifest = manifest
+            .to_str()
+            .is_some_and(|name| name.starts_with("MANIFEST-") && !name.ends_with(".sst"));
+        let path = copy.join(manifest);
+        let bytes = fs::read(&path).unwrap_or_default();
+        let intact = wal::intact_bytes(&bytes);
+        if is_manifest && intact < bytes.len() {
+            fs::write(&path, &bytes[..intact]).map_err(|error| self.failure(&error))?;
+            self.lose_logs(format!(
+                "the manifest in {name} is corrupt at offset {intact}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn copy_snapshots(
+        &mut self,
+        kv: &RocksEngine,
+    ) -> Result<SnapshotManager<DiskFiles>, FolderError> {
+        // The caller meets the same error when it reads the states.
+        let states = read_all_region_states(kv).unwrap_or_default().into_iter();
+        let installing = states.filter(|state| state.state() == PeerState::Applying);
+        let prefixes = Vec::from_iter(
+            installing.filter_map(|state| Some(format!("rev_{}_", state.region?.id))),
+        );
+        self.copy_files(SNAPSHOT_FOLDER, |file| {
+            prefixes.iter().any(|prefix| file.starts_with(prefix))
+        })?;
+        DiskFiles::open(&self.scratch.join(SNAPSHOT_FOLDER))
+            .and_then(|files| SnapshotManager::open(files, u64::MAX))
+            .map_err(|error| self.failure(&error))
+    }
+
+    /// Copies files of a subdirectory, as far as they can be read, and returns their names.
+    fn copy_files(
+        &mut self,
+        name: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, FolderError> {
+        let copy = self.scratch.join(name);
+        fs::create_dir_all(&copy).map_err(|error| self.failure(&error))?;
+        let entries = match self.path.join(name).canonicalize().and_then(fs::read_dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(|error| FolderError::File {
+                path: self.path.join(name),
+                action: "list",
+                detail: error.to_string(),
+            })?,
+        };
+        let mut copied = Vec::new();
+        for entry in entries.flatten() {
+            let (from, file) = (
+                entry.path(),
+                entry.file_name().to_string_lossy().into_owned(),
+            );
+            if !from.is_file() || !is_wanted(&file) {
+                continue;
+            }
+            let to = copy.join(&file);
+            if file.ends_with(".sst") && name != SNAPSHOT_FOLDER {
+                std::os::unix::fs::symlink(from, to).map_err(|error| self.failure(&error))?;
+            } else {
+                // Unlike `fs::copy`, this does not copy a read-only mode.
+                let mut to = fs::File::create_new(to).map_err(|error| self.failure(&error))?;
+                match fs::File::open(from).and_then(|mut from| io::copy(&mut from, &mut to)) {
+                    Err(error)
+                        if matches!(
+                            error.kind(),
+                            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+                        ) =>
+                    {
+                        return Err(self.failure(&error));
+                    }
+                    Err(error) => self.lose_logs(format!("{name}/{file} cannot be read: {error}")),
+                    Ok(_) => {}
+                }
+            }
+            copied.push(file);
+        }
+        Ok(copied)
+    }
+
+    fn failure(&self, error: &dyn std::fmt::Display) -> FolderError {
+        FolderError::File {
+            path: self.scratch.to_owned(),
+            action: "make a scratch copy in",
+            detail: error.to_string(),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Opens a scratch copy of a database whose tables may be damaged or missing.
+//!
+//! Every iterator opens all tables of level 0, so one unreadable table would fail every scan of its column family.
+//! To leave it out would revive the values that it overwrote or deleted. So it is replaced by a stand-in, which
+//! fails exactly the reads within the table's key range.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use rocksdb::{
+    BlockBasedOptions, DBCompressionType, LiveFile, Options, ReadOptions, SstFileWriter,
+};
+
+use super::engine::{OpenWith, Purpose, RocksEngine};
+use super::opening::OpenError;
+use super::options::EngineOptions;
+use crate::engine::{Direction, Engine as _, EngineKind, first_of};
+
+/// The last table format whose footer does not depend on its position in the file.
+const STAND_IN_FORMAT: i32 = 5;
+/// The size of that footer.
+const FOOTER_BYTES: usize = 53;
+/// The value in the block of a stand-in that is then corrupted.
+const MARKER: &[u8] = b"this table is lost";
+
+impl RocksEngine {
+    /// Opens the copy in `folder`, whose write-ahead logs must be intact: RocksDB would skip damaged records. Also
+    /// returns the names of the tables that were replaced.
+    pub(crate) fn open_damaged(
+        kind: EngineKind,
+        folder: &Path,
+        options: &EngineOptions,
+    ) -> Result<(Self, Vec<String>), OpenError> {
+        let mut replaced = Vec::new();
+        loop {
+            let engine = Self::open_copy(kind, folder, options, Purpose::DamagedCopy)?;
+            let mut tables = engine.inner.db.live_files().unwrap_or_default();
+            tables.retain(|table| !replaced.contains(&name_of(table)) && engine.is_lost(table));
+            // A table without a stand-in fails more reads than it must.
+            tables.retain(|table| write_stand_in(folder, table).is_ok());
+            if tables.is_empty() {
+                return Ok((engine, replaced));
+            }
+            // One lost table can mask another.
+            replaced.extend(tables.iter().map(name_of));
+        }
+    }
+
+    pub(crate) fn open_copy(
+        kind: EngineKind,
+        folder: &Path,
+        options: &EngineOptions,
+        purpose: Purpose,
+    ) -> Result<Self, OpenError> {
+        let with = OpenWith {
+            cache: &options.new_cache(),
+            create: false,
+            keep: None,
+        };
+        Self::open_for(kind, folder, options, with, purpose)
+    }
+
+    /// Whether a table is unreadable, or hides more data than it holds. If its first block is damaged, every seek
+    /// to an earlier key fails.
+    fn is_lost(&self, table: &LiveFile) -> bool {
+        let mut families = self.kind().column_families().iter();
+        let cf = families.find(|cf| cf.name() == table.column_family_name);
+        let (Some(&cf), Some(first), Some(last)) = (cf, &table.start_key, &table.end_key) else {
+            return false;
+        };
+        let fails_at = |key: &[u8]| {
+            let (range, options) = ((key, None), ReadOptions::default());
+            first_of(|visit| {
+                self.inner
+                    .scan(cf, range, Direction::Forward, options, visit)
+            })
+            .is_err_and(|error| error.to_string().contains(&table.name))
+        };
+        let bytes_before = || self.approximate_bytes(cf, b"", first).unwrap_or(0);
+        fails_at(first)
+            && (fails_at(last) || (table.level == 0 && bytes_before() > table.size as u64))
+    }
+}
+
+fn name_of(table: &LiveFile) -> String {
+    table.name.trim_start_matches('/').to_owned()
+}
+
+/// A stand-in has two blocks: a tombstone just before the table's range, and a corrupt block with its last key.
+fn write_stand_in(folder: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error::Error>> {
+    let mut format = BlockBasedOptions::default();
+    format.set_format_version(STAND_IN_FORMAT);
+    format.set_block_size(1);
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&format);
+    options.set_compression_type(DBCompressionType::None);
+    let path = folder.join("stand-in");
+    let mut writer = SstFileWriter::create(&options);
+    writer.open(&path)?;
+    writer.delete(just_before(table.start_key.clone().unwrap_or_default()))?;
+    writer.put(table.end_key.as_deref().unwrap_or_default(), MARKER)?;
+    writer.finish()?;
+
+    let mut bytes = fs::read(&path)?;
+    let marker = bytes
+        .windows(MARKER.len())
+        .position(|found| found == MARKER);
+    let marker = marker.filter(|_| bytes.len() <= table.size);
+    bytes[marker.ok_or(io::Error::from(io::ErrorKind::FileTooLarge))?] ^= 1;
+    // RocksDB expects the footer at the size that the manifest records.
+    let (blocks, footer) = bytes.split_at(bytes.len() - FOOTER_BYTES);
+    let file = File::create(&path)?;
+    file.write_all_at(blocks, 0)?;
+    file.write_all_at(footer, (table.size - FOOTER_BYTES) as u64)?;
+    // This replaces the link, not the table that it leads to.
+    Ok(fs::rename(path, folder.join(name_of(table)))?)
+}
+
+/// A smaller key, with hardly any other between the two.
+fn just_before(mut key: Vec<u8>) -> Vec<u8> {
+    if let Some(last @ 1..) = key.pop() {
+        key.push(last - 1);
+        key.extend([u8::MAX; 16]);
+    }
+    key
+}

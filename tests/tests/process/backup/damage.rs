@@ -1,0 +1,235 @@
+//! Salvages a directory with each of its files missing, and with a flipped bit in each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use strata_backup::Space;
+use strata_backup::archive::Reader;
+use strata_proto::kvrpcpb::KeyRange;
+use strata_storage::{keys, memcomparable};
+
+use super::salvage::{files, salvage};
+use super::*;
+
+const SPACES: [Space; 2] = [Space::RawV1, Space::TxnV1];
+const KEYS: u64 = 600;
+/// Each round overwrites or deletes these keys. All but the last are flushed, to tables of their own.
+const ROUNDS: [Range<u64>; 3] = [0..KEYS, 200..300, 400..500];
+
+type Pairs = BTreeMap<(Space, Bytes), Bytes>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Damage {
+    Missing,
+    FirstByte,
+    MiddleByte,
+    LastByte,
+}
+
+impl Damage {
+    fn apply(self, file: &Path) {
+        let mut bytes = fs::read(file).unwrap();
+        // Log files are padded with zeros.
+        let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        let offset = match self {
+            Damage::Missing => return fs::remove_file(file).unwrap(),
+            Damage::FirstByte => 0,
+            Damage::MiddleByte => last / 2,
+            Damage::LastByte => last,
+        };
+        if let Some(byte) = bytes.get_mut(offset) {
+            *byte ^= 0x10;
+        }
+        fs::write(file, bytes).unwrap();
+    }
+}
+
+fn key(number: u64) -> Bytes {
+    format!("key/{number:04}").into()
+}
+
+/// A killed cluster, and its data after each round.
+async fn written() -> (Cluster, Vec<Pairs>) {
+    let mut cluster = Cluster::start_stable().await;
+    let (mut pairs, mut states) = (Pairs::new(), Vec::new());
+    for (round, numbers) in (0..).zip(ROUNDS) {
+        if round > 0 {
+            for id in cluster.ids() {
+                cluster.stop(id, nix::sys::signal::Signal::SIGTERM).await;
+            }
+            cluster.start_all();
+            cluster.wait_ready().await;
+        }
+        let raw = cluster.client().await;
+        let v1 = transactions(&raw, ApiVersion::V1);
+        for numbers in Vec::from_iter(numbers).chunks(50) {
+            let (deleted, kept) = numbers.split_at(if round == 0 { 0 } else { 10 });
+            let deleted = Vec::from_iter(deleted.iter().map(|n| key(*n)));
+            let value = |n: u64| Bytes::from(random_bytes(round * KEYS + n, 300));
+            let kept = Vec::from_iter(kept.iter().map(|n| (key(*n), value(*n))));
+            eventually("a commit", || {
+                v1.run(async |txn| {
+                    for key in &deleted {
+                        txn.delete(key).await?;
+                    }
+                    for (key, value) in &kept {
+                        txn.put(key, value.clone()).await?;
+                    }
+                    Ok(())
+                })
+            })
+            .await;
+            eventually("a batch", || raw.batch_put(kept.clone(), 0)).await;
+            for key in &deleted {
+                eventually("a deletion", || raw.delete(key)).await;
+            }
+            pairs.retain(|(_, key), _| !deleted.contains(key));
+            for space in SPACES {
+                pairs.extend(
+                    kept.iter()
+                        .map(|(key, value)| ((space, key.clone()), value.clone())),
+                );
+            }
+        }
+        v1.flush().await;
+        cluster.assert_replicas_equal().await;
+        states.push(pairs.clone());
+    }
+    cluster.kill_all();
+    (cluster, states)
+}
+
+struct Rescued {
+    pairs: Pairs,
+    missing: Vec<KeyRange>,
+}
+
+impl Rescued {
+    fn read(file: &Path) -> Self {
+        let (mut reader, mut pairs) = (
+            Reader::new(fs::File::open(file).unwrap()).unwrap(),
+            Pairs::new(),
+        );
+        while let Some(block) = reader.next_block().unwrap() {
+            pairs.extend(
+                block
+                    .pairs
+                    .into_iter()
+                    .map(|pair| ((block.space, pair.key), pair.value)),
+            );
+        }
+        let missing = reader.header().missing.clone();
+        Rescued { pairs, missing }
+    }
+
+    fn lists_as_missing(&self, (space, key): &(Space, Bytes)) -> bool {
+        let compared = match space {
+            Space::RawV1 => key.to_vec(),
+            _ => memcomparable::encode(key),
+        };
+        let mut gaps = self.missing.iter();
+        gaps.any(|gap| keys::range_contains(&gap.start_key, &gap.end_key, &compared))
+    }
+
+    /// Whether a key space has lost keys, but not those at either end.
+    fn has_inner_gap(&self, space: Space, expected: &Pairs) -> bool {
+        let has = |number| self.pairs.contains_key(&(space, key(number)));
+        let is_lost = |key: &(Space, Bytes)| key.0 == space && !self.pairs.contains_key(key);
+        !self.missing.is_empty() && has(0) && has(KEYS - 1) && expected.keys().any(is_lost)
+    }
+}
+
+fn holds_data(file: &str) -> bool {
+    [".sst", ".log", "MANIFEST"]
+        .iter()
+        .any(|part| file.contains(part))
+}
+
+/// The files of a directory, each with the damage to try.
+fn cases(directory: &Path) -> Vec<(PathBuf, Damage)> {
+    let mut cases = Vec::new();
+    for path in files(directory).into_keys() {
+        let file = path.strip_prefix(directory).unwrap();
+        let mut kinds = vec![Damage::Missing, Damage::MiddleByte];
+        if holds_data(text(file)) {
+            kinds.extend([Damage::FirstByte, Damage::LastByte]);
+        }
+        if !text(file).contains("LOG.old") {
+            cases.extend(kinds.into_iter().map(|damage| (file.to_owned(), damage)));
+        }
+    }
+    cases
+}
+
+async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
+    let (cluster, states) = written().await;
+    let (flushed, latest) = (&states[1], &states[2]);
+    let (original, healthy) = (&cluster.spec(id).folder, &cluster.spec(3).folder);
+    assert!(original.join(raft_directory).exists());
+    let (mut inner_gaps, mut partial_logs) = (BTreeSet::new(), 0);
+    for (file, damage) in cases(original) {
+        let scratch = tempfile::tempdir().unwrap();
+        let (node, archive) = (scratch.path().join("node"), scratch.path().join("archive"));
+        copy_directory(original, &node);
+        damage.apply(&node.join(&file));
+        let (before, done) = (files(&node), salvage(&archive, &[&node]));
+        let (name, case) = (text(&file), format!("{file:?}, {damage:?}: {done:?}"));
+        assert!(files(&node) == before, "the directory has changed: {case}");
+        assert!(!done.stderr.contains("strata-salvage-"), "{case}");
+        if done.code == 3 {
+            assert!(
+                name.starts_with("kv/MANIFEST") && damage != Damage::LastByte,
+                "{case}"
+            );
+        } else {
+            let rescued = Rescued::read(&archive);
+            assert_eq!(done.code, i32::from(!rescued.missing.is_empty()), "{case}");
+            if rescued.pairs == *latest {
+                continue;
+            }
+            assert!(holds_data(name), "{case}");
+            for key in states[0].keys() {
+                let (found, expected) = (rescued.pairs.get(key), latest.get(key));
+                let is_reported = done.stderr.contains("outdated")
+                    || (found.is_none() && rescued.lists_as_missing(key));
+                assert!(found == expected || is_reported, "{key:?}: {case}");
+                if name.starts_with(raft_directory) {
+                    assert!(
+                        found == expected || found == flushed.get(key),
+                        "{key:?}: {case}"
+                    );
+                }
+            }
+            partial_logs +=
+                u32::from(name.starts_with(raft_directory) && rescued.pairs != *flushed);
+            let with_gap = SPACES
+                .into_iter()
+                .filter(|space| rescued.has_inner_gap(*space, latest));
+            inner_gaps.extend(with_gap.map(|space| (space, damage)));
+        }
+        assert!(done.stderr.contains(text(&node)), "{case}");
+        let done = salvage(&archive, &[&node, healthy]).expect(0);
+        assert!(
+            Rescued::read(&archive).pairs == *latest,
+            "{done:?} after {case}"
+        );
+    }
+    for space in SPACES {
+        for damage in [Damage::Missing, Damage::MiddleByte, Damage::LastByte] {
+            assert!(inner_gaps.contains(&(space, damage)), "{inner_gaps:?}");
+        }
+    }
+    assert!(partial_logs > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_to_any_file_is_contained_with_the_raft_engine_rocksdb() {
+    assert_damage_is_contained(1, "raftdb").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_to_any_file_is_contained_with_the_raft_engine_log() {
+    assert_damage_is_contained(2, "raft").await;
+}
