@@ -29,17 +29,20 @@ fn memory_limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let [_, controllers, group] = line.splitn(3, ':').collect::<Vec<_>>()[..] else {
             continue;
         };
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
+        let (root, files): (_, &[_]) = match controllers {
+            // The kernel throttles a group above `memory.high`, which stalls Raft.
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             v1 if v1.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
         // In a container, the root may be the process's own group, whatever its name is on the host.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let limit = read(&Path::new(root).join(group).join(file));
-            limits.extend(limit.and_then(|text| text.trim().parse::<u64>().ok()));
+            for file in files {
+                let limit = read(&Path::new(root).join(group).join(file));
+                limits.extend(limit.and_then(|text| text.trim().parse::<u64>().ok()));
+            }
         }
     }
     limits.into_iter().min()
@@ -76,6 +79,14 @@ mod tests {
         )];
         assert_eq!(limit(v1, &unlimited), Some(16384));
         assert_eq!(memory_limit_in(|_| None), None);
+    }
+
+    #[test]
+    fn the_throttling_limit_applies_if_it_is_lower() {
+        for (high, expected) in [("400", 400), ("600", 500), ("max", 500)] {
+            let limits = [("a/b/memory.max", "500"), ("a/memory.high", high)];
+            assert_eq!(limit("0::/a/b", &limits), Some(expected));
+        }
     }
 
     #[cfg(target_os = "linux")]
