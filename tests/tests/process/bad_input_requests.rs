@@ -1,5 +1,8 @@
 //! Requests that cannot be right: each gets a clear answer and changes nothing.
 
+mod offload;
+mod protocol;
+
 use crate::direct::{get, place, put, region_error, store};
 use bytes::Bytes;
 use strata_proto::{kvrpcpb, metapb, stratapb};

@@ -3,6 +3,7 @@
 mod certificates;
 mod recipe;
 mod slow_resolver;
+mod strangers;
 
 use nix::sys::signal::Signal;
 use std::sync::Arc;

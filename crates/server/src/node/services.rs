@@ -22,9 +22,9 @@ use crate::config::sizing::Budgets;
 use crate::http::{self, HttpState};
 use crate::pd::{EtcdService, KeyspaceService, PdService};
 use crate::rpc::forwarded_host::ForwardedHosts;
-use crate::rpc::listener::PortServices;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::ResponseMemory;
+use crate::rpc::routing::{Pools, PortServices};
 use crate::security::Access;
 use crate::services::clerk::ClerkService;
 use crate::services::strata::{ToolService, TransportService};
@@ -154,7 +154,10 @@ impl Node {
             .merge(http::routes(plain));
         let batch = Arc::new(tikv.clone());
         PortServices {
-            batch: Some(Arc::new(move |request| serve_batch(batch.clone(), request))),
+            batch: Some(Arc::new(move |offload, request| {
+                serve_batch(batch.clone(), offload, request)
+            })),
+            pools: Pools::start(),
             memory,
             tikv: service!(TikvServer::new(tikv)),
             router,

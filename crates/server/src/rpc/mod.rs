@@ -1,10 +1,15 @@
 //! What all services share: the node's port, deadlines, request and response memory, forwarding and calls of the store.
 
+mod connection_log;
 pub(crate) mod deadline;
 pub(crate) mod forwarded_host;
 pub(crate) mod listener;
+pub(crate) mod offload;
+pub(crate) mod protocol;
 pub(crate) mod request_body;
 pub(crate) mod request_memory;
 pub(crate) mod response_memory;
+pub(crate) mod routing;
+mod slots;
 pub(crate) mod store_call;
 pub(crate) mod wire;

@@ -9,6 +9,8 @@ use hyper::body::Frame;
 use tonic::Status;
 use tonic::codegen::{Body, StdError};
 
+use super::offload::LARGE_MESSAGE_BYTES;
+
 /// Bytes in front of each message: a compression flag and the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
@@ -18,6 +20,13 @@ pub(crate) struct Prefix {
     /// 0: plain. 1: compressed.
     pub(crate) flag: u8,
     pub(crate) length: usize,
+}
+
+impl Prefix {
+    /// Whether reading the message may take too long for a network thread. A compressed one can grow a thousandfold.
+    pub(crate) fn is_expensive(self) -> bool {
+        self.flag != 0 || self.length >= LARGE_MESSAGE_BYTES
+    }
 }
 
 /// A body that can be read by the byte. The client may send more only as it is read.
@@ -39,15 +48,18 @@ where
         }
     }
 
+    /// The prefix of the next message, if it has arrived.
+    pub(crate) fn prefix(&self) -> Option<Prefix> {
+        let [flag, length @ ..] = *self.received.first_chunk::<PREFIX_BYTES>()?;
+        let length = u32::from_be_bytes(length) as usize;
+        Some(Prefix { flag, length })
+    }
+
     /// The prefix of the next message, which remains to be read; `None` at the end of the body.
     pub(crate) async fn peek(&mut self) -> Result<Option<Prefix>, Status> {
         loop {
-            if let Some([flag, length @ ..]) = self.received.first_chunk::<PREFIX_BYTES>() {
-                let length = u32::from_be_bytes(*length) as usize;
-                return Ok(Some(Prefix {
-                    flag: *flag,
-                    length,
-                }));
+            if let Some(prefix) = self.prefix() {
+                return Ok(Some(prefix));
             }
             self.received = match (self.receive().await?, self.received.is_empty()) {
                 (None, true) => return Ok(None),

@@ -39,13 +39,20 @@ pub(crate) struct ResponseMemory {
 /// Memory that is taken until this is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
-    _permit: Arc<OwnedSemaphorePermit>,
+    permit: Arc<OwnedSemaphorePermit>,
+}
+
+impl Held {
+    /// The size of the response, as far as it counts.
+    pub(crate) fn bytes(&self) -> usize {
+        self.permit.num_permits() * UNIT_BYTES
+    }
 }
 
 impl From<OwnedSemaphorePermit> for Held {
     fn from(permit: OwnedSemaphorePermit) -> Self {
         Held {
-            _permit: Arc::new(permit),
+            permit: Arc::new(permit),
         }
     }
 }

@@ -7,13 +7,11 @@
 //!                          changes to them; else one line that says so
 //! ```
 
-mod handshake_log;
 mod monitor;
 
 use std::io;
 use std::sync::Arc;
 
-use http_body_util::Full;
 use slog::{Logger, info, warn};
 use strata_socket::{CertificateFiles, Credentials, Security, Socket};
 use tokio::net::TcpStream;
@@ -23,8 +21,8 @@ use tonic::codegen::http;
 
 use crate::config::options::NodeError;
 use crate::config::{SecurityConfig, Switch};
+use crate::rpc::protocol;
 
-pub(crate) use handshake_log::HandshakeLog;
 pub(crate) use monitor::CertificateMonitor;
 
 /// What is served to clients without a certificate.
@@ -139,12 +137,15 @@ impl Access {
         if self == Access::Pages && PAGES.contains(&request.uri().path()) {
             return None;
         }
-        let kind = request.headers().get(http::header::CONTENT_TYPE);
-        if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        if protocol::has_grpc_type(request) {
             return Some(Status::unauthenticated(limit).into_http());
         }
-        let mut page = http::Response::new(CallBody::new(Full::from(format!("{limit}\n"))));
-        *page.status_mut() = http::StatusCode::FORBIDDEN;
+        let mut page = protocol::refusal(http::StatusCode::FORBIDDEN, limit);
+        // HTTP/2 forbids this header. Its connections stay until their slot is needed.
+        if request.version() < http::Version::HTTP_2 {
+            let close = http::HeaderValue::from_static("close");
+            page.headers_mut().insert(http::header::CONNECTION, close);
+        }
         Some(page)
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! tonic would read a message before its memory is reserved, hold it twice while decoding it, and keep buffers of
 //! the size of the largest request and response for as long as the stream lasts.
+//!
+//! Compressed and large messages are decoded and encoded off the network threads. The commands run on them.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use std::time::Instant;
 
 use flate2::Compression;
 use flate2::write::{GzDecoder, GzEncoder};
+use futures::future::{Either, ready};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use strata_proto::codec::BatchDecoder;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
@@ -18,9 +21,10 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 
 use super::backlog::Backlog;
 use super::{BACKLOG_AGE_MAX, CommandStream, MEMORY_WAIT_MAX, MESSAGE_BYTES_MAX};
-use crate::rpc::request_body::{PREFIX_BYTES, RequestBody};
+use crate::rpc::offload::{LARGE_MESSAGE_BYTES, Offload};
+use crate::rpc::request_body::{PREFIX_BYTES, Prefix, RequestBody};
 use crate::rpc::request_memory::Reservation;
-use crate::rpc::response_memory::holding;
+use crate::rpc::response_memory::{Held, holding};
 use crate::rpc::wire;
 use crate::tikv::TikvService;
 
@@ -36,7 +40,11 @@ pub(super) struct Received {
 }
 
 /// Serves one stream.
-pub(crate) fn serve(service: Arc<TikvService>, request: Request<Body>) -> Response<Body> {
+pub(crate) fn serve(
+    service: Arc<TikvService>,
+    offload: Offload,
+    request: Request<Body>,
+) -> Response<Body> {
     let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     let is_gzip = match header(ENCODING) {
         None | Some(b"identity") => false,
@@ -58,13 +66,19 @@ pub(crate) fn serve(service: Arc<TikvService>, request: Request<Body>) -> Respon
         body: RequestBody::new(request.into_body()),
         backlog: Backlog::new(service.memory.windows().0.into()),
         service: service.clone(),
+        offload: offload.clone(),
         is_gzip,
     };
-    let messages = stream::try_unfold(reader, async |mut reader| {
-        Ok(reader.next().await?.map(|received| (received, reader)))
-    });
-    let responses = CommandStream::new(service, messages.boxed())
-        .map_ok(move |(message, held)| holding(encode(&message, compresses), held));
+    let messages = stream::try_unfold(reader, Reader::next);
+    let responses =
+        CommandStream::new(service, messages.boxed()).and_then(move |(message, held)| {
+            let is_large = held.iter().map(Held::bytes).sum::<usize>() >= LARGE_MESSAGE_BYTES;
+            let encode = move || Ok(holding(encode(&message, compresses), held));
+            match compresses || is_large {
+                true => Either::Left(offload.run(async move { encode() }).boxed()),
+                false => Either::Right(ready(encode())),
+            }
+        });
     let mut response = wire::response(responses);
     if compresses {
         response
@@ -92,11 +106,12 @@ struct Reader {
     body: RequestBody<Body>,
     backlog: Backlog,
     service: Arc<TikvService>,
+    offload: Offload,
     is_gzip: bool,
 }
 
 impl Reader {
-    async fn next(&mut self) -> Result<Option<Received>, Status> {
+    async fn next(mut self) -> Result<Option<(Received, Self)>, Status> {
         let peeked = match self.body.peek().now_or_never() {
             Some(buffered) => buffered,
             None => {
@@ -122,10 +137,13 @@ impl Reader {
         let memory = self.service.memory.reserve(prefix.length).await;
         let now = Instant::now();
         let is_late = now - arrived >= MEMORY_WAIT_MAX || self.backlog.age(now) >= BACKLOG_AGE_MAX;
-        let message = match prefix.flag {
-            0 => self.read_plain(prefix.length).await?,
-            _ => Box::pin(self.read_gzip(prefix.length, bytes_max)).await?,
-        };
+        let message;
+        if prefix.is_expensive() {
+            let offload = self.offload.clone();
+            (message, self) = offload.run(self.read_owned(prefix, bytes_max)).await?;
+        } else {
+            message = self.read_plain(prefix.length).await?;
+        }
         if is_late {
             // The messages behind this one may have waited as long.
             return Err(Status::unavailable(
@@ -137,11 +155,25 @@ impl Reader {
             memory.as_ref().map(|_| arrived),
         );
         self.backlog.advance(bytes as u64, held, Instant::now());
-        Ok(Some(Received {
+        let received = Received {
             message,
             memory,
             arrived,
-        }))
+        };
+        Ok(Some((received, self)))
+    }
+
+    /// Owns the reader meanwhile, so that another thread can run it.
+    async fn read_owned(
+        mut self,
+        prefix: Prefix,
+        bytes_max: usize,
+    ) -> Result<(BatchCommandsRequest, Self), Status> {
+        let message = match prefix.flag {
+            0 => self.read_plain(prefix.length).await?,
+            _ => self.read_gzip(prefix.length, bytes_max).await?,
+        };
+        Ok((message, self))
     }
 
     async fn read_plain(&mut self, length: usize) -> Result<BatchCommandsRequest, Status> {

@@ -1,0 +1,82 @@
+//! Logs connections that the port closes. Their clients see at most a TLS alert code, so the node's log is the
+//! one place that has the cause.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use slog::{Logger, debug, warn};
+
+/// Minimum time between two warnings of one kind: anyone who can reach the port can cause them.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Limits the rate of warnings across all connections of a port.
+#[derive(Default)]
+pub(crate) struct ConnectionLog {
+    handshakes: RateLimit,
+    evictions: RateLimit,
+    refusals: RateLimit,
+}
+
+impl ConnectionLog {
+    pub(crate) fn failed(&self, logger: &Logger, remote: SocketAddr, error: &io::Error) {
+        if self.warns_of_failure(error.kind(), Instant::now()) {
+            warn!(logger, "TLS handshake failed"; "remote" => %remote, "reason" => %error);
+        } else {
+            debug!(logger, "connection setup failed"; "remote" => %remote, "reason" => %error);
+        }
+    }
+
+    pub(crate) fn evicted(&self, logger: &Logger, remote: SocketAddr) {
+        if self.evictions.allows(Instant::now()) {
+            warn!(logger, "too many connections: closing the oldest without a client certificate";
+                "remote" => %remote);
+        }
+    }
+
+    pub(crate) fn refused(&self, logger: &Logger, remote: SocketAddr) {
+        if self.refusals.allows(Instant::now()) {
+            warn!(logger, "too many connections: rejecting new ones; raise server.max-connections";
+                "remote" => %remote);
+        }
+    }
+
+    fn warns_of_failure(&self, kind: io::ErrorKind, now: Instant) -> bool {
+        // Other kinds are closed or reset connections, which health checks cause routinely.
+        kind == io::ErrorKind::InvalidData && self.handshakes.allows(now)
+    }
+}
+
+/// The time of the last warning.
+#[derive(Default)]
+struct RateLimit(Mutex<Option<Instant>>);
+
+impl RateLimit {
+    fn allows(&self, now: Instant) -> bool {
+        let mut last = self.0.lock();
+        let allows = last.is_none_or(|last| now.duration_since(last) >= WARNING_INTERVAL);
+        if allows {
+            *last = Some(now);
+        }
+        allows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tls_errors_warn_and_at_a_limited_rate() {
+        let (log, start) = (ConnectionLog::default(), Instant::now());
+        assert!(!log.warns_of_failure(io::ErrorKind::ConnectionReset, start));
+        let warns = |second: &u64| {
+            log.warns_of_failure(
+                io::ErrorKind::InvalidData,
+                start + Duration::from_secs(*second),
+            )
+        };
+        assert_eq!((0..25).filter(warns).collect::<Vec<_>>(), [0, 10, 20]);
+    }
+}

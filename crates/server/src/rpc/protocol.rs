@@ -1,0 +1,95 @@
+//! Tells gRPC calls from page requests, and rejects calls that do not follow gRPC's protocol.
+//!
+//! tonic executes any request for the path of a method, so a web page could call a node on its visitor's loopback
+//! address. A browser sends `text/plain` to any origin, and any content type to a name that its owner points at the
+//! node (DNS rebinding). It never uses HTTP/2 without TLS.
+
+use http_body_util::Full;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response, StatusCode, Version, header};
+
+const GRPC: &[u8] = b"application/grpc";
+
+/// Whether the path has the form `/package.Service/Method`. No page has such a path.
+pub(crate) fn is_call(path: &str) -> bool {
+    let service = path.trim_start_matches('/').split_once('/');
+    service.is_some_and(|(service, _)| service.trim_matches('.').contains('.'))
+}
+
+/// Whether the content type is gRPC's, with or without a message format and parameters.
+pub(crate) fn has_grpc_type<B>(request: &Request<B>) -> bool {
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    let parts = kind.and_then(|kind| kind.as_bytes().split_at_checked(GRPC.len()));
+    parts.is_some_and(|(name, rest)| {
+        name.eq_ignore_ascii_case(GRPC) && matches!(rest.trim_ascii_start(), [] | [b'+' | b';', ..])
+    })
+}
+
+/// The response to a request for a method's path that must not be executed.
+pub(crate) fn refuse<B>(request: &Request<B>) -> Option<Response<Body>> {
+    if !has_grpc_type(request) {
+        let reason = "a gRPC call requires the content type application/grpc";
+        return Some(refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason));
+    }
+    (request.version() != Version::HTTP_2).then(|| {
+        let reason = "a gRPC call requires HTTP/2";
+        refusal(StatusCode::HTTP_VERSION_NOT_SUPPORTED, reason)
+    })
+}
+
+/// A plain HTTP error with one line of text.
+pub(crate) fn refusal(status: StatusCode, reason: &str) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::from(format!("{reason}\n"))));
+    *response.status_mut() = status;
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(version: Version, kind: Option<&str>) -> Option<u16> {
+        let mut request = Request::builder().version(version);
+        if let Some(kind) = kind {
+            request = request.header(header::CONTENT_TYPE, kind);
+        }
+        refuse(&request.body(()).unwrap()).map(|refusal| refusal.status().as_u16())
+    }
+
+    #[test]
+    fn calls_need_grpcs_content_type_and_http2() {
+        for kind in [
+            "application/grpc",
+            "application/grpc+proto",
+            "application/grpc;charset=utf-8",
+            "application/grpc+proto; charset=utf-8",
+            "Application/gRPC ; a=b",
+        ] {
+            assert_eq!(status(Version::HTTP_2, Some(kind)), None, "{kind}");
+            assert_eq!(status(Version::HTTP_11, Some(kind)), Some(505), "{kind}");
+        }
+        for kind in [
+            None,
+            Some(""),
+            Some("text/plain"),
+            Some("text/plain; application/grpc"),
+            Some("application/grpc, text/plain"),
+            Some("application/grpc-web"),
+            Some("application/grp"),
+        ] {
+            for version in [Version::HTTP_11, Version::HTTP_2] {
+                assert_eq!(status(version, kind), Some(415), "{kind:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn pages_are_not_calls() {
+        for path in ["/pdpb.PD/Tso", "/grpc.health.v1.Health/Check", "/a.B/"] {
+            assert!(is_call(path), "{path}");
+        }
+        for path in ["", "/", "/page.js", "/nodes/1.2", "/../a", "/.well-known/a"] {
+            assert!(!is_call(path), "{path}");
+        }
+    }
+}

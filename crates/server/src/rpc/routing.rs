@@ -1,0 +1,226 @@
+//! Passes each request of a connection to its service or page, and chooses the threads that work on it.
+//!
+//! Calls of TiKV's service, nearly all calls of a node, go to it directly. All others go through the
+//! router, whose matching costs as much as a small call itself.
+//!
+//! Pages, compressed and large messages, and lists of all regions are [offloaded](super::offload).
+//!
+//! A response is compressed only if its request was: most clients announce that they accept compression,
+//! whether they need it or not.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::body::Body as RouterBody;
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt};
+use http_body_util::Either as EitherBody;
+use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
+use tokio::runtime::Handle;
+use tonic::body::Body as CallBody;
+use tonic::codegen::{Body, Service, StdError, http};
+
+use super::forwarded_host::{ForwardedHosts, Place, pass_on};
+use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
+use super::request_body::{Prefix, RequestBody};
+use super::request_memory::{NotAdmitted, RequestMemory};
+use super::response_memory::{Held, keep_until_sent};
+use super::{protocol, wire};
+use crate::security::Access;
+use crate::transport::ExchangeServer;
+
+/// Path of TiKV's service.
+const TIKV_PATH: &str = "/tikvpb.Tikv/";
+/// The one of its calls whose messages hold many others.
+const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
+/// The other calls that carry values.
+const VALUE_PATHS: [&str; 3] = [
+    "/stratapb.Clerk/Execute",
+    "/stratapb.Bulk/Dump",
+    "/stratapb.Bulk/Load",
+];
+/// Calls whose work grows with the number of regions, however small their request is.
+const LIST_PATHS: [&str; 3] = [
+    "/pdpb.PD/ScanRegions",
+    "/pdpb.PD/BatchScanRegions",
+    "/stratapb.Strata/Status",
+];
+/// How a request is compressed, and how its answer may be.
+static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
+static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
+
+/// Responds to a `BatchCommands` call.
+pub(crate) type BatchService =
+    Arc<dyn Fn(Offload, http::Request<CallBody>) -> http::Response<CallBody> + Send + Sync>;
+
+/// The threads for expensive requests.
+pub(crate) struct Pools {
+    calls: Pool,
+    pages: Pool,
+}
+
+impl Pools {
+    /// Calls get as many threads as the network has.
+    pub(crate) fn start() -> Arc<Self> {
+        let threads = Handle::current().metrics().num_workers();
+        Arc::new(Pools {
+            calls: Pool::start("offload-calls", threads),
+            pages: Pool::start("offload-pages", 1),
+        })
+    }
+}
+
+/// All that a port serves.
+pub(crate) struct PortServices<T> {
+    pub(crate) tikv: TikvServer<T>,
+    /// Serves `BatchCommands` instead of `tikv`.
+    pub(crate) batch: Option<BatchService>,
+    pub(crate) memory: Arc<RequestMemory>,
+    pub(crate) pools: Arc<Pools>,
+    pub(crate) router: Router,
+    /// Finds the store that a call of TiKV's service is for, where there are others.
+    pub(crate) forwarded_hosts: Option<ForwardedHosts>,
+    /// Takes connections of other stores that carry raft messages, where there are any.
+    pub(crate) exchange: Option<ExchangeServer>,
+    /// What the connection may access.
+    pub(crate) access: Access,
+}
+
+impl<T> Clone for PortServices<T> {
+    fn clone(&self) -> Self {
+        PortServices {
+            tikv: self.tikv.clone(),
+            batch: self.batch.clone(),
+            memory: self.memory.clone(),
+            pools: self.pools.clone(),
+            router: self.router.clone(),
+            forwarded_hosts: self.forwarded_hosts.clone(),
+            exchange: self.exchange.clone(),
+            access: self.access,
+        }
+    }
+}
+
+/// The body of an answer.
+type PortBody = EitherBody<CallBody, RouterBody>;
+type Responding = BoxFuture<'static, Result<http::Response<PortBody>, Infallible>>;
+
+impl<T, B> Service<http::Request<B>> for PortServices<T>
+where
+    T: Tikv,
+    B: Body<Data = Bytes> + Unpin + Send + 'static,
+    B::Error: Into<StdError> + Send + 'static,
+{
+    type Response = http::Response<PortBody>;
+    type Error = Infallible;
+    type Future = Responding;
+
+    // Both are always ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: http::Request<B>) -> Responding {
+        let of_call = |response: http::Response<_>| response.map(EitherBody::Left);
+        let of_router = |response: http::Response<_>| response.map(EitherBody::Right);
+        let ready = |response| std::future::ready(Ok(of_call(response))).boxed();
+        if let Some(refusal) = self.access.refuse(&request) {
+            return ready(refusal);
+        }
+        if !protocol::is_call(request.uri().path()) {
+            let response = self.pools.pages.offload().run(self.router.call(request));
+            return async move { response.await.map(of_router) }.boxed();
+        }
+        if let Some(refusal) = protocol::refuse(&request) {
+            return ready(refusal);
+        }
+        let headers = request.headers_mut();
+        let is_compressed = headers
+            .get(&ENCODING)
+            .is_some_and(|name| name != "identity");
+        if !is_compressed {
+            headers.remove(&ACCEPT_ENCODING);
+        }
+        let path = request.uri().path();
+        if !path.starts_with(TIKV_PATH) {
+            if VALUE_PATHS.contains(&path) {
+                return self.unary(self.router.clone(), request, |response| {
+                    response.map(CallBody::new)
+                });
+            }
+            if is_compressed || LIST_PATHS.contains(&path) {
+                let offload = self.pools.calls.offload().clone();
+                let response = offload.run(self.router.call(request));
+                let offloaded = move |body| EitherBody::Left(offload.body(CallBody::new(body)));
+                return async move { Ok(response.await?.map(offloaded)) }.boxed();
+            }
+            let response = self.router.call(request);
+            return async move { response.await.map(of_router) }.boxed();
+        }
+        let place = match &self.forwarded_hosts {
+            Some(hosts) => hosts.place(request.headers_mut()),
+            None => Place::Here,
+        };
+        match (place, &self.batch) {
+            (Place::Here, Some(batch)) if request.uri().path() == BATCH_PATH => {
+                let offload = self.pools.calls.offload().clone();
+                ready(batch(offload, request.map(CallBody::new)))
+            }
+            (Place::Here, _) => self.unary(self.tikv.clone(), request, |response| response),
+            (Place::At(channel), _) => {
+                let response = pass_on(channel, request.map(CallBody::new));
+                async move { Ok(of_call(response.await)) }.boxed()
+            }
+            (Place::Nowhere(refusal), _) => ready(refusal.into_http()),
+        }
+    }
+}
+
+impl<T> PortServices<T> {
+    /// Passes a unary call to its service once there is memory for its message.
+    fn unary<S, B>(
+        &self,
+        mut service: S,
+        request: http::Request<B>,
+        into_call: fn(S::Response) -> http::Response<CallBody>,
+    ) -> Responding
+    where
+        S: Service<http::Request<RequestBody<B>>, Error = Infallible> + Send + 'static,
+        S::Future: Send + 'static,
+        S::Response: Send + 'static,
+        B: Body<Data = Bytes> + Unpin + Send + 'static,
+        B::Error: Into<StdError>,
+    {
+        let (memory, mut request) = (self.memory.clone(), request.map(RequestBody::new));
+        let offload = self.pools.calls.offload().clone();
+        Box::pin(async move {
+            let response = match memory.admit(&mut request).await {
+                Ok(_reservation) => {
+                    let response = match request.body().prefix().is_some_and(Prefix::is_expensive) {
+                        true => offload.run(service.call(request)).await?,
+                        false => service.call(request).await?,
+                    };
+                    prepare_body(into_call(response), &offload)
+                }
+                Err(NotAdmitted::Failed(status)) => status.into_http(),
+                Err(NotAdmitted::Busy) => {
+                    Box::pin(request.into_body().discard()).await;
+                    wire::busy("the memory limit for requests is reached")
+                }
+            };
+            Ok(response.map(EitherBody::Left))
+        })
+    }
+}
+
+/// Keeps a unary response's memory until it is sent, and offloads its encoding if that is expensive.
+fn prepare_body(response: http::Response<CallBody>, offload: &Offload) -> http::Response<CallBody> {
+    let bytes = response.extensions().get().map_or(0, Held::bytes);
+    let response = keep_until_sent(response);
+    match bytes >= LARGE_MESSAGE_BYTES || response.headers().contains_key(&ENCODING) {
+        true => response.map(|body| offload.body(body)),
+        false => response,
+    }
+}

@@ -1,0 +1,166 @@
+//! Expensive requests do not run on the network threads, which run Raft. The kernel's accounting shows which
+//! threads worked, whatever the machine's speed.
+
+use std::fs;
+
+use bytes::Bytes;
+use rand::{RngCore, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use strata_proto::kvrpcpb::{Context, RawGetRequest};
+use strata_proto::pdpb::ScanRegionsRequest;
+use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::tikvpb::batch_commands_request::{Request, request::Cmd};
+use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_proto::tikvpb::{BatchCommandsRequest, batch_commands_response::response};
+use strata_tests::{Cluster, ClusterOptions, eventually_sync};
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::codegen::tokio_stream;
+use tonic::transport::Channel;
+
+use crate::direct::{get, place, store};
+
+const VALUE_BYTES: usize = 3 << 20;
+const CALLS: &str = "offload-calls";
+
+/// The threads of a node.
+struct Threads(u32);
+
+impl Threads {
+    /// The sum of a number in one file of each thread whose name has this prefix.
+    fn sum(&self, prefix: &str, file: &str, parse: impl Fn(&str) -> u64) -> u64 {
+        let tasks = fs::read_dir(format!("/proc/{}/task", self.0)).unwrap();
+        let value = |task: std::io::Result<fs::DirEntry>| {
+            let path = task.ok()?.path();
+            let name = fs::read_to_string(path.join("comm")).ok()?;
+            let text = fs::read_to_string(path.join(file)).ok()?;
+            name.starts_with(prefix).then(|| parse(&text))
+        };
+        tasks.filter_map(value).sum()
+    }
+
+    /// CPU time, in clock ticks.
+    fn ticks(&self, prefix: &str) -> u64 {
+        self.sum(prefix, "stat", |stat| {
+            let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+            let times = fields.skip(11).take(2);
+            times.map(|time| time.parse::<u64>().unwrap()).sum()
+        })
+    }
+
+    /// Asserts that `work` wakes a thread of a pool. An idle pool has no timers, and sleeps.
+    async fn assert_used(&self, pool: &str, what: &str, work: impl Future<Output = ()>) {
+        let sleeps = || {
+            self.sum(pool, "status", |status| {
+                let count = |line: &str| {
+                    let count = line.strip_prefix("voluntary_ctxt_switches:")?;
+                    count.trim().parse::<u64>().ok()
+                };
+                status.lines().find_map(count).unwrap()
+            })
+        };
+        let before = sleeps();
+        work.await;
+        eventually_sync(&format!("{pool} to work on {what}"), || {
+            (sleeps() > before).then_some(()).ok_or(before)
+        })
+        .await;
+    }
+}
+
+async fn start(tls: bool) -> (Cluster, Threads) {
+    let options = ClusterOptions {
+        nodes: 1,
+        tls,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::start_with(options.stable()).await;
+    let threads = Threads(cluster.node(1).pid());
+    (cluster, threads)
+}
+
+/// Writes a large value that is hard to compress to the key `large`.
+async fn write_value(cluster: &Cluster) -> (Context, Bytes) {
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let value: Bytes = (0..VALUE_BYTES)
+        .map(|_| (random.next_u32() % 16) as u8)
+        .collect();
+    let client = cluster.client().await;
+    client.put(b"large", value.clone()).await.unwrap();
+    (place(cluster, &client, b"large").await.context, value)
+}
+
+/// Gets a value by a unary call or on a `BatchCommands` stream.
+async fn read(mut client: TikvClient<Channel>, batch: bool, request: RawGetRequest) -> Bytes {
+    if !batch {
+        return client.raw_get(request).await.unwrap().into_inner().value;
+    }
+    let message = BatchCommandsRequest {
+        requests: vec![Request {
+            cmd: Some(Cmd::RawGet(request)),
+        }],
+        request_ids: vec![1],
+    };
+    let stream = client.batch_commands(tokio_stream::iter([message])).await;
+    let message = stream.unwrap().into_inner().message().await.unwrap();
+    match message.unwrap().responses.remove(0).cmd {
+        Some(response::Cmd::RawGet(response)) => response.value,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
+    /// Enough CPU time for the rounding of each thread's ticks not to matter.
+    const TICKS: u64 = 60;
+    let (cluster, threads) = start(false).await;
+    let (context, value) = write_value(&cluster).await;
+    let client = store(&cluster, 1).await;
+    let client = client.send_compressed(Gzip).accept_compressed(Gzip);
+    for batch in [false, true] {
+        let ticks = || (threads.ticks("tokio"), threads.ticks(CALLS));
+        let before = ticks();
+        let (mut network, mut pool) = (0, 0);
+        while network + pool < TICKS {
+            assert!(read(client.clone(), batch, get(&context, b"large")).await == value);
+            let now = ticks();
+            // An idle thread for blocking work has the network threads' name, and may exit.
+            (network, pool) = (now.0.saturating_sub(before.0), now.1 - before.1);
+        }
+        assert!(network < pool, "batch {batch}: {network} and {pool} ticks");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_other_expensive_calls_are_offloaded() {
+    let (cluster, threads) = start(false).await;
+    let (context, value) = write_value(&cluster).await;
+    let plain = store(&cluster, 1).await;
+    let gzip = plain.clone().send_compressed(Gzip);
+    for batch in [false, true] {
+        for (what, client, key, bytes) in [
+            ("a compressed request", &gzip, &b"absent"[..], 0),
+            ("a large request", &plain, &value[..], 0),
+            ("a large response", &plain, &b"large"[..], VALUE_BYTES),
+        ] {
+            let call = read(client.clone(), batch, get(&context, key));
+            let work = async { assert_eq!(call.await.len(), bytes) };
+            threads.assert_used(CALLS, what, work).await;
+        }
+    }
+    let address = format!("http://{}", cluster.address(1));
+    let mut pd = PdClient::connect(address).await.unwrap();
+    let scan = async {
+        let found = pd.scan_regions(ScanRegionsRequest::default()).await;
+        assert!(!found.unwrap().into_inner().regions.is_empty());
+    };
+    threads.assert_used(CALLS, "all regions", scan).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_handshakes_and_pages_are_offloaded() {
+    let (cluster, threads) = start(true).await;
+    for pool in ["offload-tls", "offload-pages"] {
+        let work = async { assert_eq!(cluster.page(1, "/metrics").unwrap().status, 200) };
+        threads.assert_used(pool, "a page", work).await;
+    }
+}
