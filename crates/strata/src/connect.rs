@@ -3,7 +3,7 @@
 use crate::args::{Api, Global};
 use crate::exit::Failure;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use strata_client::txn::ApiVersion;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
@@ -105,11 +105,20 @@ pub fn transactions(scheduler: &Scheduler, api: Api) -> TxnClient {
 }
 
 /// What to do if no node answers. With TLS, the nodes may be running and fail the handshake.
-pub fn advice(security: Option<&Security>, without_tls: &'static str) -> &'static str {
-    match security {
-        Some(_) => "check the certificates, the nodes' logs and --endpoints",
-        None => without_tls,
+pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String {
+    const WITH_TLS: &str = "check the certificates, the nodes' logs and --endpoints";
+    match security.map(certificate_defect) {
+        Some(Some(defect)) => format!("{defect}; {WITH_TLS}"),
+        Some(None) => WITH_TLS.to_owned(),
+        None => without_tls.to_owned(),
     }
+}
+
+/// Why nodes with the same CA file reject the client's certificate. They send only an alert code, which a
+/// connection reset can overtake. A defect is no reason not to try: the nodes may trust other CAs.
+pub fn certificate_defect(security: &Security) -> Option<String> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    security.credentials.check(now).defect
 }
 
 /// Waits until one of the addresses is resolved, so that a slow resolver counts against `--timeout`

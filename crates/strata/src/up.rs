@@ -70,6 +70,12 @@ async fn watch(
     let clients = secured.map(|with| with.clients);
     let security = clients.clone().map(Security::read).transpose();
     let security = security.map_err(|error| Failure::error(error.to_string()))?;
+    if let Some(defect) = security
+        .as_ref()
+        .and_then(crate::connect::certificate_defect)
+    {
+        crate::output::note(&format!("warning: {defect}"));
+    }
     let ready = ready::wait(addresses, options, security.map(Arc::new));
     tokio::pin!(ready);
     let mut is_ready = false;

@@ -6,6 +6,20 @@ use rustls::{CertificateError, ExtendedKeyPurpose};
 
 use super::expiry::date;
 
+/// Common unsupported signature algorithms, by the DER encoding of their object identifier (RFC 3279, RFC 5758).
+const UNSUPPORTED_SIGNATURES: [(&[u8], &str); 3] = [
+    (
+        b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x04",
+        "ECDSA with SHA-512",
+    ),
+    (b"\x06\x07\x2a\x86\x48\xce\x3d\x04\x01", "ECDSA with SHA-1"),
+    (
+        b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x05",
+        "RSA with SHA-1",
+    ),
+];
+const OTHER_SIGNATURE: &str = "an unusual hash or CA key, such as P-521";
+
 /// Why a certificate is rejected. Messages omit the current time, so that they are logged only once.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Defect {
@@ -37,10 +51,10 @@ pub(super) enum Defect {
     )]
     OldVersion,
     #[error(
-        "its signature uses an unsupported algorithm, such as SHA-1, ECDSA with SHA-512, or P-521 \
-         (sign it with SHA-256 and an RSA, P-256 or P-384 CA key)"
+        "it is signed using {0}, which is not supported (sign it with SHA-256 and an RSA, P-256 or \
+         P-384 CA key)"
     )]
-    UnsupportedSignature,
+    UnsupportedSignature(&'static str),
     #[error("it has an unsupported critical extension (reissue it without that extension)")]
     CriticalExtension,
     #[error("it is malformed (copy the file again or reissue it)")]
@@ -74,9 +88,16 @@ impl From<&CertificateError> for Defect {
             },
             // A different CA with the same name yields a bad signature.
             E::UnknownIssuer | E::BadSignature => Defect::Untrusted,
-            E::UnsupportedSignatureAlgorithmContext { .. }
-            | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-                Defect::UnsupportedSignature
+            E::UnsupportedSignatureAlgorithmContext {
+                signature_algorithm_id: id,
+                ..
+            } => {
+                let mut known = UNSUPPORTED_SIGNATURES.iter();
+                let found = known.find(|(prefix, _)| id.starts_with(prefix));
+                Defect::UnsupportedSignature(found.map_or(OTHER_SIGNATURE, |(_, name)| name))
+            }
+            E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+                Defect::UnsupportedSignature(OTHER_SIGNATURE)
             }
             // `Expired` without a date means that the validity ends before it begins.
             E::BadEncoding | E::Expired => Defect::Malformed,

@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use strata_client::Security;
-use strata_tests::{Cluster, eventually_sync, strata};
+use strata_tests::{Cluster, Running, eventually_sync, strata};
 
 use super::recipe::{Edits, Recipe};
 
@@ -130,6 +130,44 @@ async fn monitoring_needs_only_the_ca_and_shows_expiry() {
     wait_for_text(&["due for renewal"], || cluster.output(1)).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn every_command_names_the_hash_of_its_own_certificate() {
+    let recipe = Recipe::new(&[]);
+    recipe.issue(&[]);
+    let mut cluster = recipe.start(1);
+    cluster.wait_ready().await;
+    recipe.issue(&[
+        ("-sha256", "-sha512"),
+        ("node1 node2 node3", "node3"),
+        ("issue client", "issue rejected"),
+    ]);
+    let (flags, address) = (super::flags(&recipe.files("rejected")), cluster.address(1));
+    let archive = recipe.files("archive").key.display().to_string();
+    let commands: [&[&str]; 10] = [
+        &["kv", "get", "k"],
+        &["txn", "get", "k"],
+        &["status"],
+        &["why"],
+        &["region", "show", "2"],
+        &["store", "list"],
+        &["operator", "pause"],
+        &["backup", "create", &archive],
+        &["bench", "put"],
+        &["check"],
+    ];
+    let running = commands.map(|command| {
+        let mut words = vec!["--endpoints", &address, "--timeout", "1"];
+        words.extend(flags.iter().map(String::as_str));
+        words.extend(command);
+        (command, Running::start(&words))
+    });
+    for (command, process) in running {
+        let error = process.wait().expect(3).stderr;
+        let cause = "rejected.pem cannot be used: it is signed using ECDSA with SHA-512";
+        assert!(error.contains(cause), "{command:?}: {error}");
+    }
+}
+
 /// The error or defect that a node reports for these files.
 fn problem(recipe: &Recipe, name: &str) -> String {
     match Security::read(recipe.files(name)) {
@@ -153,7 +191,7 @@ fn common_openssl_mistakes_are_explained() {
             &[],
             &[("-sha256", "-sha512")],
             "node1",
-            "sign it with SHA-256",
+            "ECDSA with SHA-512, which is not supported (sign it with SHA-256",
         ),
         (&[], &[], "ca", "it is a CA certificate"),
     ];
