@@ -5,6 +5,8 @@ CACHE ?= $(or $(STRATA_CACHE),$(HOME)/.cache/strata)
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 export ROCKSDB_LIB_DIR ?= $(CACHE)/rocksdb
 export ROCKSDB_STATIC ?= 1
+# jemalloc fails on pages larger than it was built for, and arm64 kernels use up to 64 KiB.
+export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 STRATA_BIN ?= $(CARGO_TARGET_DIR)/release/strata
 export PATH := $(CACHE)/bin:$(HOME)/.cargo/bin:$(PATH)
 SHELL := /bin/bash

@@ -4,6 +4,7 @@ Start it with test-containers.sh, which provides private namespaces.
 """
 
 import os
+import re
 import signal
 import sys
 from pathlib import Path
@@ -17,6 +18,7 @@ from containers_runtime import (
     WORK,
     Container,
     Stage,
+    add_address,
     build_image,
     read_last_stage,
     run,
@@ -28,6 +30,14 @@ from containers_runtime import (
 def wait_until_healthy(*nodes: Container) -> None:
     # Not short-circuited: a node that has exited must fail the test immediately.
     wait_for("the health checks", lambda: sum(node.healthy() for node in nodes) == len(nodes))
+
+
+def check_page_size() -> None:
+    """The image and the Debian package must start on any arm64 kernel, whichever one built them."""
+    setting = r"^(ENV|export) AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE[ ?]*= ?16$"
+    for path in (PACKAGING / "docker/Dockerfile", PACKAGING.parent / "Makefile"):
+        before_build = path.read_text().split("cargo build")[0]
+        assert re.search(setting, before_build, re.MULTILINE), f"{path} sets no page size"
 
 
 def check_default_command(stage: Stage, host: Container) -> None:
@@ -86,6 +96,7 @@ def main() -> None:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     os.umask(0o022)
+    check_page_size()
     stage = read_last_stage()
     services = yaml.safe_load((PACKAGING / "docker/compose.yaml").read_text())["services"]
     binary = Path(sys.argv[1]).read_bytes()
@@ -93,7 +104,7 @@ def main() -> None:
     build_image(stage, binary)
     # Without a fixed MAC address, the bridge's would change as ports are added.
     run("ip", "link", "add", "name", "br0", "address", "02:00:00:00:00:01", "type", "bridge")
-    run("ip", "address", "add", f"{SUBNET}.1/24", "dev", "br0")
+    add_address([], "br0", f"{SUBNET}.1")
     for interface in ("lo", "br0"):
         run("ip", "link", "set", interface, "up")
     host = Container("host", stage, {})

@@ -15,17 +15,21 @@ from typing import Any
 import yaml  # type: ignore[import-untyped]
 from containers_runtime import (
     HANG_SECONDS,
+    HAS_IPV6,
     PACKAGING,
     SUBNET,
     WORK,
     Container,
     Stage,
+    ipv6,
     run,
     set_dns,
     wait_for,
 )
 
 NAMESPACE = "example"
+# How long CoreDNS caches a record in a default installation.
+DNS_CACHE_SECONDS = 30
 # Anything else could change a pod's behaviour without the test noticing.
 POD_KEYS = {"automountServiceAccountToken", "enableServiceLinks", "terminationGracePeriodSeconds",
             "affinity", "securityContext", "containers"}
@@ -61,6 +65,9 @@ def read_manifests() -> tuple[Manifest, Manifest]:
     assert spec["podManagementPolicy"] == "Parallel"
     assert peers["clusterIP"] == "None" and peers["publishNotReadyAddresses"]
     assert not pod["enableServiceLinks"]
+    # With that policy, Kubernetes before 1.34 waits only for readiness during a rolling update.
+    assert container["readinessProbe"].get("initialDelaySeconds", 0) > DNS_CACHE_SECONDS, (
+        "the next pod may stop while this one's old address is cached")
     return statefulset, service
 
 
@@ -82,16 +89,10 @@ class Pod(Container):
         self.volume.chmod(0o2775)
         self.replace_volume()
 
-        fields = {"metadata.name": name, "metadata.namespace": NAMESPACE}
-        environment = {variable["name"]: variable["value"] if "value" in variable
-                       else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
-                       for variable in self.spec["env"]}
-        for text in (*self.spec["command"], *environment.values()):
-            assert not re.search(r"\$\$|\$\(\w+\)", text), f"Kubernetes would expand {text}"
+        self.uses_ipv6 = False
         super().__init__(name, stage, {
             "entrypoint": self.spec["command"],
             "command": [],
-            "environment": environment,
             "user": f"{security['runAsUser']}:{security['runAsGroup']}",
             "read_only": security["readOnlyRootFilesystem"],
             "cap_drop": security["capabilities"]["drop"],
@@ -99,6 +100,22 @@ class Pod(Container):
             else ["no-new-privileges:true"],
             "volumes": [f"{self.volume.name}:{mount['mountPath']}"],
         }, address)
+
+    @property
+    def ip(self) -> str:
+        """The address that Kubernetes reports, publishes and probes."""
+        return ipv6(self.address) if self.uses_ipv6 else self.address
+
+    def start(self) -> None:
+        fields = {"metadata.name": self.name, "metadata.namespace": NAMESPACE,
+                  "status.podIP": self.ip}
+        environment = {variable["name"]: variable["value"] if "value" in variable
+                       else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
+                       for variable in self.spec["env"]}
+        for text in (*self.spec["command"], *environment.values()):
+            assert not re.search(r"\$\$|\$\(\w+\)", text), f"Kubernetes would expand {text}"
+        self.service["environment"] = environment
+        super().start()
 
     def replace_volume(self) -> None:
         """Leaves what a new ext4 volume contains."""
@@ -114,7 +131,8 @@ class Pod(Container):
         [port] = [port["containerPort"] for port in self.spec["ports"]
                   if port["name"] == request["port"]]
         try:
-            url = f"http://{self.address}:{port}{request['path']}"
+            host = f"[{self.ip}]" if self.uses_ipv6 else self.ip
+            url = f"http://{host}:{port}{request['path']}"
             urllib.request.urlopen(url, timeout=HANG_SECONDS).close()
         except (OSError, HTTPException):
             return False
@@ -163,7 +181,7 @@ class Cluster:
     def create(self, pod: Pod, *, publish: bool = True) -> None:
         pod.set_address(next(self.addresses))
         if publish:
-            set_dns(pod.dns_name, pod.address)
+            set_dns(pod.dns_name, pod.ip)
         pod.start()
         self.running.append(pod)
 
@@ -186,7 +204,7 @@ class Cluster:
     def strata(self, *arguments: str) -> str:
         def route_to_ready_pod() -> bool:
             ready = next((pod for pod in self.running if pod.probe("readiness")), None)
-            set_dns(self.service, ready.address if ready else None)
+            set_dns(self.service, ready.ip if ready else None)
             return ready is not None
         wait_for("an endpoint of the Service", route_to_ready_pod)
         return self.client.strata(*arguments)
@@ -250,7 +268,7 @@ def check_scale_up(cluster: Cluster) -> None:
     cluster.create(fourth, publish=False)
     fourth.process.wait(HANG_SECONDS)
     fourth.assert_join_failed()
-    set_dns(fourth.dns_name, fourth.address)
+    set_dns(fourth.dns_name, fourth.ip)
     fourth.wait_until_joined()
     cluster.wait_until_ready(fourth)
     cluster.assert_stores({4: first, 2: second, 3: third, 5: fourth})
@@ -262,8 +280,12 @@ def check_rolling_restart(cluster: Cluster) -> None:
     for pod in reversed(cluster.pods):
         cluster.delete(pod)
         cluster.assert_serves()
+        # From here on, probes, peers and the client reach the pod only by IPv6.
+        pod.uses_ipv6 = HAS_IPV6
         cluster.create(pod)
         cluster.wait_until_ready(pod)
+        # As with `kubectl exec`, whose default endpoint is an IPv4 address.
+        assert pod.kv("get", "writes") == cluster.written
 
 
 def check_scale_down(cluster: Cluster) -> None:

@@ -17,6 +17,7 @@ PACKAGING = Path(__file__).resolve().parent.parent / "packaging"
 WORK = Path("/run")
 IMAGE = WORK / "image"
 SUBNET = "192.0.2"
+HAS_IPV6 = Path("/proc/sys/net/ipv6").exists()
 HANG_SECONDS = 120
 # Anything else could change a container's behaviour without the test noticing.
 INSTRUCTIONS = {"FROM", "RUN", "COPY", "USER", "VOLUME", "EXPOSE", "ENV", "HEALTHCHECK",
@@ -36,6 +37,17 @@ def wait_for(what: str, condition: Callable[[], bool]) -> None:
     while not condition():
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
         time.sleep(0.1)
+
+
+def add_address(enter: list[str], interface: str, address: str) -> None:
+    """Gives an interface an IPv4 address and its IPv6 counterpart."""
+    run(*enter, "ip", "address", "add", f"{address}/24", "dev", interface)
+    if HAS_IPV6:
+        run(*enter, "ip", "address", "add", f"{ipv6(address)}/64", "dev", interface, "nodad")
+
+
+def ipv6(address: str) -> str:
+    return f"2001:db8::{address.split('.')[-1]}"
 
 
 def read_last_stage() -> Stage:
@@ -110,8 +122,8 @@ class Container:
 
     def set_address(self, address: str) -> None:
         self.address = address
-        run(*self.enter, "ip", "address", "flush", "dev", "eth0")
-        run(*self.enter, "ip", "address", "add", f"{address}/24", "dev", "eth0")
+        run(*self.enter, "ip", "address", "flush", "dev", "eth0", "scope", "global")
+        add_address(self.enter, "eth0", address)
 
     def command(self, *arguments: str) -> list[str]:
         """Wraps a command to run as PID 1 with the container's user and environment."""

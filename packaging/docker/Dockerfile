@@ -10,6 +10,8 @@ WORKDIR /src
 COPY . .
 ENV STRATA_CACHE=/var/cache/strata ROCKSDB_LIB_DIR=/var/cache/strata/rocksdb ROCKSDB_STATIC=1 \
     CARGO_TARGET_DIR=/src/target
+# jemalloc fails on pages larger than it was built for, and arm64 kernels use up to 64 KiB.
+ENV AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16
 # setup.sh compiles RocksDB unless the cache has it. Symbols are kept for backtraces.
 RUN --mount=type=cache,target=/var/cache/strata,sharing=locked \
     --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \

@@ -11,7 +11,7 @@ spec:
   serviceName: strata-peers
   # With OrderedReady, strata-0 would wait for peers that are created only after it is ready.
   podManagementPolicy: Parallel
-  # A recreated pod has a new IP address. Let cached DNS records expire before restarting the next one.
+  # Before Kubernetes 1.34, a Parallel rolling update ignores this: see the readiness probe.
   minReadySeconds: 30
   selector:
     matchLabels:
@@ -75,7 +75,11 @@ spec:
               else
                 set -- --id=$((ordinal + 1)) --initial-cluster="1=$first,2=$second,3=$third"
               fi
-              exec strata node "$@" --addr=0.0.0.0:2379 --advertise-addr="$POD_NAME.$domain" \
+              case $POD_IP in
+                *:*) any='[::]' ;;
+                *) any=0.0.0.0 ;;
+              esac
+              exec strata node "$@" --addr="$any:2379" --advertise-addr="$POD_NAME.$domain" \
                 --data-dir="$data" --cluster-token="$POD_NAMESPACE"
           env:
             - name: POD_NAME
@@ -86,6 +90,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
             # Settings for all nodes (docs/settings.md).
             - name: STRATA_LOG_LEVEL
               value: info
@@ -113,6 +121,9 @@ spec:
             httpGet:
               path: /readyz
               port: strata
+            # A recreated pod has a new IP address. Cached DNS records, which usually last 30 s, must
+            # expire before a rolling update or an eviction stops the next pod.
+            initialDelaySeconds: 40
             periodSeconds: 2
             timeoutSeconds: 5
             # Long enough to ignore a leader election.
