@@ -138,6 +138,15 @@ groups:
         annotations:
           summary: "values with a TTL may expire late"
           description: "correct the clock and keep it synchronized, for example with NTP"
+      - alert: StrataTimestampsAhead
+        expr: max by (job, kind) (strata_finding{kind="timestamps-ahead"}) > 0
+        for: 1m
+        labels:
+          kind: timestamps-ahead
+          severity: warning
+        annotations:
+          summary: "locks and old versions take twice as long to expire"
+          description: "correct any wrong clock; the offset then shrinks by itself, by 30 s per minute"
       - alert: StrataReplicaLags
         expr: max by (job, kind) (strata_finding{kind="replica-lags"}) > 0
         for: 1m

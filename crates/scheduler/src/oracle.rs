@@ -4,6 +4,10 @@
 //! region 1 gives out only timestamps below a replicated mark. A new leader starts at that mark, above all
 //! earlier timestamps.
 //!
+//! The physical part follows the wall clock. While it is ahead of that clock, after a failover or after a wrong
+//! clock was corrected, it advances at half the rate of the monotonic clock. Lock TTLs are measured in timestamps,
+//! so locks still expire, and the wall clock still catches up.
+//!
 //! The leader has one [`TimestampOracle`] for each term. Requests that have arrived together form a
 //! [`TimestampRound`], which tells the driver what to read from and write to region 1.
 //!
@@ -15,9 +19,11 @@
 //! * That read, and the write of a mark, count only in the oracle's term. A store that has lost and regained
 //!   leadership can use region 1 as before, but another leader gave out timestamps in between.
 
+use std::time::Duration;
+
 use strata_proto::pdpb::Timestamp;
 use strata_raft::planted;
-use strata_raftstore::{Answer, RequestBody};
+use strata_raftstore::{Answer, Now, RequestBody};
 
 use crate::command::{read_response, reserve_timestamps};
 
@@ -25,6 +31,8 @@ use crate::command::{read_response, reserve_timestamps};
 const LOGICAL_BITS: u32 = 18;
 /// Logical parts of one millisecond.
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
+/// Timestamps that are ahead of the wall clock advance this many times more slowly than the monotonic clock.
+const SLOWDOWN: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Grant {
@@ -77,12 +85,12 @@ impl TimestampRound {
         &self,
         oracle: &mut TimestampOracle,
         count: u32,
-        wall_ms: u64,
+        now: Now,
     ) -> Result<TimestampStep, OracleError> {
         if !self.is_confirmed && !planted!(TimestampWithoutLease) {
             return Ok(TimestampStep::Call(RequestBody::SystemRead));
         }
-        Ok(match oracle.grant(count, wall_ms)? {
+        Ok(match oracle.grant(count, now)? {
             Grant::Reserve { until_ms } => {
                 TimestampStep::Call(RequestBody::SystemWrite(reserve_timestamps(until_ms)))
             }
@@ -131,29 +139,47 @@ pub struct TimestampOracle {
     logical: u64,
     /// The replicated mark. All timestamps that are given out lie below it.
     reserved_until_ms: u64,
+    /// The last wall clock reading that a timestamp followed, or else the mark at which the term began, with the
+    /// monotonic time then. It stays fixed while timestamps are ahead, so that rounding errors do not add up.
+    anchor: (u64, Duration),
 }
 
 impl TimestampOracle {
     /// Starts at the mark that was read from region 1 in this term. Nothing is given out until a higher mark is
-    /// replicated. `window_ms`: how far ahead a mark is set, at least 1.
+    /// replicated. `window_ms`: how far ahead a mark is set, at least 1. `now`: the monotonic time.
     #[must_use]
-    pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64) -> Self {
+    pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64, now: Duration) -> Self {
         TimestampOracle {
             term,
             window_ms: window_ms.max(1),
             physical_ms: reserved_until_ms,
             logical: 0,
             reserved_until_ms,
+            anchor: (reserved_until_ms, now),
         }
     }
 
-    fn grant(&mut self, count: u32, wall_ms: u64) -> Result<Grant, OracleError> {
+    /// How far a timestamp would be ahead of the wall clock now.
+    #[must_use]
+    pub fn ahead(&self, now: Now) -> Duration {
+        Duration::from_millis(self.clock_ms(now).max(self.physical_ms) - now.wall_ms)
+    }
+
+    /// The time that the physical part follows. It is never behind the wall clock.
+    fn clock_ms(&self, now: Now) -> u64 {
+        let (anchor_ms, anchored_at) = self.anchor;
+        let advance = now.monotonic.saturating_sub(anchored_at) / SLOWDOWN;
+        now.wall_ms.max(anchor_ms + advance.as_millis() as u64)
+    }
+
+    fn grant(&mut self, count: u32, now: Now) -> Result<Grant, OracleError> {
         let needed = u64::from(count);
         if needed == 0 || needed >= LOGICAL_END {
             return Err(OracleError::BadCount(count));
         }
-        let (physical_ms, used) = if wall_ms > self.physical_ms {
-            (wall_ms, 0)
+        let clock_ms = self.clock_ms(now);
+        let (physical_ms, used) = if clock_ms > self.physical_ms {
+            (clock_ms, 0)
         } else if self.logical + needed < LOGICAL_END {
             (self.physical_ms, self.logical)
         } else {
@@ -175,6 +201,9 @@ impl TimestampOracle {
             self.reserved_until_ms
         );
         (self.physical_ms, self.logical) = next;
+        if now.wall_ms > self.anchor.0 && now.wall_ms == clock_ms {
+            self.anchor = (now.wall_ms, now.monotonic);
+        }
         Ok(Grant::Timestamp {
             physical_ms,
             logical: self.logical,
@@ -195,11 +224,28 @@ mod tests {
     use super::*;
 
     const TERM: u64 = 6;
+    const DAY_MS: u64 = 86_400_000;
+
+    fn at(monotonic_ms: u64, wall_ms: u64) -> Now {
+        Now {
+            monotonic: Duration::from_millis(monotonic_ms),
+            wall_ms,
+        }
+    }
+
+    /// A wall clock reading, while the monotonic clock stands still.
+    fn wall(wall_ms: u64) -> Now {
+        at(0, wall_ms)
+    }
+
+    fn take(oracle: &mut TimestampOracle, count: u32, wall_ms: u64) -> (u64, u64) {
+        take_at(oracle, count, wall(wall_ms))
+    }
 
     /// Grants, replicating every mark that is asked for.
-    fn take(oracle: &mut TimestampOracle, count: u32, wall_ms: u64) -> (u64, u64) {
+    fn take_at(oracle: &mut TimestampOracle, count: u32, now: Now) -> (u64, u64) {
         loop {
-            match oracle.grant(count, wall_ms).unwrap() {
+            match oracle.grant(count, now).unwrap() {
                 Grant::Reserve { until_ms } => oracle.reserved(until_ms),
                 Grant::Timestamp {
                     physical_ms,
@@ -210,19 +256,19 @@ mod tests {
     }
 
     fn leading(mark: u64) -> TimestampOracle {
-        TimestampOracle::new(TERM, 3_000, mark)
+        TimestampOracle::new(TERM, 3_000, mark, Duration::ZERO)
     }
 
     #[test]
     fn nothing_is_given_out_before_a_mark_is_replicated() {
         let mut oracle = leading(0);
         assert_eq!(
-            oracle.grant(1, 10_000),
+            oracle.grant(1, wall(10_000)),
             Ok(Grant::Reserve { until_ms: 13_000 })
         );
         oracle.reserved(13_000);
         assert_eq!(
-            oracle.grant(1, 10_000),
+            oracle.grant(1, wall(10_000)),
             Ok(Grant::Timestamp {
                 physical_ms: 10_000,
                 logical: 1
@@ -247,13 +293,62 @@ mod tests {
     fn timestamps_rise_whatever_the_wall_clock_does() {
         let mut oracle = leading(0);
         let mut last = (0, 0);
-        for wall in [10_000, 9_000, 10_001, 1, 20_000, 19_999] {
-            let (physical, logical) = take(&mut oracle, 5, wall);
+        for wall_ms in [10_000, 9_000, 10_001, 1, 20_000, 19_999] {
+            let (physical, logical) = take(&mut oracle, 5, wall_ms);
             assert!(
                 (physical, logical - 4) > last,
                 "{last:?} then {physical} {logical}"
             );
             last = (physical, logical);
+        }
+    }
+
+    #[test]
+    fn timestamps_advance_at_half_rate_until_a_corrected_clock_catches_up() {
+        // From several requests per millisecond to a long idle period.
+        for pause_us in [300, 1_000, 7_000, 25_000_000] {
+            let mut oracle = leading(0);
+            let mut last = take_at(&mut oracle, 1, at(0, DAY_MS + 20_000));
+            for elapsed_us in (pause_us..=50_000_000).step_by(pause_us as usize) {
+                let now = Now {
+                    monotonic: Duration::from_micros(elapsed_us),
+                    wall_ms: DAY_MS + elapsed_us / 1000,
+                };
+                let expected = now.wall_ms.max(DAY_MS + 20_000 + elapsed_us / 2000);
+                let ahead = Duration::from_millis(expected - now.wall_ms);
+                assert_eq!(oracle.ahead(now), ahead);
+                let next = take_at(&mut oracle, 1, now);
+                assert_eq!(next.0, expected, "after {elapsed_us} us");
+                assert!(next > last && next.0 < oracle.reserved_until_ms);
+                last = next;
+            }
+            assert!(last.0 > DAY_MS + 40_000, "the clock has not caught up");
+        }
+    }
+
+    /// Each leader has another monotonic clock, and knows only the mark.
+    #[test]
+    fn timestamps_that_are_ahead_advance_under_every_leader() {
+        let mut oracle = leading(0);
+        let mut last = take(&mut oracle, 1, 2 * DAY_MS);
+        for (term, began_ms) in (1..).zip([500_000, 0, 70]) {
+            let (mark, began) = (oracle.reserved_until_ms, Duration::from_millis(began_ms));
+            oracle = TimestampOracle::new(TERM + term, 3_000, mark, began);
+            let now = at(began_ms + 60_000, DAY_MS + term * 60_000);
+            let next = take_at(&mut oracle, 1, now);
+            assert!(next > last);
+            assert_eq!(next.0, mark + 30_000);
+            last = next;
+        }
+    }
+
+    #[test]
+    fn the_offset_after_a_failover_vanishes_within_two_windows() {
+        let mut oracle = leading(DAY_MS + 3_000);
+        for (elapsed_ms, ahead_ms) in [(0, 3_000), (5_998, 1), (6_000, 0), (9_000, 0)] {
+            let now = at(elapsed_ms, DAY_MS + elapsed_ms);
+            assert_eq!(take_at(&mut oracle, 1, now).0, now.wall_ms + ahead_ms);
+            assert_eq!(oracle.ahead(now), Duration::from_millis(ahead_ms));
         }
     }
 
@@ -269,13 +364,13 @@ mod tests {
         let written = || Some(Answer::SystemWritten(mark.encode_to_vec().into()));
         let late = round.on_response(&mut oracle, written(), TERM + 1);
         assert_eq!(late, Err(OracleError::NotLeading));
-        let step = round.step(&mut oracle, 1, 10_000).unwrap();
+        let step = round.step(&mut oracle, 1, wall(10_000)).unwrap();
         assert!(matches!(
             step,
             TimestampStep::Call(RequestBody::SystemWrite(_))
         ));
         round.on_response(&mut oracle, written(), TERM).unwrap();
-        let step = round.step(&mut oracle, 1, 10_000).unwrap();
+        let step = round.step(&mut oracle, 1, wall(10_000)).unwrap();
         assert!(matches!(step, TimestampStep::Respond(_)), "{step:?}");
     }
 
@@ -284,7 +379,7 @@ mod tests {
         let mut oracle = leading(0);
         oracle.reserved(20_000);
         oracle.reserved(10_000);
-        let granted = oracle.grant(1, 15_000).unwrap();
+        let granted = oracle.grant(1, wall(15_000)).unwrap();
         assert!(matches!(granted, Grant::Timestamp { .. }), "{granted:?}");
     }
 
@@ -303,11 +398,11 @@ mod tests {
     #[test]
     fn two_leaders_never_give_out_the_same() {
         for window_ms in [1, 2, 7] {
-            let mut old = TimestampOracle::new(TERM, window_ms, 0);
+            let mut old = TimestampOracle::new(TERM, window_ms, 0, Duration::ZERO);
             let mut mark = 0;
             for wall_ms in 1_000..1_040 {
                 let last = loop {
-                    match old.grant((LOGICAL_END - 1) as u32, wall_ms).unwrap() {
+                    match old.grant((LOGICAL_END - 1) as u32, wall(wall_ms)).unwrap() {
                         Grant::Reserve { until_ms } => {
                             mark = until_ms;
                             old.reserved(until_ms);
@@ -319,7 +414,7 @@ mod tests {
                     }
                 };
                 assert!(last.0 < mark, "{last:?} is not below the mark {mark}");
-                let mut new = TimestampOracle::new(TERM + 1, window_ms, mark);
+                let mut new = TimestampOracle::new(TERM + 1, window_ms, mark, Duration::ZERO);
                 let first = take(&mut new, 1, 0);
                 assert!(first > last, "{first:?} after {last:?}");
             }
@@ -332,7 +427,7 @@ mod tests {
         oracle.reserved(100_000);
         let mut round = TimestampRound::default();
         for _ in 0..2 {
-            let step = round.step(&mut oracle, 1, 10).unwrap();
+            let step = round.step(&mut oracle, 1, wall(10)).unwrap();
             assert!(matches!(step, TimestampStep::Call(RequestBody::SystemRead)));
             let failed = round.on_response(&mut oracle, None, TERM);
             assert_eq!(failed, Err(OracleError::NotLeading));
@@ -343,7 +438,10 @@ mod tests {
     fn a_count_that_fits_no_millisecond_is_refused() {
         let mut oracle = leading(0);
         for count in [0, LOGICAL_END as u32, u32::MAX] {
-            assert_eq!(oracle.grant(count, 10), Err(OracleError::BadCount(count)));
+            assert_eq!(
+                oracle.grant(count, wall(10)),
+                Err(OracleError::BadCount(count))
+            );
         }
     }
 }

@@ -1,6 +1,10 @@
-//! A leader whose wall clock is wrong: values still expire in time.
+//! Wall clocks that are or were wrong: values and locks still expire.
 
-use strata_tests::{Cluster, ClusterOptions, NodeClocks, eventually, eventually_sync};
+use strata_client::TxnClient;
+use strata_proto::kvrpcpb::{Context, Mutation, PrewriteRequest};
+use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_storage::memcomparable::encode;
+use strata_tests::{Cluster, ClusterOptions, NodeClocks, eventually, eventually_sync, strata};
 
 const HOUR: i64 = 3600;
 
@@ -58,6 +62,72 @@ async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
             .iter()
             .all(|words| output.contains(words));
         all.then_some(()).ok_or(output)
+    })
+    .await;
+}
+
+/// Locks `key` as a client does that dies after its prewrite.
+async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<()> {
+    let client = cluster.client().await;
+    let transaction = TxnClient::new(client.scheduler().clone()).begin().await?;
+    let found = client.scheduler().region(&encode(key)).await?;
+    let request = PrewriteRequest {
+        context: Some(Context {
+            region_id: found.region.id,
+            region_epoch: found.region.region_epoch,
+            peer: found.leader,
+            ..Context::default()
+        }),
+        mutations: vec![Mutation {
+            key: key.into(),
+            value: "abandoned".into(),
+            ..Mutation::default()
+        }],
+        primary_lock: key.into(),
+        start_version: transaction.start_timestamp().version(),
+        // Longer than the steps that timestamps take at a restart.
+        lock_ttl: 3_000,
+        ..PrewriteRequest::default()
+    };
+    let mut store = TikvClient::connect(format!("http://{}", cluster.address(1))).await?;
+    let response = store.kv_prewrite(request).await?.into_inner();
+    let is_locked = response.region_error.is_none() && response.errors.is_empty();
+    anyhow::ensure!(is_locked, "{response:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_expire_after_a_clock_that_was_ahead_is_corrected() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    });
+    let mut clocks = NodeClocks::create(&directory.path().join("clocks"));
+    cluster.spec_mut(1).environment.extend(clocks.environment());
+    clocks.set_wall_offset(24 * HOUR);
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let client = TxnClient::new(cluster.client().await.scheduler().clone());
+    let write = async || {
+        let mut transaction = client.begin().await?;
+        transaction.put(b"key", "value").await?;
+        transaction.commit().await
+    };
+    eventually("a commit with the wrong clock", &write).await;
+    clocks.set_wall_offset(0);
+    eventually("a prewrite", || abandon_lock(&cluster, b"key")).await;
+    cluster.kill(1);
+    cluster.start_node(1);
+    eventually("the lock to expire", &write).await;
+
+    cluster.wait_finding(1, "timestamps-ahead").await;
+    let ahead = cluster.metric(1, "strata_timestamps_ahead_seconds");
+    assert_eq!(ahead as i64 / HOUR, 23, "{ahead}");
+    eventually_sync("`strata why` to name the offset", || {
+        let why = strata(&["--endpoints", &cluster.endpoints_flag(), "why"], b"");
+        let is_named = why.stdout.contains("timestamps are 23 h ahead");
+        is_named.then_some(()).ok_or(why)
     })
     .await;
 }

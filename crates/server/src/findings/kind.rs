@@ -34,6 +34,8 @@ pub enum Kind {
     CertificateExpiring,
     /// A wall clock differs from the others.
     ClockOff,
+    /// Timestamps are ahead of the wall clock.
+    TimestampsAhead,
     /// A replica is behind.
     ReplicaLags,
     /// Garbage collection of transactions does not advance.
@@ -48,7 +50,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them, the worst first.
-    pub const ALL: [Kind; 19] = [
+    pub const ALL: [Kind; 20] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
@@ -63,6 +65,7 @@ impl Kind {
         Kind::FilesShort,
         Kind::CertificateExpiring,
         Kind::ClockOff,
+        Kind::TimestampsAhead,
         Kind::ReplicaLags,
         Kind::GcHeldUp,
         Kind::RegionOversized,
@@ -88,6 +91,7 @@ impl Kind {
             Kind::FilesShort => "files-short",
             Kind::CertificateExpiring => "certificate-expiring",
             Kind::ClockOff => "clock-off",
+            Kind::TimestampsAhead => "timestamps-ahead",
             Kind::ReplicaLags => "replica-lags",
             Kind::GcHeldUp => "gc-held-up",
             Kind::RegionOversized => "region-oversized",
@@ -156,6 +160,10 @@ impl Kind {
             Kind::ClockOff => (
                 "values with a TTL may expire late",
                 "correct the clock and keep it synchronized, for example with NTP",
+            ),
+            Kind::TimestampsAhead => (
+                "locks and old versions take twice as long to expire",
+                "correct any wrong clock; the offset then shrinks by itself, by 30 s per minute",
             ),
             Kind::ReplicaLags => (
                 "a region has one fewer up-to-date replica",

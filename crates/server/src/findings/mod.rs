@@ -469,6 +469,7 @@ fn of_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     found.extend(hot_range(told.clone()));
     let summaries = told.clone().map(|(_, summary)| summary);
     found.extend(newest_gc(summaries.clone()).and_then(transactions::gc_held_up));
+    found.extend(transactions::timestamps_ahead(told.clone()));
     found.extend(transactions::oversized(summaries.clone()));
     transactions::amend_disk_advice(summaries, found);
     let mut builds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();

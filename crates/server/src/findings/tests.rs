@@ -63,6 +63,17 @@ fn nothing_is_wrong_with_a_healthy_cluster() {
 }
 
 #[test]
+fn timestamps_that_are_ahead_are_reported_unless_a_failover_explains_it() {
+    let ahead = |ms| with(|figures| figures.timestamps_ahead_ms = ms);
+    assert_eq!(ahead(120_000), []);
+    assert_eq!(ahead(120_001)[0].kind, Kind::TimestampsAhead);
+    assert_eq!(
+        ahead(86_400_000)[0].cause,
+        "timestamps are 24 h ahead of the wall clock of node 2, so they advance at half speed"
+    );
+}
+
+#[test]
 fn one_node_that_is_away_leaves_majorities_of_two() {
     assert_eq!(
         said(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),

@@ -1,4 +1,5 @@
-//! Findings that come with transactions: garbage collection that is held up, and raw regions that cannot be split.
+//! Findings that come with transactions: garbage collection that is held up, timestamps that are ahead, and raw
+//! regions that cannot be split.
 
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
@@ -9,6 +10,9 @@ use crate::overview::key_text::{boundary_shown, shown};
 const LATE_ROUNDS: u64 = 3;
 /// It may always be this late: with a short life time, an election takes several round intervals.
 const LATE_MS_MIN: u64 = 10_000;
+/// Largest offset of timestamps that an ordinary failover causes: the longest `scheduler.timestamp-window`, plus
+/// the difference of wall clocks that is tolerated.
+const FAILOVER_AHEAD_MS_MAX: u64 = 120_000;
 
 /// The report of the latest leader of region 1. That of a former leader may still be around.
 pub(crate) fn newest_gc<'a>(
@@ -55,6 +59,21 @@ pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
     };
     let cause = format!("garbage collection {behind} because of {}", gc.held_by);
     Some(finding(Kind::GcHeldUp, None, cause))
+}
+
+/// The finding belongs to the cluster, because the offset outlasts a change of the scheduler's leader.
+pub(super) fn timestamps_ahead<'a>(
+    summaries: impl Iterator<Item = (u64, &'a NodeSummary)>,
+) -> Option<Finding> {
+    let (ahead_ms, store_id) = summaries
+        .filter_map(|(id, summary)| Some((summary.figures?.timestamps_ahead_ms, id)))
+        .max()
+        .filter(|(ahead_ms, _)| *ahead_ms > FAILOVER_AHEAD_MS_MAX)?;
+    let cause = format!(
+        "timestamps are {} ahead of the wall clock of node {store_id}, so they advance at half speed",
+        lasting(ahead_ms)
+    );
+    Some(finding(Kind::TimestampsAhead, None, cause))
 }
 
 pub(super) fn oversized<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<Finding> {

@@ -23,7 +23,7 @@ pub(crate) use calls::{CallTotals, Outcome};
 pub(crate) use txn::render_txn;
 
 /// Gauges of the whole node, each with its meaning.
-const NODE_GAUGES: [(&str, &str); 11] = [
+const NODE_GAUGES: [(&str, &str); 12] = [
     ("strata_regions", "Regions with a replica on this node."),
     (
         "strata_leaders",
@@ -66,6 +66,11 @@ const NODE_GAUGES: [(&str, &str); 11] = [
     (
         "strata_measured_seconds_ago",
         "Age of the disk and process measurements. 10 or more means that the disk is unresponsive.",
+    ),
+    (
+        "strata_timestamps_ahead_seconds",
+        "Offset of timestamps from the wall clock on the scheduler's leader; 0 on other nodes. Above \
+         120, a clock is or was wrong, and locks take twice as long to expire.",
     ),
 ];
 

@@ -252,7 +252,7 @@ fn patience(kind: Kind) -> Duration {
         // A machine that was paused hears the others only with their next summaries.
         Kind::NoMajority | Kind::NoLeader | Kind::DiskHangs => 6,
         Kind::LeadersChange | Kind::BuildsDiffer | Kind::DiskSlow => 5,
-        Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff => 10,
+        Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
         Kind::NodeUnready | Kind::WritesStall | Kind::HotRange => 20,
         Kind::ReplicaLags => 60,
     })

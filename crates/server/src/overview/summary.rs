@@ -181,7 +181,10 @@ impl SummaryMaker {
         let calls = |count: fn(&CallTotals) -> u64| {
             rate(count(&first.calls) as f64, count(&last.calls) as f64)
         };
+        let leadership = self.sources.locator.leading();
+        let timestamps_ahead = leadership.map_or(Duration::ZERO, |held| held.timestamps_ahead());
         let figures = NodeFigures {
+            timestamps_ahead_ms: timestamps_ahead.as_millis() as u64,
             calls_per_second: calls(|totals| totals.calls),
             failures_per_second: calls(|totals| totals.failures),
             p99_seconds: last.calls.p99_since(&first.calls),
@@ -226,6 +229,10 @@ impl SummaryMaker {
             ),
             ("strata_elections_lately", figures.elections_lately as f64),
             ("strata_measured_seconds_ago", figures.measured_seconds_ago),
+            (
+                "strata_timestamps_ahead_seconds",
+                timestamps_ahead.as_secs_f64(),
+            ),
         ] {
             metrics.set(name, value);
         }

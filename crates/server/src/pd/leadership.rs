@@ -18,7 +18,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, RegionReportsReply, RestoreMarker, StoreStatus,
 };
-use strata_raftstore::StoreHandle;
+use strata_raftstore::{Now, StoreHandle};
 use strata_scheduler::{
     Directory, Lead, Response, SYSTEM_REGION_ID, SystemState, TimestampOracle, Update,
     UpdateOutcome, allocate_ids, level_of, read_response,
@@ -69,7 +69,7 @@ impl Leadership {
         system: SystemState,
     ) -> Self {
         let window_ms = config.timestamp_window.as_millis() as u64;
-        let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms);
+        let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms, store.now());
         let restore = Mutex::new(system.restore);
         let lead = Lead::new(
             cluster.store_id,
@@ -105,6 +105,18 @@ impl Leadership {
     pub(super) fn present_term(&self) -> u64 {
         let state = self.store.region_state(SYSTEM_REGION_ID);
         state.map_or(0, |state| state.term)
+    }
+
+    pub(super) fn clocks(&self) -> Now {
+        Now {
+            monotonic: self.store.now(),
+            wall_ms: self.store.wall_ms(),
+        }
+    }
+
+    /// How far timestamps are ahead of this store's wall clock.
+    pub(crate) fn timestamps_ahead(&self) -> Duration {
+        self.oracle.lock().ahead(self.clocks())
     }
 
     /// Takes the reports of one store.

@@ -171,7 +171,7 @@ pub(super) async fn grant(
     let (store, oracle) = (&leadership.store, &leadership.oracle);
     let mut turn = None;
     loop {
-        let step = round.step(&mut oracle.lock(), count, store.wall_ms())?;
+        let step = round.step(&mut oracle.lock(), count, leadership.clocks())?;
         let (body, time) = match step {
             TimestampStep::Respond(timestamp) => return Ok(timestamp),
             // Another stream may be writing a mark that covers this request, too.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use strata_raftstore::SYSTEM_REGION_ID;
+use strata_raftstore::{Now, SYSTEM_REGION_ID};
 use strata_scheduler::{TimestampOracle, TimestampRound, TimestampStep};
 
 use crate::checks::violation::Violation;
@@ -62,7 +62,7 @@ struct Request {
 impl Cluster {
     /// A store has read the mark of region 1 in a new term.
     pub(crate) fn open_timestamps(&mut self, store: u64, term: u64, reserved_until_ms: u64) {
-        let oracle = TimestampOracle::new(term, WINDOW_MS, reserved_until_ms);
+        let oracle = TimestampOracle::new(term, WINDOW_MS, reserved_until_ms, self.now());
         if self.txn.is_some() {
             return self.open_system_term(store, oracle);
         }
@@ -113,7 +113,11 @@ impl Cluster {
             }
         }
         let wall_ms = self.store(stream.store).clock.now(now).wall_ms;
-        let step = request.round.step(&mut stream.oracle, COUNT, wall_ms);
+        let clocks = Now {
+            monotonic: now,
+            wall_ms,
+        };
+        let step = request.round.step(&mut stream.oracle, COUNT, clocks);
         match step.expect("the count is valid") {
             TimestampStep::Call(body) => {
                 let options = CallOptions::default();

@@ -79,7 +79,11 @@ impl SystemHost for System {
             let (host, oracle) = (&self.node.host, &self.term.oracle);
             let mut round = TimestampRound::default();
             loop {
-                let step = round.step(&mut oracle.lock(), 1, host.wall_ms());
+                let now = strata_raftstore::Now {
+                    monotonic: host.now(),
+                    wall_ms: host.wall_ms(),
+                };
+                let step = round.step(&mut oracle.lock(), 1, now);
                 let body = match step.map_err(|error| error.to_string())? {
                     TimestampStep::Call(body) => body,
                     TimestampStep::Respond(ts) => {
