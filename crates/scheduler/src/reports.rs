@@ -44,6 +44,8 @@ pub struct Reports {
     stores: BTreeMap<u64, StoreReport>,
     /// Stores whose machine refuses connections, with the time of the first refusal.
     refusing: BTreeMap<u64, Duration>,
+    /// When stores joined in this term.
+    joined: BTreeMap<u64, Duration>,
 }
 
 impl Reports {
@@ -55,6 +57,7 @@ impl Reports {
             regions: BTreeMap::new(),
             stores: BTreeMap::new(),
             refusing: BTreeMap::new(),
+            joined: BTreeMap::new(),
         }
     }
 
@@ -101,6 +104,11 @@ impl Reports {
                 known.healthy_since = known.at;
             }
         }
+    }
+
+    /// A store joins. No report of it was due before.
+    pub(crate) fn on_joined(&mut self, now: Duration, store_id: u64) {
+        self.joined.insert(store_id, now);
     }
 
     /// Another store has taken this one's address, so its last report is no sign of life.
@@ -159,13 +167,11 @@ impl Reports {
         self.silence(now, store_id) > self.down_time
     }
 
-    /// Time since the store's last report, or since this term began.
+    /// Time since the store's last report, or else since it joined or this term began.
     pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
-        let heard = self
-            .stores
-            .get(&store_id)
-            .map_or(self.led_since, |report| report.at);
-        now.saturating_sub(heard)
+        let reported = self.stores.get(&store_id).map(|report| &report.at);
+        let heard = reported.or_else(|| self.joined.get(&store_id));
+        now.saturating_sub(*heard.unwrap_or(&self.led_since))
     }
 
     /// True until every region that has a leader must have reported in this term.

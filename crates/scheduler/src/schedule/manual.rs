@@ -43,6 +43,12 @@ impl Lead {
     ) -> Result<MoveProgress, ChangeRefused> {
         self.list_to_change(now)?;
         self.check_move(request)?;
+        match self.check_joining(now, 1, |id| Some(id) == request.to_store_id) {
+            Err(ChangeRefused::Joining(id)) => {
+                return Ok(waiting(format!("store {id} to come up")));
+            }
+            checked => checked?,
+        }
         let id = request.region_id;
         if let Some(operator) = self.schedule.operators.get(&id) {
             let status = operator.status(now, id);

@@ -19,6 +19,8 @@ use crate::records::FIRST_ID;
 /// Most records of the list, and the size of each: every handshake between stores carries all of them.
 const RECORDS_MAX: usize = 768;
 const RECORD_BYTES_MAX: usize = 1200;
+/// How long after a store has joined a request that needs it waits for its first report.
+const JOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Why the store list is not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +28,9 @@ pub enum ChangeRefused {
     /// The request can be repeated.
     #[error("the store list is being changed; try again")]
     Busy,
+    /// The request needs a store that has joined but not reported yet. It can be repeated.
+    #[error("store {0} is still joining: check that its node is running")]
+    Joining(u64),
     /// There is no such store.
     #[error("store {0} does not exist: see `strata store list`")]
     Unknown(u64),
@@ -109,6 +114,7 @@ impl Lead {
             ..StoreRecord::default()
         });
         list.records.sort_by_key(id_of);
+        self.reports.on_joined(now, id);
         Ok(self.stores.propose(list))
     }
 
@@ -131,7 +137,7 @@ impl Lead {
             Change::Drain(id) if matches!(state(id)?, NodeState::Removing | NodeState::Removed) => {
             }
             Change::Drain(id) => {
-                self.check_drain(&list, id)?;
+                self.check_drain(now, &list, id)?;
                 set_state(&mut list, id, NodeState::Removing);
             }
             Change::CancelDrain(id) => match state(id)? {
@@ -147,6 +153,7 @@ impl Lead {
                     refuse!("replicas must be 1, 3 or 5, not {replicas}");
                 }
                 if replicas > list.replicas && replicas as usize > stores {
+                    self.check_joining(now, replicas as usize - stores, |_| true)?;
                     refuse!(
                         "{replicas} replicas need {replicas} stores, and the cluster has {stores}: add nodes with `strata node --join`"
                     );
@@ -158,7 +165,7 @@ impl Lead {
         Ok(self.stores.propose(list))
     }
 
-    fn check_drain(&self, list: &StoreList, id: u64) -> Result<(), ChangeRefused> {
+    fn check_drain(&self, now: Duration, list: &StoreList, id: u64) -> Result<(), ChangeRefused> {
         if self.leaving_stores(id) >= LEFT_OUT_MAX {
             refuse!("{LEFT_OUT_MAX} stores have been removed, which is the limit");
         }
@@ -174,12 +181,40 @@ impl Lead {
         let is_needed =
             usable(list).any(|other| other == id) || peers.any(|peer| peer.store_id == id);
         if is_needed && remaining < replicas as usize {
+            self.check_joining(now, replicas as usize - remaining, |other| other != id)?;
             refuse!(
                 "the replicas of store {id} have nowhere to go: each region needs {replicas}, and only \
                  {remaining} stores would remain; add a node with `strata node --join` first"
             );
         }
         Ok(())
+    }
+
+    /// For a request that lacks `missing` stores. Fails if enough stores that `would_help` are joining, because
+    /// the advice to add a node would be wrong then: a node is healthy before its first report arrives.
+    pub(crate) fn check_joining(
+        &self,
+        now: Duration,
+        missing: usize,
+        would_help: impl Fn(u64) -> bool,
+    ) -> Result<(), ChangeRefused> {
+        let mut joining: Vec<&Store> = self
+            .stores()
+            .values()
+            .filter(|store| store.node_state() == NodeState::Preparing && would_help(store.id))
+            .collect();
+        joining.sort_by_key(|store| self.reports.silence(now, store.id));
+        let Some(Store { id, address, .. }) = joining.get(missing.saturating_sub(1)) else {
+            return Ok(());
+        };
+        if self.reports.silence(now, *id) > JOIN_WAIT_MAX {
+            refuse!(
+                "this needs store {id}, which has joined at {address} but has not come up within \
+                 {JOIN_WAIT_MAX:?}: start its node or check its log; if it is lost, add another node with \
+                 `strata node --join`"
+            );
+        }
+        Err(ChangeRefused::Joining(*id))
     }
 
     pub(crate) fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
@@ -206,14 +241,16 @@ impl Lead {
                 );
             }
         }
-        // A store that has just reported is about to count.
-        let is_arriving = |store: &Store| {
-            store.node_state() == NodeState::Preparing && self.reports.store(store.id).is_some()
+        // A joining or lost store that has just reported counts from the next tick on.
+        let is_arriving = |(store, record): (&Store, &StoreRecord)| {
+            let is_back =
+                record.lost && !is_left_out(store) && !self.reports.is_silent(now, store.id);
+            (store.node_state() == NodeState::Preparing || is_back)
+                && self.reports.store(store.id).is_some()
         };
-        let is_current = self.system.is_some() && !self.stores().values().any(is_arriving);
         self.stores
             .editable()
-            .filter(|_| is_current)
+            .filter(|list| self.system.is_some() && !entries(list).any(is_arriving))
             .ok_or(ChangeRefused::Busy)
     }
 }

@@ -420,7 +420,11 @@ impl Locator {
 fn answers_the_call(code: Code) -> bool {
     matches!(
         code,
-        Code::InvalidArgument | Code::NotFound | Code::Unimplemented | Code::ResourceExhausted
+        Code::InvalidArgument
+            | Code::NotFound
+            | Code::Unimplemented
+            | Code::ResourceExhausted
+            | Code::Aborted
     )
 }
 

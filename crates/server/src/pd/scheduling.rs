@@ -131,6 +131,10 @@ impl Leadership {
                 // In its own task, as the caller may disconnect.
                 Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
                 Err(ChangeRefused::Busy) => {}
+                // The wait may outlast the call, so the client repeats it, and can show the reason.
+                Err(refused @ ChangeRefused::Joining(_)) => {
+                    return Err(Status::aborted(refused.to_string()));
+                }
                 Err(refused @ ChangeRefused::Unknown(_)) => {
                     return Err(Status::not_found(refused.to_string()));
                 }

@@ -5,7 +5,12 @@ use std::os::unix::process::ExitStatusExt;
 use nix::sys::signal::Signal;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{GetMembersRequest, GetRegionRequest, QueryRegionRequest, TsoRequest};
-use strata_tests::{Cluster, ClusterOptions, SmallDisk, SyncShim, eventually, eventually_sync};
+use strata_proto::stratapb::ChangeClusterRequest;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_proto::stratapb::strata_client::StrataClient;
+use strata_tests::{
+    Cluster, ClusterOptions, SmallDisk, SyncShim, eventually, eventually_sync, strata,
+};
 use tonic::codegen::tokio_stream;
 
 use super::{one_node, run, wait_for, wait_repaired};
@@ -67,6 +72,50 @@ async fn a_join_that_is_killed_before_any_of_its_syncs_can_be_repeated() {
         stores.as_array().is_some_and(|stores| stores.len() == 2) && stores[1]["store_id"] == id
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_waits_for_the_store_that_is_joining() {
+    let mut cluster = Cluster::start_stable().await;
+    cluster.wait_bootstrapped().await;
+    let admin = cluster.client().await.admin();
+    let id = cluster.prepare_join();
+    let usual = cluster.spec(id).clone();
+    let log = usual.folder.with_extension("syncs");
+    (cluster.spec_mut(id).environment).extend(SyncShim::build().environment(&log));
+    // The node dies at its first sync after the join, which holds the store in that state.
+    for sync in 1.. {
+        let kill_at = ("STRATA_SYNC_KILL_AT".into(), sync.to_string());
+        cluster.spec_mut(id).environment.push(kill_at);
+        cluster.start_node(id);
+        cluster.ended(id).await;
+        if admin.status().await.unwrap().stores.len() == 4 {
+            break;
+        }
+    }
+    // The nodes that forward the request pass on the reason, too.
+    for asked in 1..=3 {
+        let address = format!("http://{}", cluster.address(asked));
+        let client = StrataClient::connect(address).await.unwrap();
+        eventually("the reason for the wait", || async {
+            let change = Some(Change::Drain(3));
+            let mut client = client.clone();
+            match client.change_cluster(ChangeClusterRequest { change }).await {
+                Err(status) if status.message().contains("store 4 is still joining") => Ok(()),
+                other => Err(other),
+            }
+        })
+        .await;
+    }
+    let command = format!(
+        "store drain 3 --endpoints {} --timeout 60",
+        cluster.address(1)
+    );
+    let drain = std::thread::spawn(move || strata(&Vec::from_iter(command.split(' ')), b""));
+    *cluster.spec_mut(id) = usual;
+    cluster.start_node(id);
+    let drained = drain.join().unwrap().expect(0);
+    assert!(drained.stdout.contains("is removed"), "{drained:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -80,6 +80,79 @@ fn a_store_that_never_starts_gets_nothing_and_its_id_is_not_reused() {
 }
 
 #[test]
+fn requests_that_need_a_joining_store_wait_for_its_first_report() {
+    for (joining, change) in [(4..=4, Change::Drain(3)), (4..=5, Change::Replicas(5))] {
+        let mut model = Model::balanced(3);
+        for id in joining.clone() {
+            let refusal = model.change(change).unwrap_err();
+            assert!(refusal.contains("strata node --join"), "{refusal}");
+            model.join(id);
+            model.down.insert(id);
+        }
+        for id in joining {
+            let refusal = model.change(change).unwrap_err();
+            assert!(refusal.contains("is still joining"), "{refusal}");
+            model.down.remove(&id);
+            model.run(1);
+        }
+        model.change(change).unwrap();
+    }
+}
+
+#[test]
+fn the_wait_for_a_joining_store_ends_with_a_refusal_that_names_it() {
+    let mut model = Model::balanced(3);
+    // The wait begins with the join, not with the term.
+    model.run(700);
+    model.join(4);
+    model.down.insert(4);
+    model.run(30);
+    let request = MovePeerRequest {
+        region_id: 2,
+        from_store_id: Some(1),
+        to_store_id: Some(4),
+    };
+    let move_peer = |model: &mut Model| model.lead.move_peer(model.now, &model.settings, request);
+    assert_eq!(
+        model.lead.change_cluster(model.now, Change::Drain(3)),
+        Err(ChangeRefused::Joining(4))
+    );
+    assert_eq!(
+        move_peer(&mut model).unwrap().waits_for,
+        "store 4 to come up"
+    );
+    model.run(1);
+    let refusal = model.change(Change::Drain(3)).unwrap_err();
+    assert!(
+        refusal.contains("store 4, which has joined at store-4:1 but has not come up within 30s"),
+        "{refusal}"
+    );
+    assert_eq!(move_peer(&mut model), Err(ChangeRefused::Invalid(refusal)));
+    // It does not hold up a store that joins in its place.
+    model.join(5);
+    assert_eq!(
+        model.lead.change_cluster(model.now, Change::Drain(3)),
+        Err(ChangeRefused::Joining(5))
+    );
+}
+
+#[test]
+fn a_drain_waits_for_a_lost_store_that_has_reported_again() {
+    let mut model = Model::balanced(4);
+    model.down.insert(4);
+    model.run(700);
+    assert!(model.change(Change::Drain(1)).is_err());
+    model.down.clear();
+    model.send(4, Vec::new());
+    assert_eq!(
+        model.lead.change_cluster(model.now, Change::Drain(1)),
+        Err(ChangeRefused::Busy)
+    );
+    model.run(1);
+    model.change(Change::Drain(1)).unwrap();
+}
+
+#[test]
 fn bad_input_second_drain_is_refused_even_if_the_first_has_an_unknown_outcome() {
     let mut model = Model::balanced(4);
     let first = model
