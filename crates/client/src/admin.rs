@@ -36,17 +36,20 @@ impl Admin {
     }
 
     /// The node that leads region 1 first, then all others.
-    async fn nodes(&self) -> Vec<String> {
+    async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = Vec::new();
-        if let Ok(members) = self.scheduler.members().await {
-            nodes.extend(leader_address(&members));
+        match self.scheduler.members().await {
+            Ok(members) => nodes.extend(leader_address(&members)),
+            // The calls of tools carry no cluster ID, so only this one notices another cluster.
+            Err(refused @ Error::Scheduler { .. }) => return Err(refused),
+            Err(_) => {}
         }
         for address in self.scheduler.endpoints() {
             if !nodes.contains(&address) {
                 nodes.push(address);
             }
         }
-        nodes
+        Ok(nodes)
     }
 
     /// Stores with their statistics, and who leads region 1.
@@ -56,7 +59,7 @@ impl Admin {
     pub async fn status(&self) -> Result<stratapb::StatusResponse> {
         let mut budget = self.scheduler.budget();
         loop {
-            for address in self.nodes().await {
+            for address in self.nodes().await? {
                 let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
                 let mut client = self.client(&address)?;
                 let request = timed(stratapb::StatusRequest {}, time);
@@ -142,7 +145,7 @@ impl Admin {
         let mut budget = self.scheduler.budget();
         let mut was_lost = false;
         loop {
-            for address in self.nodes().await {
+            for address in self.nodes().await? {
                 let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
                 let mut client = self.client(&address)?;
                 let request = stratapb::SplitRegionRequest {
@@ -246,7 +249,7 @@ impl Admin {
         self.ask_any(call).await?;
         // Otherwise a node learns of it only with its next report, which may take seconds.
         let time = self.scheduler.options().attempt_timeout;
-        let nodes = self.nodes().await;
+        let nodes = self.nodes().await?;
         let clients = nodes.iter().filter_map(|address| self.client(address).ok());
         futures::future::join_all(
             clients.map(|client| tokio::time::timeout(time, call(client, time))),
@@ -286,6 +289,7 @@ impl Admin {
                 region_epoch: region.region.region_epoch,
                 peer: Some(leader),
                 api_version: api.into(),
+                cluster_id: self.scheduler.cluster_id(),
                 ..Default::default()
             }),
             key: Bytes::copy_from_slice(key),
@@ -376,7 +380,7 @@ impl Admin {
     {
         let mut budget = self.scheduler.budget();
         loop {
-            for address in self.nodes().await {
+            for address in self.nodes().await? {
                 let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
                 match tokio::time::timeout(time, call(self.client(&address)?, time)).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
@@ -409,7 +413,7 @@ impl Admin {
     pub async fn watch_regions(&self) -> Result<tonic::Streaming<stratapb::WatchRegionsResponse>> {
         let mut budget = self.scheduler.budget();
         loop {
-            for address in self.nodes().await {
+            for address in self.nodes().await? {
                 let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
                 let mut client = self.client(&address)?;
                 let opening = client.watch_regions(stratapb::WatchRegionsRequest {});

@@ -291,7 +291,7 @@ impl Core {
             address: address.clone(),
             client,
             connection,
-            context: context(route),
+            context: context(route, self.scheduler.cluster_id()),
             time,
         };
         // In a box: the future of a call is large, and would be moved with each that holds it.
@@ -449,8 +449,9 @@ fn on_lost(kind: Kind, budget: &mut Budget, met: String) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn context(route: &Route) -> kvrpcpb::Context {
+pub(crate) fn context(route: &Route, cluster_id: u64) -> kvrpcpb::Context {
     kvrpcpb::Context {
+        cluster_id,
         region_id: route.region.id,
         region_epoch: route.region.region_epoch,
         peer: Some(route.leader),

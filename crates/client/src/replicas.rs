@@ -53,6 +53,7 @@ impl Admin {
                 region_epoch: range.region.region_epoch,
                 peer: Some(range.peer),
                 replica_read: true,
+                cluster_id: self.scheduler().cluster_id(),
                 api_version: range.space.into(),
                 ..Default::default()
             }),

@@ -125,6 +125,8 @@ pub struct Lead {
     pub(crate) schedule: Schedule,
     /// The level that each store reports to follow.
     followed: BTreeMap<u64, u64>,
+    /// A store has reported that the cluster is not new, and so may have shown the hashed ID to clients.
+    pub(crate) has_old_store: bool,
     /// What keys of API v1 are.
     v1: Version1Use,
     /// The first use that a store requested in this term. The outcome of its write may be unknown, so no
@@ -151,6 +153,7 @@ impl Lead {
             schedule: Schedule::default(),
             reports: Reports::new(now, down_time),
             followed: BTreeMap::new(),
+            has_old_store: false,
             v1: system.v1,
             proposed_v1: Version1Use::Undecided,
             writing_v1: false,
@@ -198,6 +201,7 @@ impl Lead {
             }
         }
         self.followed.insert(store_id, told.followed_level);
+        self.has_old_store |= !told.is_new_cluster;
         let (store, stats) = (told.store, told.store_stats);
         let fresh = self
             .reports
@@ -278,19 +282,21 @@ impl Lead {
         })
     }
 
-    /// Does the periodic work. `system`: region 1 as this store has applied it; `in_use`: the cluster's level.
+    /// Does the periodic work. `system`: region 1 as this store has applied it; `known`: the decisions that
+    /// the own store knows.
     pub fn tick(
         &mut self,
         now: Duration,
         settings: &Settings,
         system: Region,
-        in_use: u64,
+        known: &ClusterDecisions,
     ) -> Vec<Update> {
         self.system = Some(system);
-        let may_list =
-            in_use >= MEMBERSHIP_LEVEL && self.writing_stores.is_empty() && self.leaving.is_empty();
+        let may_list = known.in_use >= MEMBERSHIP_LEVEL
+            && self.writing_stores.is_empty()
+            && self.leaving.is_empty();
         let ids = self.run_round(now, settings);
-        let list = may_list.then(|| self.maintain_stores(now, settings));
+        let list = may_list.then(|| self.maintain_stores(now, settings, known));
         ids.into_iter().chain(list.flatten()).collect()
     }
 
@@ -397,6 +403,7 @@ impl Lead {
                 decided => decided.into(),
             },
             stores: self.stores.list().cloned(),
+            is_new_cluster: known.is_new_cluster && !self.has_old_store,
             ..decided
         }
     }

@@ -20,6 +20,7 @@
 //! Elsewhere: the calls that clients make, and forwarding to the leader (crate `server`).
 
 mod agent;
+mod cluster_id;
 mod command;
 mod directory;
 mod gc;
@@ -37,6 +38,7 @@ mod split;
 mod stores;
 
 pub use agent::{Action, Agent};
+pub use cluster_id::client_cluster_id;
 pub use command::{
     CommandError, Response, allocate_ids, decide_version1, put_store, read_response, report_region,
     report_regions, reserve_timestamps,

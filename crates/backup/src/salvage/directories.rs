@@ -152,6 +152,8 @@ impl Directories {
             if decisions.v1() != Version1Use::Undecided {
                 header.api_v1 = decisions.v1;
             }
+            let shown = strata_scheduler::client_cluster_id(decisions, header.cluster_id);
+            header.cluster_id = shown.unwrap_or(header.cluster_id);
         }
         salvage(&stores, header, output, progress)
     }

@@ -149,7 +149,7 @@ impl<'a> Attempts<'a> {
         let request = command.into_request(kvrpcpb::Context {
             api_version: api_version.into(),
             resolved_locks: self.ignored_locks.clone(),
-            ..crate::attempt::context(&route)
+            ..crate::attempt::context(&route, self.client.backend().cluster_id())
         });
         let backend = self.client.backend();
         let failure = match backend.send(route, request, self.left()).await {

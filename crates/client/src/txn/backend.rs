@@ -33,6 +33,11 @@ pub trait Backend: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, Failure>>;
 
+    /// The cluster ID that requests carry, so that the stores of another cluster refuse them; 0: none.
+    fn cluster_id(&self) -> u64 {
+        0
+    }
+
     /// Monotonic time since an arbitrary origin.
     fn now(&self) -> Duration;
 

@@ -182,6 +182,10 @@ impl Backend for Grpc {
         })
     }
 
+    fn cluster_id(&self) -> u64 {
+        self.core.scheduler.cluster_id()
+    }
+
     fn now(&self) -> Duration {
         self.origin.elapsed()
     }

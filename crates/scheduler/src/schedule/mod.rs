@@ -63,6 +63,8 @@ pub struct Settings {
     pub balance_delay: Duration,
     /// Replicas of a region, until a user changes that.
     pub bootstrap_replicas: u32,
+    /// A random number, which becomes the ID that clients see if this leader bootstraps a new cluster.
+    pub random_cluster_id: u64,
 }
 
 /// Until when balancing leaves a region alone.

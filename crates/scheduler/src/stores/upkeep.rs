@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
-use strata_proto::stratapb::{StoreList, StoreRecord};
+use strata_proto::stratapb::{ClusterDecisions, StoreList, StoreRecord};
 use strata_raftstore::MEMBERSHIP_LEVEL;
 
 use super::set_state;
@@ -15,14 +15,19 @@ use crate::schedule::Settings;
 const SILENCE_STEPS: u32 = 10;
 
 impl Lead {
-    pub(crate) fn maintain_stores(&mut self, now: Duration, settings: &Settings) -> Option<Update> {
+    pub(crate) fn maintain_stores(
+        &mut self,
+        now: Duration,
+        settings: &Settings,
+        known: &ClusterDecisions,
+    ) -> Option<Update> {
         if self.stores.proposed.is_some() {
             return self.stores.next_write();
         }
         let mut list = self
             .stores
             .editable()
-            .unwrap_or_else(|| self.first_list(settings));
+            .unwrap_or_else(|| self.first_list(settings, known));
         for record in &mut list.records {
             self.refresh(now, settings, record);
         }
@@ -44,7 +49,7 @@ impl Lead {
         self.stores.propose(list)
     }
 
-    fn first_list(&self, settings: &Settings) -> StoreList {
+    fn first_list(&self, settings: &Settings, known: &ClusterDecisions) -> StoreList {
         let record = |store: &Store| StoreRecord {
             store: Some(store.clone()),
             ..StoreRecord::default()
@@ -52,6 +57,10 @@ impl Lead {
         StoreList {
             records: self.stores().values().map(record).collect(),
             replicas: settings.bootstrap_replicas,
+            client_cluster_id: match self.may_draw_cluster_id(known) {
+                true => settings.random_cluster_id,
+                false => 0,
+            },
             ..StoreList::default()
         }
     }

@@ -1,5 +1,5 @@
-//! Decisions of region 1 for all stores, as far as this store knows them: the cluster's level, the store list, which
-//! stores are left out, and whether keys of API v1 are raw or transactional.
+//! Decisions of region 1 for all stores, as far as this store knows them: the cluster's level, the store list with
+//! the cluster ID for clients, which stores are left out, and whether keys of API v1 are raw or transactional.
 //!
 //! Hear   They arrive in greetings and in answers to reports. The level only rises, and a store that is
 //!        left out stays so.
@@ -126,6 +126,7 @@ pub(crate) fn together(
             .chain(&known.stores)
             .max_by_key(|list| list.version)
             .cloned(),
+        is_new_cluster: known.is_new_cluster && told.is_new_cluster,
     })
 }
 
@@ -140,6 +141,7 @@ mod tests {
             left_out: left_out.to_vec(),
             in_use: level,
             v1: 0,
+            is_new_cluster: false,
         }
     }
 

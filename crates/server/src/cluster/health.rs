@@ -1,8 +1,8 @@
 //! Whether this node serves clients, by `grpc.health.v1.Health` and by `/healthz`: one answer for
 //! both.
 //!
-//! It does once its store takes part in the cluster, until the node begins to stop. Published clients
-//! take a store that does not answer SERVING for dead, and ask until it does.
+//! It does once its store takes part in the cluster and knows its ID, until the node begins to stop. Published
+//! clients take a store that does not answer SERVING for dead, and ask until it does.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,6 +20,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health as HealthCalls;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use super::Cluster;
+use super::client_id::BOOTSTRAPPING;
 use crate::transport::Admission;
 
 /// The services that can be asked for by name; the empty name is the node itself.
@@ -39,13 +41,15 @@ const WATCH_POLL: Duration = Duration::from_millis(100);
 /// Whether this node serves clients.
 pub(crate) struct Health {
     admission: Arc<Admission>,
+    cluster: Arc<Cluster>,
     leaving: AtomicBool,
 }
 
 impl Health {
-    pub(crate) fn new(admission: Arc<Admission>) -> Self {
+    pub(crate) fn new(admission: Arc<Admission>, cluster: Arc<Cluster>) -> Self {
         Health {
             admission,
+            cluster,
             leaving: AtomicBool::new(false),
         }
     }
@@ -70,9 +74,12 @@ impl Health {
         }
         // Read before the admission: once the store is admitted, no store is missing.
         let missing = self.admission.missing();
-        (!self.admission.is_admitted()).then(|| {
-            format!("waiting for stores {missing:?} to record this store's data directory")
-        })
+        if !self.admission.is_admitted() {
+            return Some(format!(
+                "waiting for stores {missing:?} to record this store's data directory"
+            ));
+        }
+        (self.cluster.client_cluster_id() == 0).then(|| BOOTSTRAPPING.to_owned())
     }
 }
 

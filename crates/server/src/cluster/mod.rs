@@ -1,5 +1,6 @@
 //! What a node knows of the other nodes: ids, addresses, and channels to them.
 
+mod client_id;
 pub(crate) mod decisions;
 pub(crate) mod health;
 pub(crate) mod transfer_leaders;
@@ -16,9 +17,9 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::ClusterDecisions;
-use strata_scheduler::find_record;
+use strata_scheduler::{client_cluster_id, find_record};
 use strata_socket::{Security, Socket, dial};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
@@ -32,7 +33,9 @@ const LEFT_OUT: &str = "was left out of this cluster";
 
 /// This node's identity and its address book.
 pub(crate) struct Cluster {
+    /// The ID between nodes. Clients see [`Cluster::client_cluster_id`].
     pub(crate) cluster_id: u64,
+    client_id: SetOnce<u64>,
     pub(crate) store_id: u64,
     pub(crate) incarnation: u64,
     /// Seconds since 1970 when this process started.
@@ -87,6 +90,7 @@ impl Cluster {
             .collect();
         Cluster {
             cluster_id,
+            client_id: SetOnce::new_with(Some(cluster_id)),
             store_id,
             incarnation,
             start_timestamp,
@@ -107,7 +111,11 @@ impl Cluster {
 
     /// With the decisions of region 1 that this store knows.
     pub(crate) fn with_decisions(self, decisions: Decisions) -> Self {
-        let cluster = Cluster { decisions, ..self };
+        let cluster = Cluster {
+            decisions,
+            client_id: SetOnce::new(),
+            ..self
+        };
         cluster.follow_decisions();
         cluster
     }
@@ -149,11 +157,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Updates the address book. An address from the command line or a greeting is replaced only when the
+    /// Updates the ID for clients and the address book. An address from the command line or a greeting is replaced only when the
     /// list changes it, as the list follows a moved node with a delay.
     fn follow_decisions(&self) {
         let mut nodes = self.nodes.lock();
         let known = self.decisions.known();
+        if let Some(id) = client_cluster_id(&known, self.cluster_id) {
+            // Later decisions give the same ID.
+            let _ = self.client_id.set(id);
+        }
         let before: Vec<u64> = nodes.keys().copied().collect();
         let records = known.stores.iter().flat_map(|list| &list.records);
         for (store, is_lost) in

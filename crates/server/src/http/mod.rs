@@ -37,7 +37,6 @@ use crate::transport::{Admission, SnapshotStreams};
 
 /// What the handlers read.
 pub(crate) struct HttpState {
-    pub(crate) cluster_id: u64,
     pub(crate) store_id: u64,
     pub(crate) address: String,
     pub(crate) cluster: Arc<Cluster>,
@@ -194,7 +193,7 @@ async fn status(State(state): Shared) -> Response {
     let decisions = state.cluster.decisions().known();
     answer(json!({
         "store_id": state.store_id,
-        "cluster_id": state.cluster_id,
+        "cluster_id": Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
         "address": state.address,
         "members": state.cluster.addresses(),
         "removed": decisions.left_out,

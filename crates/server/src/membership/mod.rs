@@ -46,6 +46,10 @@ pub(crate) fn standing(told: &ClusterDecisions, store_id: u64, incarnation: u64)
 
 /// True if two store lists cannot be of the same cluster.
 pub(crate) fn contradict(known: &ClusterDecisions, told: &ClusterDecisions) -> bool {
+    let lists = known.stores.as_ref().zip(told.stores.as_ref());
+    if lists.is_some_and(|(own, other)| own.client_cluster_id != other.client_cluster_id) {
+        return true;
+    }
     let records = known.stores.iter().flat_map(|list| &list.records);
     records
         .filter(|record| record.incarnation != 0)

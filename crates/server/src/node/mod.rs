@@ -258,7 +258,7 @@ impl Node {
         };
         let level = cluster.decisions().in_use().clone();
         let settings = store_options(&config, open::random_number()?, ident.admitted, level);
-        let store_id = ident.store_id;
+        let (store_id, random_cluster_id) = (ident.store_id, open::random_number()?);
         let store = start_store(store_id, settings, engines, snapshots, dependencies).await?;
         let (stop, stopping) = watch::channel(false);
         let overview = Arc::new(Overview::new(cluster.clone(), &layout));
@@ -266,7 +266,7 @@ impl Node {
             cluster.clone(),
             store.handle(),
             &config,
-            layout,
+            (layout, random_cluster_id),
             system_changed,
             logger.clone(),
             stopping,
@@ -282,6 +282,7 @@ impl Node {
         let pd = PdService::new(locator.clone(), logger.clone());
         let mut node = Node {
             txn: txn_service(locator.clone(), pd, overview.clone(), &config),
+            health: Arc::new(Health::new(admission.clone(), cluster.clone())),
             ident,
             data_dir: options.data_dir.clone(),
             reports,
@@ -297,7 +298,6 @@ impl Node {
             transport,
             snapshots: snapshot_link,
             incarnations,
-            health: Arc::new(Health::new(admission.clone())),
             admission,
             metrics,
             logger,

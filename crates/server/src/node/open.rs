@@ -80,7 +80,11 @@ pub(crate) fn open(
     if !options.join.is_empty() {
         let known = read_decisions(&folder.engines().kv)?;
         if let Some(Joined { ident, decisions }) = join(folder.ident(), &known)? {
-            let decisions = together(&known, &decisions).map_err(NodeError::Refused)?;
+            let decisions = ClusterDecisions {
+                // A store that joins must not make a new cluster look old.
+                is_new_cluster: decisions.is_new_cluster,
+                ..together(&known, &decisions).map_err(NodeError::Refused)?
+            };
             folder
                 .mark_level(decisions.level)
                 .map_err(|error| refuse(&error))?;
@@ -96,6 +100,12 @@ pub(crate) fn open(
         folder
             .bootstrap(&ident, &layout)
             .map_err(|error| refuse(&error))?;
+        // After a crash before this write, the cluster keeps the hashed ID, which is consistent, too.
+        let decisions = ClusterDecisions {
+            is_new_cluster: true,
+            ..ClusterDecisions::default()
+        };
+        write_decisions(&folder.engines().kv, &decisions).map_err(NodeError::Refused)?;
     }
     let Some(mut ident) = folder.ident().cloned() else {
         return Err(NodeError::Refused(format!(

@@ -42,7 +42,7 @@ impl Node {
         let tikv = TikvService {
             store: store.clone(),
             store_id: self.cluster.store_id,
-            cluster_id: self.cluster.cluster_id,
+            cluster: self.cluster.clone(),
             config: self.config.server.clone(),
             max_key_bytes: self.config.store.max_key_size.bytes(),
             metrics: self.metrics.clone(),
@@ -56,6 +56,7 @@ impl Node {
             stopping: self.stop.subscribe(),
         };
         let clerk = ClerkService {
+            cluster: self.cluster.clone(),
             store: store.clone(),
             store_id: self.cluster.store_id,
             config: self.config.server.clone(),
@@ -67,7 +68,7 @@ impl Node {
             pd: pd.clone(),
         };
         let keyspaces = KeyspaceService {
-            cluster: self.cluster.clone(),
+            locator: self.locator.clone(),
         };
         let tools = ToolService {
             reports: self.reports.clone(),
@@ -106,7 +107,6 @@ impl Node {
         };
         let plain = HttpState {
             overview: self.overview.clone(),
-            cluster_id: self.cluster.cluster_id,
             store_id: self.cluster.store_id,
             address: self
                 .cluster

@@ -30,7 +30,7 @@ pub(crate) struct EtcdService {
 impl EtcdService {
     fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader {
-            cluster_id: self.cluster.cluster_id,
+            cluster_id: self.cluster.client_cluster_id(),
             member_id: self.cluster.store_id,
         })
     }

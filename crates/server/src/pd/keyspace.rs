@@ -13,14 +13,14 @@ use strata_proto::pdpb::ErrorType;
 use tonic::{Request, Response, Status};
 
 use super::answer;
-use crate::cluster::Cluster;
+use super::locate::Locator;
 
 /// The keyspace of clients that name none. Its id is 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
 /// Serves `keyspacepb.Keyspace`.
 pub(crate) struct KeyspaceService {
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) locator: Arc<Locator>,
 }
 
 #[tonic::async_trait]
@@ -29,7 +29,12 @@ impl Keyspace for KeyspaceService {
         &self,
         request: Request<LoadKeyspaceRequest>,
     ) -> Result<Response<LoadKeyspaceResponse>, Status> {
-        let cluster_id = self.cluster.cluster_id;
+        let deadline = self.locator.members_deadline(request.metadata());
+        let cluster_id = self
+            .locator
+            .cluster
+            .wait_for_client_cluster_id(deadline)
+            .await?;
         let LoadKeyspaceRequest { header, name } = request.into_inner();
         answer::check_header(header.as_ref(), cluster_id)?;
         let response = if name == DEFAULT_KEYSPACE {

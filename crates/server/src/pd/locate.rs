@@ -58,6 +58,7 @@ pub(crate) struct Locator {
     pub(crate) config: SchedulerConfig,
     gc: GcOptions,
     bootstrap: Vec<Region>,
+    random_cluster_id: u64,
     logger: Logger,
     leading: watch::Sender<Option<Arc<Leadership>>>,
     /// Notified when this store's peer of region 1 may have won or lost leadership.
@@ -74,7 +75,7 @@ impl Locator {
         cluster: Arc<Cluster>,
         store: StoreHandle,
         config: &Config,
-        bootstrap: Vec<Region>,
+        (bootstrap, random_cluster_id): (Vec<Region>, u64),
         wake: Arc<Notify>,
         logger: Logger,
         stopping: watch::Receiver<bool>,
@@ -87,6 +88,7 @@ impl Locator {
                 life_time: config.gc.life_time,
             },
             bootstrap,
+            random_cluster_id,
             logger,
             leading: watch::channel(None).0,
             wake,
@@ -106,6 +108,7 @@ impl Locator {
                 .bootstrap
                 .last()
                 .map_or(1, |region| region.peers.len() as u32),
+            random_cluster_id: self.random_cluster_id,
         }
     }
 
@@ -223,7 +226,7 @@ impl Locator {
             |_, channel, time| async move {
                 let message = AllocIdRequest {
                     header: Some(RequestHeader {
-                        cluster_id: self.cluster.cluster_id,
+                        cluster_id: self.cluster.client_cluster_id(),
                         ..RequestHeader::default()
                     }),
                     count,

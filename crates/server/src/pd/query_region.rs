@@ -82,7 +82,8 @@ async fn respond(
     locator: &Locator,
     request: QueryRegionRequest,
 ) -> Result<QueryRegionResponse, Status> {
-    let cluster_id = locator.cluster.cluster_id;
+    let deadline = Instant::now() + locator.config.forward_time;
+    let cluster_id = locator.cluster.wait_for_client_cluster_id(deadline).await?;
     answer::check_header(request.header.as_ref(), cluster_id)?;
     let (keys, previous) = (request.keys.len(), request.prev_keys.len());
     let asked = keys + previous + request.ids.len();
@@ -100,7 +101,7 @@ async fn respond(
         .collect();
     let found = locator
         .with_leader(
-            Instant::now() + locator.config.forward_time,
+            deadline,
             false,
             |leadership| std::future::ready(Ok(known(&leadership, &look_ups))),
             |_, channel, _| ask(channel, look_ups.clone()),

@@ -153,12 +153,14 @@ impl Reporter {
             condition,
             wished_v1 != Version1Use::Undecided,
         )?;
+        let known = cluster.decisions().known();
         Some(RegionReports {
             cluster_id: cluster.cluster_id,
             store_id: cluster.store_id,
             store_stats: Some(stats(&self.locator, &self.disk)),
             store: Some(self.own.clone()),
-            followed_level: cluster.decisions().known().level,
+            followed_level: known.level,
+            is_new_cluster: known.is_new_cluster,
             wished_v1: wished_v1.into(),
             ..message
         })

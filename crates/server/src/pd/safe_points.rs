@@ -24,10 +24,12 @@ async fn read(leadership: &Leadership) -> Result<stratapb::GcState, Status> {
 
 fn header(leadership: &Leadership, error: Option<String>) -> Option<ResponseHeader> {
     match error {
-        None => answer::header(leadership.cluster.cluster_id),
-        Some(message) => {
-            answer::error_header(leadership.cluster.cluster_id, ErrorType::Unknown, message)
-        }
+        None => answer::header(leadership.cluster.client_cluster_id()),
+        Some(message) => answer::error_header(
+            leadership.cluster.client_cluster_id(),
+            ErrorType::Unknown,
+            message,
+        ),
     }
 }
 

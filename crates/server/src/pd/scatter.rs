@@ -19,7 +19,10 @@ pub(super) fn scatter(
             ids.len()
         )));
     }
-    let (cluster_id, now) = (leadership.cluster.cluster_id, leadership.store.now());
+    let (cluster_id, now) = (
+        leadership.cluster.client_cluster_id(),
+        leadership.store.now(),
+    );
     let mut lead = leadership.lead.lock();
     let accepted = ids.iter().filter(|id| lead.scatter(now, **id)).count();
     // Clients retry on this error, and often call before a new region's first report.
@@ -38,7 +41,7 @@ pub(super) fn scatter(
 }
 
 pub(super) fn operator(leadership: &Leadership, region_id: u64) -> GetOperatorResponse {
-    let cluster_id = leadership.cluster.cluster_id;
+    let cluster_id = leadership.cluster.client_cluster_id();
     match leadership.lead.lock().operator_reason(region_id) {
         Some(reason) => GetOperatorResponse {
             header: answer::header(cluster_id),

@@ -23,12 +23,12 @@ impl Leadership {
         let Some(system) = self.store.region_state(SYSTEM_REGION_ID) else {
             return;
         };
-        let in_use = self.cluster.decisions().in_use().get();
+        let known = self.cluster.decisions().known();
         let mut lead = self.lead.lock();
-        let updates = lead.tick(self.store.now(), settings, system.region, in_use);
+        let updates = lead.tick(self.store.now(), settings, system.region, &known);
         let ended = lead.take_ended();
         drop(lead);
-        self.start_updates(updates, in_use);
+        self.start_updates(updates, known.in_use);
         for operator in ended {
             let outcome = if operator.step == "done" {
                 "finished"

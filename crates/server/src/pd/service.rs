@@ -53,8 +53,19 @@ impl PdService {
         PdService { locator, logger }
     }
 
+    /// Valid after [`Self::check_header`].
     fn cluster_id(&self) -> u64 {
-        self.locator.cluster.cluster_id
+        self.locator.cluster.client_cluster_id()
+    }
+
+    /// Waits until this node has a cluster ID, and refuses a call for another one.
+    async fn check_header(
+        &self,
+        header: Option<&RequestHeader>,
+        deadline: Instant,
+    ) -> Result<(), Status> {
+        let cluster = &self.locator.cluster;
+        answer::check_header(header, cluster.wait_for_client_cluster_id(deadline).await?)
     }
 
     /// Runs a call at the leader of region 1: `local` here, `remote` there. It takes at most `time_max`.
@@ -77,7 +88,7 @@ impl PdService {
         let deadline = Instant::now() + time;
         let forwarded = is_forwarded(request.metadata());
         let message = request.into_inner();
-        answer::check_header(header(&message), self.cluster_id())?;
+        self.check_header(header(&message), deadline).await?;
         self.check_not_removed()?;
         let pass_on = |_, channel: Channel, time: Duration| {
             let client = PdClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
@@ -118,7 +129,7 @@ impl PdService {
             .find(|member| Some(member.member_id) == leader)
             .cloned();
         GetMembersResponse {
-            header: answer::header(cluster.cluster_id),
+            header: answer::header(self.cluster_id()),
             etcd_leader: leader.clone(),
             leader,
             members,
@@ -152,7 +163,7 @@ impl Pd for PdService {
     ) -> Result<Response<GetMembersResponse>, Status> {
         let deadline = self.locator.members_deadline(request.metadata());
         let header = request.into_inner().header;
-        answer::check_header(header.as_ref(), self.cluster_id())?;
+        self.check_header(header.as_ref(), deadline).await?;
         let leader = self.locator.confirmed_leader(deadline).await;
         Ok(Response::new(self.members(leader)))
     }
@@ -163,6 +174,8 @@ impl Pd for PdService {
     ) -> Result<Response<TsoStream>, Status> {
         self.check_not_removed()?;
         let deadline = self.locator.deadline(request.metadata());
+        // The stream checks the header of each request.
+        self.check_header(None, deadline).await?;
         let ends_at = scheduler_time(request.metadata()).map(|time| Instant::now() + time);
         let stays =
             is_forwarded(request.metadata()) || !request.metadata().contains_key(FORWARDED_HOST);
@@ -202,7 +215,6 @@ impl Pd for PdService {
         &self,
         request: Request<AllocIdRequest>,
     ) -> Result<Response<AllocIdResponse>, Status> {
-        let cluster_id = self.cluster_id();
         self.at_leader(
             self.locator.config.forward_time,
             request,
@@ -211,7 +223,7 @@ impl Pd for PdService {
                 let count = message.count.max(1);
                 let first = leadership.allocate_ids(count, deadline).await?;
                 Ok(AllocIdResponse {
-                    header: answer::header(cluster_id),
+                    header: answer::header(self.cluster_id()),
                     id: first + u64::from(count) - 1,
                     count,
                 })
@@ -225,14 +237,13 @@ impl Pd for PdService {
         &self,
         request: Request<GetStoreRequest>,
     ) -> Result<Response<GetStoreResponse>, Status> {
-        let cluster_id = self.cluster_id();
         self.at_leader(
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, _| async move {
                 let (header, store) =
-                    answer::store(cluster_id, leadership.stores(), message.store_id);
+                    answer::store(self.cluster_id(), leadership.stores(), message.store_id);
                 let lead = leadership.lead.lock();
                 let stats =
                     (lead.reports().store(message.store_id)).and_then(|report| report.stats);
@@ -251,7 +262,6 @@ impl Pd for PdService {
         &self,
         request: Request<GetAllStoresRequest>,
     ) -> Result<Response<GetAllStoresResponse>, Status> {
-        let cluster_id = self.cluster_id();
         self.at_leader(
             self.locator.config.forward_time,
             request,
@@ -261,7 +271,7 @@ impl Pd for PdService {
                 let mut stores = leadership.stores();
                 stores.retain(|store| !message.exclude_tombstone_stores || store.state != gone);
                 Ok(GetAllStoresResponse {
-                    header: answer::header(cluster_id),
+                    header: answer::header(self.cluster_id()),
                     stores,
                 })
             },
@@ -274,14 +284,13 @@ impl Pd for PdService {
         &self,
         request: Request<GetRegionRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
-        let cluster_id = self.cluster_id();
         let substitution = Substitution::of(request.metadata(), self.locator.cluster.store_id);
         self.at_leader(
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
-                region_answer(cluster_id, &leadership, deadline, |directory| {
+                region_answer(self.cluster_id(), &leadership, deadline, |directory| {
                     directory.find(&message.region_key).cloned()
                 })
                 .await
@@ -296,14 +305,13 @@ impl Pd for PdService {
         &self,
         request: Request<GetRegionRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
-        let cluster_id = self.cluster_id();
         let substitution = Substitution::of(request.metadata(), self.locator.cluster.store_id);
         self.at_leader(
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
-                region_answer(cluster_id, &leadership, deadline, |directory| {
+                region_answer(self.cluster_id(), &leadership, deadline, |directory| {
                     directory.previous(&message.region_key).cloned()
                 })
                 .await
@@ -318,14 +326,13 @@ impl Pd for PdService {
         &self,
         request: Request<GetRegionByIdRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
-        let cluster_id = self.cluster_id();
         let substitution = Substitution::of(request.metadata(), self.locator.cluster.store_id);
         self.at_leader(
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
-                region_answer(cluster_id, &leadership, deadline, |directory| {
+                region_answer(self.cluster_id(), &leadership, deadline, |directory| {
                     directory.by_id(message.region_id).cloned()
                 })
                 .await
@@ -340,7 +347,6 @@ impl Pd for PdService {
         &self,
         request: Request<ScanRegionsRequest>,
     ) -> Result<Response<ScanRegionsResponse>, Status> {
-        let cluster_id = self.cluster_id();
         self.at_leader(
             self.locator.config.forward_time,
             request,
@@ -360,7 +366,7 @@ impl Pd for PdService {
                             .collect()
                     })
                     .await;
-                Ok(answer::regions(cluster_id, found, |id| {
+                Ok(answer::regions(self.cluster_id(), found, |id| {
                     leadership.region_report(id)
                 }))
             },
@@ -468,7 +474,7 @@ impl Pd for PdService {
     ) -> Result<Response<BatchScanRegionsResponse>, Status> {
         let deadline = self.locator.deadline(request.metadata());
         let message = request.into_inner();
-        answer::check_header(message.header.as_ref(), self.cluster_id())?;
+        self.check_header(message.header.as_ref(), deadline).await?;
         let mut gathered = FoundRegions::new(message.limit, message.contain_all_key_range);
         for range in message.ranges {
             let Some(limit) = gathered.next_limit() else {
@@ -595,8 +601,9 @@ impl Pd for PdService {
         &self,
         request: Request<GetClusterInfoRequest>,
     ) -> Result<Response<GetClusterInfoResponse>, Status> {
+        let deadline = self.locator.members_deadline(request.metadata());
         let header = request.into_inner().header;
-        answer::check_header(header.as_ref(), self.cluster_id())?;
+        self.check_header(header.as_ref(), deadline).await?;
         Ok(Response::new(GetClusterInfoResponse {
             header: answer::header(self.cluster_id()),
             service_modes: vec![ServiceMode::PdSvcMode.into()],

@@ -72,7 +72,7 @@ pub(super) async fn split(
     let regions_id = ending_at(leadership, &new_keys);
     let done = keys.len() - new_keys.len() + regions_id.len();
     Ok(SplitRegionsResponse {
-        header: answer::header(leadership.cluster.cluster_id),
+        header: answer::header(leadership.cluster.client_cluster_id()),
         finished_percentage: answer::percentage(done, keys.len()),
         regions_id,
     })

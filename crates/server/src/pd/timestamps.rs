@@ -132,7 +132,7 @@ async fn answer_all(
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
     answers: &AnswerSender,
 ) -> Option<Status> {
-    let cluster_id = leadership.cluster.cluster_id;
+    let cluster_id = leadership.cluster.client_cluster_id();
     let mut together = requests.ready_chunks(REQUESTS_TOGETHER);
     while let Some(requests) = together.next().await {
         let mut round = TimestampRound::default();

@@ -17,6 +17,7 @@ use strata_raftstore::{Answer, CommandOutcome, Request as StoreRequest, RequestB
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::cluster::Cluster;
 use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
 use crate::rpc::deadline::request_time;
@@ -29,6 +30,7 @@ use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 pub(crate) struct ClerkService {
     pub(crate) store: StoreHandle,
     pub(crate) store_id: u64,
+    pub(crate) cluster: Arc<Cluster>,
     pub(crate) config: ServerConfig,
     pub(crate) metrics: Arc<ServerMetrics>,
 }
@@ -41,6 +43,7 @@ impl ClerkService {
         context: Option<&Context>,
         command: DataCommand,
     ) -> Result<CommandOutcome, Refusal> {
+        convert::check_cluster(context, self.cluster.client_cluster_id())?;
         let deadline = self.store.now() + request_time(metadata, &self.config);
         let request = StoreRequest {
             header: convert::header(context, deadline),

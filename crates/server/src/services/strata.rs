@@ -149,7 +149,8 @@ impl ToolService {
         forwarded: bool,
     ) -> Result<StatusResponse, Status> {
         let cluster = &self.locator.cluster;
-        let (cluster_id, own_id) = (cluster.cluster_id, cluster.store_id);
+        let cluster_id = cluster.wait_for_client_cluster_id(deadline).await?;
+        let own_id = cluster.store_id;
         self.locator
             .with_leader(
                 deadline,

@@ -10,9 +10,9 @@ use strata_proto::stratapb::{
     CompareAndSwapCommand, DataCommand, DeleteRangeCommand, Mutation, RawSpace, WriteCommand,
     data_command::Body,
 };
-use strata_raftstore::RequestHeader;
+use strata_raftstore::{Error, RequestHeader};
 
-use super::refusal::Refusal;
+use super::refusal::{Refusal, refuse};
 
 /// Length of mode and keyspace before each key of API v2.
 const V2_PREFIX_BYTES: usize = 4;
@@ -38,7 +38,8 @@ pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHe
     }
 }
 
-/// Refuses a call that names another cluster. A call may leave the cluster's id out.
+/// Refuses a call that names another cluster. A call may leave the cluster's id out. `cluster_id` is 0 while
+/// a node of a new cluster cannot tell, and the client has to retry.
 ///
 /// The text differs from PD's on purpose: a Go client that reads "mismatch cluster id" from a store ends its
 /// process.
@@ -46,9 +47,18 @@ pub(crate) fn check_cluster(context: Option<&Context>, cluster_id: u64) -> Resul
     match context.map_or(0, |context| context.cluster_id) {
         0 => Ok(()),
         asked if asked == cluster_id => Ok(()),
+        _ if cluster_id == 0 => Err(refuse(not_serving(context), 0)),
         asked => Err(Refusal::TextAlone(format!(
             "the request is for cluster {asked}, but this store belongs to cluster {cluster_id}"
         ))),
+    }
+}
+
+/// The error after which every client pauses and retries.
+pub(crate) fn not_serving(context: Option<&Context>) -> Error {
+    Error::NotLeader {
+        region_id: context.map_or(0, |context| context.region_id),
+        leader: None,
     }
 }
 
@@ -248,6 +258,8 @@ mod tests {
         assert_eq!(check_cluster(Some(&asked(0)), 9), Ok(()));
         assert_eq!(check_cluster(Some(&asked(9)), 9), Ok(()));
         assert!(check_cluster(Some(&asked(8)), 9).is_err());
+        let early = check_cluster(Some(&asked(8)), 0).unwrap_err();
+        assert!(early.into_fields().0.unwrap().not_leader.is_some());
     }
 
     #[test]

@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::cluster::Cluster;
 use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
 use crate::pd::splitter::Splitter;
@@ -46,7 +47,7 @@ pub(crate) use txn_host::txn_service;
 pub(crate) struct TikvService {
     pub(crate) store: StoreHandle,
     pub(crate) store_id: u64,
-    pub(crate) cluster_id: u64,
+    pub(crate) cluster: Arc<Cluster>,
     pub(crate) config: ServerConfig,
     pub(crate) max_key_bytes: usize,
     pub(crate) metrics: Arc<ServerMetrics>,
@@ -67,7 +68,7 @@ impl TikvService {
         call: C,
         time: Duration,
     ) -> Result<Option<StoreRequest>, Refusal> {
-        convert::check_cluster(call.context(), self.cluster_id)?;
+        convert::check_cluster(call.context(), self.cluster.client_cluster_id())?;
         let header = convert::header(call.context(), self.store.now() + time);
         let body = call.into_request_body(self.max_key_bytes)?;
         Ok(body.map(|body| StoreRequest { header, body }))
@@ -239,7 +240,7 @@ impl Tikv for TikvService {
         let timer = self.metrics.call("split_region", region_id);
         let deadline = self.store.now() + request_time(&metadata, &self.config);
         let header = convert::header(context, deadline);
-        let result = match convert::check_cluster(context, self.cluster_id) {
+        let result = match convert::check_cluster(context, self.cluster.client_cluster_id()) {
             Err(refusal) => Err(refusal),
             Ok(()) => {
                 let parts = self

@@ -176,8 +176,11 @@ impl TikvService {
     }
 
     fn check_cluster(&self, context: Option<&Context>) -> Result<(), TxnRefusal> {
-        convert::check_cluster(context, self.cluster_id)
-            .map_err(|refusal| TxnRefusal::Abort(refusal.into_fields().1))
+        let checked = convert::check_cluster(context, self.cluster.client_cluster_id());
+        checked.map_err(|refusal| match refusal.into_fields() {
+            (Some(_), _) => TxnRefusal::Store(Box::new(convert::not_serving(context))),
+            (None, text) => TxnRefusal::Abort(text),
+        })
     }
 
     fn on_the_wire(&self, refusal: TxnRefusal) -> Refusal {

@@ -83,6 +83,7 @@ impl ClusterOptions {
         (self.scheduler, self.membership_changes) = (true, true);
         self.store.report_interval = Duration::from_millis(500);
         self.scheduling = Some(Settings {
+            random_cluster_id: 0,
             max_store_down_time: Duration::from_secs(4),
             balance_delay: Duration::from_secs(1),
             bootstrap_replicas: self.replicas,

@@ -110,9 +110,13 @@ impl Cluster {
             } else {
                 0
             };
+            let known = ClusterDecisions {
+                in_use: level,
+                ..ClusterDecisions::default()
+            };
             (
                 lead.take_ended(),
-                lead.tick(now, &settings, (*system.region).clone(), level),
+                lead.tick(now, &settings, (*system.region).clone(), &known),
             )
         });
         if let Some(ended) = ended {

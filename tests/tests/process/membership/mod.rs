@@ -1,6 +1,7 @@
 //! Nodes that join and leave, through the commands that an operator runs.
 
 mod bad_input;
+mod cluster_id;
 mod lifecycle;
 mod placement;
 

@@ -1,5 +1,6 @@
 //! The scheduler against model stores, which execute each step at once.
 
+mod cluster_id;
 mod heartbeats;
 mod load;
 mod manual;
@@ -33,6 +34,8 @@ struct Model {
     machine: SchedulerMachine,
     records: Records,
     level: u64,
+    /// Stores that have cleared `is_new_cluster`. Store 1 leads.
+    old: BTreeSet<u64>,
     stores: BTreeMap<u64, (Store, StoreCondition)>,
     down: BTreeSet<u64>,
     /// Stores whose replicas do not catch up.
@@ -97,10 +100,12 @@ impl Model {
                 max_store_down_time: 600 * SECOND,
                 balance_delay: 10 * SECOND,
                 bootstrap_replicas: place(2).len() as u32,
+                random_cluster_id: 4711,
             },
             machine: SchedulerMachine::new(layout.clone()),
             records: Records::default(),
             level: KNOWN_LEVEL,
+            old: BTreeSet::new(),
             stores: (1..=stores).map(|id| (id, store(id))).collect(),
             down: BTreeSet::new(),
             lagging: BTreeSet::new(),
@@ -161,14 +166,19 @@ impl Model {
             condition: Some(condition),
             regions,
             region_loads: self.loads.clone(),
+            is_new_cluster: !self.old.contains(&store_id),
             ..Default::default()
         };
-        let known = ClusterDecisions {
+        self.lead.on_reports(self.now, message, [], &self.known())
+    }
+
+    fn known(&self) -> ClusterDecisions {
+        ClusterDecisions {
             level: self.level,
             in_use: self.level,
+            is_new_cluster: !self.old.contains(&1),
             ..Default::default()
-        };
-        self.lead.on_reports(self.now, message, [], &known)
+        }
     }
 
     fn run(&mut self, seconds: u64) {
@@ -204,7 +214,9 @@ impl Model {
                     .for_each(|step| self.execute(id, step));
             }
             let system = self.regions[&1].region.clone().unwrap();
-            let updates = self.lead.tick(self.now, &self.settings, system, self.level);
+            let updates = self
+                .lead
+                .tick(self.now, &self.settings, system, &self.known());
             self.replicate(updates);
         }
     }

@@ -1,0 +1,77 @@
+//! The cluster ID that clients see.
+
+use super::*;
+
+const HASHED: u64 = 9;
+
+fn new_cluster() -> Model {
+    Model::new(3, 2, |_| vec![1, 2, 3])
+}
+
+/// What a store shows that has the leader's decisions.
+fn shown(model: &Model) -> Option<u64> {
+    client_cluster_id(&model.lead.decisions([], &model.known()), HASHED)
+}
+
+#[test]
+fn a_new_cluster_draws_its_id_once() {
+    let mut model = new_cluster();
+    model.level = 0;
+    model.run(2);
+    assert_eq!(shown(&model), None);
+    model.level = KNOWN_LEVEL;
+    model.run(1);
+    assert_eq!(shown(&model), Some(4711));
+    model.settings.random_cluster_id = 5;
+    model.new_term();
+    model.run(1);
+    model.join(4);
+    model.run(2);
+    assert_eq!(shown(&model), Some(4711));
+}
+
+#[test]
+fn an_id_of_an_earlier_leader_counts_only_if_it_is_written_first() {
+    for (is_late, expected) in [(false, 4711), (true, 5)] {
+        let mut model = new_cluster();
+        model.level = 0;
+        model.run(1);
+        model.level = KNOWN_LEVEL;
+        let (system, known) = (model.layout[0].clone(), model.known());
+        let updates = model.lead.tick(model.now, &model.settings, system, &known);
+        assert!(matches!(updates[..], [Update::Stores(_)]), "{updates:?}");
+        assert_eq!(shown(&model), None, "it is not replicated yet");
+        model.settings.random_cluster_id = 5;
+        model.new_term();
+        model.run(u64::from(is_late));
+        model.apply(&updates[0]);
+        model.run(1);
+        assert_eq!(shown(&model), Some(expected));
+    }
+}
+
+#[test]
+fn a_cluster_with_one_old_store_keeps_the_hashed_id() {
+    for old in [1, 3] {
+        let mut model = new_cluster();
+        model.old.insert(old);
+        // Releases below level 3 have no store list, however long they have run.
+        model.level = 2;
+        model.run(1);
+        assert_eq!(shown(&model), Some(HASHED));
+        model.level = KNOWN_LEVEL;
+        model.run(2);
+        assert!(model.lead.stores.has_list());
+        assert_eq!(shown(&model), Some(HASHED));
+    }
+}
+
+#[test]
+fn a_store_list_from_below_the_level_keeps_the_hashed_id() {
+    let mut model = new_cluster();
+    for level in [strata_raftstore::CLIENT_CLUSTER_ID_LEVEL - 1, KNOWN_LEVEL] {
+        model.level = level;
+        model.run(2);
+        assert_eq!(shown(&model), Some(HASHED));
+    }
+}

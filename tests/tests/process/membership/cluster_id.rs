@@ -1,0 +1,125 @@
+//! The cluster ID that clients see.
+
+use std::fmt::Debug;
+use std::process::Command;
+
+use serde_json::Value;
+use strata_client::TxnClient;
+use strata_client::clerk::Clerk;
+use strata_client::txn::ApiVersion;
+use strata_proto::pdpb::GetMembersRequest;
+use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_storage::bootstrap::ClusterSpec;
+use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync};
+
+use super::{one_node, wait_for};
+
+fn page(cluster: &Cluster, id: u64, path: &str) -> anyhow::Result<Value> {
+    Ok(serde_json::from_str(&cluster.page(id, path)?.body)?)
+}
+
+async fn members_id(cluster: &Cluster, id: u64) -> anyhow::Result<u64> {
+    let mut pd = PdClient::connect(format!("http://{}", cluster.address(id))).await?;
+    let members = pd.get_members(GetMembersRequest::default()).await?;
+    Ok(members.into_inner().header.unwrap().cluster_id)
+}
+
+/// The first ID that a node shows.
+async fn shown(cluster: &Cluster, id: u64) -> u64 {
+    let shown = eventually("the members", || members_id(cluster, id)).await;
+    assert_eq!(page(cluster, id, "/status").unwrap()["cluster_id"], shown);
+    shown
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_shows_one_id_from_the_bootstrap_on() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default());
+    cluster.start_node(1);
+    let status = eventually_sync("the node to start", || page(&cluster, 1, "/status")).await;
+    assert_eq!(status["cluster_id"], Value::Null);
+    let refusal = members_id(&cluster, 1).await.unwrap_err().to_string();
+    assert!(refusal.contains("choose its ID"), "{refusal}");
+    // The restarted node still knows that the cluster is new.
+    cluster.kill(1);
+    cluster.start_all();
+    let drawn = shown(&cluster, 1).await;
+    let joined = cluster.join().await;
+    for id in 2..=joined {
+        assert_eq!(shown(&cluster, id).await, drawn);
+    }
+    wait_for(&cluster, "status", |status| status["cluster_id"] == drawn).await;
+    // Without a quorum, a node has only what it has persisted.
+    cluster.kill_all();
+    for id in [2, joined] {
+        cluster.start_node(id);
+        assert_eq!(shown(&cluster, id).await, drawn);
+        cluster.kill(id);
+    }
+}
+
+/// Release 0.2.0 has no store list, so this version writes the first one, as in a new cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_an_earlier_release_keeps_the_hashed_id() {
+    let mut cluster = Cluster::prepare(one_node());
+    let directory = &cluster.spec(1).folder;
+    std::fs::create_dir(directory).unwrap();
+    let tar = Command::new("tar")
+        .args(["-xzf", "fixtures/a383571.tar.gz", "-C"])
+        .arg(directory)
+        .status();
+    assert!(tar.unwrap().success());
+    let hashed = ClusterSpec::new(&[1], "strata", 6, 1).unwrap().cluster_id();
+    cluster.start_node(1);
+    assert_eq!(shown(&cluster, 1).await, hashed);
+    cluster.wait_bootstrapped().await;
+    cluster.kill(1);
+    cluster.start_node(1);
+    assert_eq!(shown(&cluster, 1).await, hashed);
+    let joined = cluster.join().await;
+    assert_eq!(shown(&cluster, joined).await, hashed);
+}
+
+/// Repeats a call until it fails for the cluster ID. It must never succeed.
+async fn assert_refused<T: Debug, E: Debug>(mut call: impl AsyncFnMut() -> Result<T, E>) {
+    let until = std::time::Instant::now() + strata_tests::DEADLINE;
+    loop {
+        let error = format!("{:?}", call().await.unwrap_err());
+        if error.contains("mismatch cluster id") || error.contains("belongs to cluster") {
+            return;
+        }
+        assert!(std::time::Instant::now() < until, "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_a_cluster_that_is_recreated_with_the_same_flags_fail() {
+    let mut cluster = Cluster::start_with(one_node().stable()).await;
+    // Each of these has cached its region, and needs no lookup for its next call.
+    let raw = cluster.client().await;
+    raw.put(b"raw", "old").await.unwrap();
+    let mut clerk = Clerk::new(cluster.client().await);
+    clerk.put(b"clerk", "old").await.unwrap();
+    let scheduler = cluster.client().await.scheduler().clone();
+    let transactions = TxnClient::new(scheduler).with_api_version(ApiVersion::V2);
+    let transaction = transactions.begin().await.unwrap();
+    transaction.get(b"first").await.unwrap();
+
+    cluster.kill(1);
+    cluster.spec_mut(1).folder.set_extension("recreated");
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    let new = cluster.client().await;
+    assert_ne!(new.scheduler().cluster_id(), raw.scheduler().cluster_id());
+
+    // After a broken connection a client may look the region up again, so either service may refuse it.
+    assert_refused(async || raw.put(b"raw", "new").await).await;
+    assert_refused(async || clerk.put(b"clerk", "new").await).await;
+    assert_refused(async || transaction.get(b"second").await).await;
+    let admin = raw.admin();
+    assert_refused(async || raw.scheduler().region(b"raw").await).await;
+    assert_refused(async || admin.change_cluster(Change::Paused(true)).await).await;
+    for key in ["raw", "clerk"] {
+        assert_eq!(new.get(key.as_bytes()).await.unwrap(), None);
+    }
+}
