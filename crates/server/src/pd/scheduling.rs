@@ -23,12 +23,12 @@ impl Leadership {
         let Some(system) = self.store.region_state(SYSTEM_REGION_ID) else {
             return;
         };
-        let in_use = self.cluster.decisions().in_use().get();
+        let known = self.cluster.decisions().known();
         let mut lead = self.lead.lock();
-        let updates = lead.tick(self.store.now(), settings, system.region, in_use);
+        let updates = lead.tick(self.store.now(), settings, system.region, &known);
         let ended = lead.take_ended();
         drop(lead);
-        self.start_updates(updates, in_use);
+        self.start_updates(updates, known.in_use);
         for operator in ended {
             let outcome = if operator.step == "done" {
                 "finished"
@@ -131,6 +131,10 @@ impl Leadership {
                 // In its own task, as the caller may disconnect.
                 Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
                 Err(ChangeRefused::Busy) => {}
+                // The wait may outlast the call, so the client repeats it, and can show the reason.
+                Err(refused @ ChangeRefused::Joining(_)) => {
+                    return Err(Status::aborted(refused.to_string()));
+                }
                 Err(refused @ ChangeRefused::Unknown(_)) => {
                     return Err(Status::not_found(refused.to_string()));
                 }

@@ -132,7 +132,7 @@ async fn answer_all(
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
     answers: &AnswerSender,
 ) -> Option<Status> {
-    let cluster_id = leadership.cluster.cluster_id;
+    let cluster_id = leadership.cluster.client_cluster_id();
     let mut together = requests.ready_chunks(REQUESTS_TOGETHER);
     while let Some(requests) = together.next().await {
         let mut round = TimestampRound::default();
@@ -171,7 +171,7 @@ pub(super) async fn grant(
     let (store, oracle) = (&leadership.store, &leadership.oracle);
     let mut turn = None;
     loop {
-        let step = round.step(&mut oracle.lock(), count, store.wall_ms())?;
+        let step = round.step(&mut oracle.lock(), count, leadership.clocks())?;
         let (body, time) = match step {
             TimestampStep::Respond(timestamp) => return Ok(timestamp),
             // Another stream may be writing a mark that covers this request, too.
