@@ -373,6 +373,33 @@ async fn batch_is_compressed_in_both_directions_and_limited_after_decompression(
     served.stop().await;
 }
 
+/// Raft shares the thread, so it would wait for all the tasks that one poll spawns.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn batch_of_many_commands_leaves_turns_to_other_tasks() {
+    const COMMANDS: usize = 10_000;
+    let served = Served::start().await;
+    let channel = served.channel().await;
+    let context = context(&mut PdClient::new(channel.clone()), b"k").await;
+    let mut batch = Batch::open(channel).await;
+    let (stop, mut stopped) = oneshot::channel();
+    let bystander = tokio::spawn(async move {
+        let (metrics, mut spawned_max) = (Handle::current().metrics(), 0);
+        while stopped.try_recv().is_err() {
+            let before = metrics.num_alive_tasks();
+            tokio::task::yield_now().await;
+            spawned_max = spawned_max.max(metrics.num_alive_tasks().saturating_sub(before));
+        }
+        spawned_max
+    });
+    let gets = (0..COMMANDS as u64).map(|id| (id, get(&context, "k")));
+    batch.send(gets).await;
+    batch.answers(COMMANDS).await;
+    stop.send(()).unwrap();
+    let spawned_max = bystander.await.unwrap();
+    assert!(spawned_max < COMMANDS / 10, "{spawned_max} tasks in a turn");
+    served.stop().await;
+}
+
 /// Go puts up to 128 commands into a message, however large they are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_takes_messages_that_are_too_large_for_a_call_of_its_own() {

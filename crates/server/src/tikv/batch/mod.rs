@@ -2,7 +2,8 @@
 //!
 //! Take    The commands of a message are started in order: a raw write goes to its region's shard, any other
 //!         command gets a task of its own. None waits for another, unless the message exceeds the memory for
-//!         requests: the regions would refuse most of its writes as busy.
+//!         requests: the regions would refuse most of its writes as busy. Raft gets a turn after every
+//!         [`SLICE_COMMANDS`].
 //! Answer  All answers that are ready when the stream is polled go out in one message.
 //! End     The end of the stream cancels commands that are not proposed yet, as a unary call ends with its
 //!         client: the client repeats its puts on the next stream, and an old put must not overwrite a
@@ -30,7 +31,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use futures::Stream;
+use futures::{FutureExt, Stream};
 use prost::Message;
 use strata_proto::codec::COMMANDS_MAX;
 use strata_proto::kvrpcpb;
@@ -39,7 +40,7 @@ use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_response};
 use strata_raftstore::RequestToken;
 use strata_txn::{call_name, context_of};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle, yield_now};
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
@@ -63,6 +64,8 @@ const MESSAGE_BYTES_MAX: usize = 256 << 20;
 const BYTES_MAX: usize = 512 << 20;
 /// Bytes of answers from which on a message takes no further one.
 const ANSWER_BYTES: usize = 1 << 20;
+/// Most commands of a message that start at once: Raft's tasks queue behind theirs. It is Go's default batch size.
+const SLICE_COMMANDS: usize = 128;
 
 /// How long a write without a timeout may wait to be proposed. If a connection breaks unnoticed, a put and
 /// its repetition may both be pending for this long.
@@ -93,6 +96,8 @@ struct CommandStream<M> {
     bytes: usize,
     /// Those of `commands` that are not started, with their ids, in order.
     unstarted: VecDeque<(u64, Option<Request>)>,
+    /// Ends when the tasks of the last slice have run. This stream cannot just yield, as each answer wakes it.
+    pause: Option<JoinHandle<()>>,
     /// The part of `bytes` that is started.
     started_bytes: usize,
     /// Commands taken so far. It numbers them, as clients use ids again.
@@ -183,6 +188,7 @@ impl<M> CommandStream<M> {
             commands: HashMap::new(),
             bytes: 0,
             unstarted: VecDeque::new(),
+            pause: None,
             started_bytes: 0,
             taken: 0,
             late: LateWrites::new(),
@@ -210,7 +216,7 @@ impl<M> CommandStream<M> {
         }
         let commands = requests.into_iter().map(|request| request.cmd);
         let commands = request_ids.into_iter().zip(commands);
-        if self.bytes <= self.service.memory.bytes() {
+        if commands.len() <= SLICE_COMMANDS && self.bytes <= self.service.memory.bytes() {
             let now = Instant::now();
             commands.for_each(|(id, request)| self.start_one(id, request, now));
         } else {
@@ -220,15 +226,27 @@ impl<M> CommandStream<M> {
     }
 
     /// Starts waiting commands while the started ones fit the memory for requests.
-    fn start(&mut self) {
+    fn start(&mut self, context: &mut Context<'_>) {
+        let mut started: usize = 0;
         while self.started_bytes < self.service.memory.bytes()
+            && !self.is_paused(context)
             && let Some((id, request)) = self.unstarted.pop_front()
         {
             self.start_one(id, request, Instant::now());
+            started += 1;
+            if started.is_multiple_of(SLICE_COMMANDS) {
+                self.pause = Some(tokio::spawn(yield_now()));
+            }
         }
         if self.unstarted.is_empty() {
             self.unstarted.shrink_to_fit();
         }
+    }
+
+    fn is_paused(&mut self, context: &mut Context<'_>) -> bool {
+        self.pause
+            .take_if(|pause| pause.poll_unpin(context).is_ready());
+        self.pause.is_some()
     }
 
     fn start_one(&mut self, id: u64, request: Option<Request>, now: Instant) {
@@ -531,7 +549,7 @@ where
                     }
                 }
             }
-            this.start();
+            this.start(context);
             this.cancel_late(context);
             match this.answer(context) {
                 Err(status) => return this.end(status),
