@@ -82,7 +82,7 @@ pub(crate) fn check(
             ));
             continue;
         }
-        adds_locks |= mutation.op() != Op::CheckNotExists;
+        adds_locks |= !only_checks(request, mutation);
         let history = reader.history(&mutation.key)?;
         let status = match history.newest_ts >= start_ts {
             true => reader.txn_status(&mutation.key, start_ts)?,
@@ -133,6 +133,12 @@ pub(crate) fn check(
     }
 }
 
+/// Whether a mutation leaves no lock. The Rust client lists a checked key among the secondary keys of an async commit,
+/// where a missing lock means a rollback. The Go client does not, and always sets a maximum commit timestamp.
+fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
+    mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
+}
+
 fn requested_floor(request: &PrewriteRequest) -> Timestamp {
     let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
     read_ts.next().max(Timestamp(request.min_commit_ts))
@@ -179,7 +185,8 @@ impl KeyCheck<'_> {
         };
         self.check_existence(assertion, change.as_ref())?;
         let kind = match op {
-            Op::CheckNotExists => return Ok(None),
+            _ if only_checks(request, self.mutation) => return Ok(None),
+            Op::CheckNotExists => Op::Lock,
             Op::Insert => Op::Put,
             other => other,
         };

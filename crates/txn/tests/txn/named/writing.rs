@@ -140,7 +140,7 @@ fn one_phase_commit_writes_no_locks() {
 #[test]
 fn a_prewrite_that_only_checks_still_returns_a_timestamp() {
     script(
-        "prewrite 10 absent:a --async => ok min_commit=11
+        "prewrite 10 absent:a --async --max-commit=max => ok min_commit=11
          prewrite 10 absent:a --1pc => ok one_pc_commit=11
          dump => empty",
     );
@@ -243,9 +243,9 @@ fn commit_missing_prewrite() {
 #[test]
 fn a_repeated_prewrite_is_not_failed_by_a_key_that_it_only_checks() {
     script(
-        "prewrite 10 a=1 absent:b --async => ok min_commit=11
+        "prewrite 10 a=1 absent:b --async --max-commit=max => ok min_commit=11
          write 20 30 b=1
-         prewrite 10 a=1 absent:b --async => ok min_commit=11
-         prewrite 10 a=1 absent:b c=1 --async => conflict: b ...",
+         prewrite 10 a=1 absent:b --async --max-commit=max => ok min_commit=11
+         prewrite 10 a=1 absent:b c=1 --async --max-commit=max => conflict: b ...",
     );
 }

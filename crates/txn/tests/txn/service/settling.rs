@@ -221,3 +221,14 @@ fn the_gc_of_a_client_ends_any_transaction_up_to_the_safe_point() {
         cluster.script(&format!("status 10 a --current=max => {response}"));
     }
 }
+
+/// The Rust client inserts and deletes `b`, and lists it as a secondary key.
+#[test]
+fn an_async_commit_with_a_checked_secondary_key_is_complete() {
+    Cluster::new().script(
+        "prewrite 10 a=1 absent:b n=1 --async --secondaries=b,n => ok min_commit=11
+         commit 10 11 n
+         resolve 10 0 a
+         batch_get 20 a b n => a=1, n=1",
+    );
+}
