@@ -262,8 +262,15 @@ impl TxnService {
         request: &PrewriteRequest,
         errors: Vec<KeyError>,
     ) -> Vec<KeyError> {
-        let holds_nothing = request.try_one_pc && request.for_update_ts == 0;
-        let waits = !holds_nothing && errors.iter().all(|error| error.locked.is_some());
+        // An optimistic 1PC holds no lock. Other optimistic commits give way to a younger transaction, and a wait that
+        // never begins would fail that one too.
+        let waits_for = |lock: &LockInfo| {
+            request.for_update_ts != 0
+                || (!request.try_one_pc && lock.lock_version < request.start_version)
+        };
+        let waits = errors
+            .iter()
+            .all(|error| error.locked.as_ref().is_some_and(waits_for));
         // One wait is enough: the client gets to the other locks when this one is gone.
         let Some(lock) = errors[0].locked.as_ref().filter(|_| waits) else {
             return errors;

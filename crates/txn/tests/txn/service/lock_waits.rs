@@ -322,7 +322,7 @@ fn the_commit_that_closes_a_cycle_gets_a_write_conflict() {
 fn commits_and_lock_requests_can_be_in_one_cycle() {
     let cluster = Cluster::new();
     cluster.script(
-        "lock 10 a\nprewrite 20 b=1\nlock 30 c\nprewrite 20 c=1 --primary=b => locked: c ...",
+        "lock 10 a\nprewrite 20 b=1\nlock 30 c\nprewrite 20 c=1 --primary=b --for-update=20 --actions=skip => locked: c ...",
     );
     let waiter = cluster.start("lock 30 a --wait=0");
     cluster.advance(ms(DETECTION_MS));
@@ -366,4 +366,14 @@ fn a_woken_waiter_in_a_stream_must_ask_again() {
     cluster.script("prewrite 30 a=1 --for-update=30 --1pc => ok one_pc_commit=41");
     last.expect("conflict: a PessimisticRetry with start=30 commit=41");
     cluster.script("scan_lock max => none");
+}
+
+#[test]
+fn of_two_crossing_optimistic_commits_the_younger_may_wait() {
+    Cluster::new().script(
+        "prewrite 10 a=1
+         prewrite 20 b=2
+         prewrite 10 b=1 --primary=a => locked: b ...
+         prewrite 20 a=2 --primary=b => locked: a ...",
+    );
 }
