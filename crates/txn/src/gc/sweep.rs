@@ -20,8 +20,6 @@ use crate::timestamp::Timestamp;
 
 /// Most transactions that are remembered for a region. Further ones are settled at first sight.
 const TRANSACTIONS_MAX: usize = 4096;
-/// Transactions that may fail to settle before a region's search ends. Each can take seconds.
-const FAILURES_MAX: usize = 2;
 
 /// The regions in which this store has written a lock since the last search.
 #[derive(Clone, Default)]
@@ -53,13 +51,13 @@ impl TxnService {
                 continue;
             }
             let locked = std::mem::take(&mut *self.locked_regions.0.lock());
-            let mut earlier = std::mem::take(&mut regions);
+            let (mut earlier, mut failed) = (std::mem::take(&mut regions), BTreeSet::new());
             for (region, term) in self.host.led_regions() {
                 let mut searched = earlier.remove(&region.id).unwrap_or_default();
                 if searched.clean_in != Some(term) || locked.contains(&region.id) {
                     let seen = std::mem::take(&mut searched.left);
                     let result = self
-                        .sweep_region(region.id, &seen, &mut searched.left)
+                        .sweep_region(region.id, &seen, &mut searched.left, &mut failed)
                         .await;
                     // After a failure, the next search starts again.
                     searched.clean_in =
@@ -70,14 +68,16 @@ impl TxnService {
         }
     }
 
-    /// Settles the transactions in `seen`, and adds those that keep locks to `left`.
+    /// Settles the transactions in `seen`, and adds those that keep locks to `left`. A failure takes seconds, so
+    /// the transactions in `failed` are not tried again for other regions.
     async fn sweep_region(
         &self,
         region_id: u64,
         seen: &BTreeSet<u64>,
         left: &mut BTreeSet<u64>,
+        failed: &mut BTreeSet<u64>,
     ) -> Result<()> {
-        let (mut current_ts, mut failures) = (Timestamp::ZERO, 0);
+        let mut current_ts = Timestamp::ZERO;
         for api in Api::ALL {
             let target = || Target::local(region_id, api, self.host.now() + STEP_TIME);
             let mut next = Some(Bytes::new());
@@ -94,14 +94,18 @@ impl TxnService {
                     if current_ts == Timestamp::ZERO {
                         current_ts = self.current_ts(target().deadline()).await?;
                     }
-                    match self.settle(group, current_ts, &target).await {
-                        Ok(Some(_)) => {
-                            self.metrics.gc_resolved_locks.add(group.len() as u64);
-                            continue;
+                    let is_tried = failed.len() < TRANSACTIONS_MAX && !failed.contains(&start_ts);
+                    if is_tried {
+                        match self.settle(group, current_ts, &target).await {
+                            Ok(Some(_)) => {
+                                self.metrics.gc_resolved_locks.add(group.len() as u64);
+                                continue;
+                            }
+                            Ok(None) => {}
+                            Err(_) => {
+                                failed.insert(start_ts);
+                            }
                         }
-                        Ok(None) => {}
-                        Err(error) if failures == FAILURES_MAX => return Err(error),
-                        Err(_) => failures += 1,
                     }
                     if has_space {
                         left.insert(start_ts);

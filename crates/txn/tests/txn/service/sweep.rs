@@ -129,6 +129,9 @@ fn a_large_transaction_is_cleared_in_one_search_and_costs_one_question_while_it_
 fn an_unreachable_or_corrupt_lock_does_not_keep_the_others() {
     let cluster = start();
     cluster.plant(Cf::Lock, [("a".to_owned(), None, b"\xff".to_vec())]);
+    for start_ts in 5..10 {
+        cluster.script(&format!("prewrite {start_ts} b{start_ts}=1 --primary=n"));
+    }
     cluster.script("prewrite 10 n=1\nprewrite 10 b=1 --primary=n\nprewrite 11 c=1\nelect m 0");
     cluster.advance(MINUTE);
     cluster.script("get 20 b => locked: b ...\nget 20 c => none\nelect m 2");
