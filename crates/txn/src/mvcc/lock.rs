@@ -181,6 +181,7 @@ mod tests {
             use_async_commit: true,
             secondaries: vec!["".into(), "secondary".into()],
             last_change_ts: Some(Timestamp::ZERO),
+            pointer_ts: Timestamp(17),
         }
     }
 

@@ -67,7 +67,7 @@ async fn written() -> (Cluster, Vec<Pairs>) {
         for numbers in Vec::from_iter(numbers).chunks(50) {
             let (deleted, kept) = numbers.split_at(if round == 0 { 0 } else { 10 });
             let deleted = Vec::from_iter(deleted.iter().map(|n| key(*n)));
-            let value = |n: u64| Bytes::from(random_bytes(round * KEYS + n, 300));
+            let value = |n: u64| random_bytes(round * KEYS + n, 300);
             let kept = Vec::from_iter(kept.iter().map(|n| (key(*n), value(*n))));
             eventually("a commit", || {
                 v1.run(async |txn| {
