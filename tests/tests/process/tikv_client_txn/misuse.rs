@@ -56,7 +56,7 @@ async fn gc_aborts_no_live_transaction() {
     let cluster = txn_cluster::for_calls().await;
     let [client, _] = Client::both(&cluster).await;
     let gc = async || client.0.gc(client.now().await).await;
-    let keys = [spread(1), vec![key(2)]].concat();
+    let keys = [vec![key(0)], spread(1)].concat();
     for mode in Mode::all().filter(|mode| mode.pessimistic) {
         let mut txn = client.begin(mode).await;
         txn.batch_mutate(mutations(&keys, Some(b"live")))
