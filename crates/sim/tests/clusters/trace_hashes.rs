@@ -12,7 +12,7 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x92deb406b6cebcda),
+    (1, 0x93612ab05d29fc67),
     (2, 0xd38715a90cbe1e8c),
     (3, 0xfc436f1c9449aa15),
     (5, 0x16accced77bc3605),
