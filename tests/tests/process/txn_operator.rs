@@ -286,7 +286,8 @@ async fn gc_deletes_versions_and_an_abandoned_lock_once_a_service_lets_it() {
             }],
             primary_lock: "abandoned".into(),
             start_version,
-            lock_ttl: 1,
+            // It never expires, so only a round of GC removes it.
+            lock_ttl: u64::MAX,
             ..Default::default()
         };
         let response = tikv.clone().kv_prewrite(request).await?.into_inner();
