@@ -9,9 +9,9 @@ use protobuf::Message as _;
 fn main() {
     // Asked for at run time: one target folder may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo names the package's folder");
-    let folder = std::path::PathBuf::from(package).join("proto");
+    let dir = std::path::PathBuf::from(package).join("proto");
     println!("cargo:rerun-if-changed=proto");
-    let mut files: Vec<_> = std::fs::read_dir(&folder)
+    let mut files: Vec<_> = std::fs::read_dir(&dir)
         .expect("the folder of .proto files can be read")
         .map(|entry| entry.expect("a folder entry can be read").path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "proto"))
@@ -19,7 +19,7 @@ fn main() {
     files.sort();
     let parsed = protobuf_parse::Parser::new()
         .pure()
-        .include(&folder)
+        .include(&dir)
         .inputs(&files)
         .file_descriptor_set()
         .expect("the .proto files are well-formed");

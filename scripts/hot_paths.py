@@ -117,7 +117,7 @@ def count(name, operations):
         data = pathlib.Path(folder) / "data"
         data.mkdir()
         words = ["valgrind", "--quiet", "--tool=callgrind", f"--toggle-collect={MEASURED}",
-                 f"--callgrind-out-file={out}", PROGRAM, "run", name, "--folder", str(data)]
+                 f"--callgrind-out-file={out}", PROGRAM, "run", name, "--dir", str(data)]
         started = time.monotonic()
         try:
             done = subprocess.run(words, check=False, stdin=subprocess.DEVNULL,

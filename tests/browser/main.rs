@@ -19,8 +19,8 @@ struct Seen {
 
 /// Opens a page of a node in a window of some width.
 fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> Seen {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("requests.json");
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("requests.json");
     let mut browser = Command::new("chromium");
     browser
         .args([
@@ -43,7 +43,7 @@ fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> Seen {
         // Without requests of the browser's own services.
         .arg("--disable-features=NetworkTimeServiceQuerying,OptimizationHints,MediaRouter")
         .arg("--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1")
-        .arg(format!("--user-data-dir={}", folder.path().display()))
+        .arg(format!("--user-data-dir={}", dir.path().display()))
         .arg(format!("--log-net-log={}", log.display()))
         .arg(format!("--window-size={width},900"))
         .args(flags);

@@ -21,7 +21,7 @@ pub fn strata_binary() -> PathBuf {
 }
 
 /// Cargo's target directory, where tests keep what they build.
-pub(crate) fn target_folder() -> PathBuf {
+pub(crate) fn target_dir() -> PathBuf {
     ancestor(3)
 }
 

@@ -7,7 +7,7 @@
 //!
 //! The program's output goes to a file, of which the end is shown when the test fails.
 
-use crate::binary::target_folder;
+use crate::binary::target_dir;
 use crate::process::end_with_thread;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, killpg};
@@ -41,8 +41,7 @@ const REASON_CHARS: usize = 300;
 /// If a tool is missing and `CI` is set.
 pub fn has_tools(language: &str, tools: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found =
-        |tool: &&str| std::env::split_paths(&path).any(|folder| folder.join(tool).is_file());
+    let found = |tool: &&str| std::env::split_paths(&path).any(|dir| dir.join(tool).is_file());
     let Some(missing) = tools.iter().find(|tool| !found(tool)) else {
         return true;
     };
@@ -56,11 +55,11 @@ pub fn has_tools(language: &str, tools: &[&str]) -> bool {
 ///
 /// # Panics
 /// When it cannot be made.
-pub fn client_folder(language: &str) -> PathBuf {
-    let folder = target_folder().join("clients").join(language);
-    std::fs::create_dir_all(&folder).expect("the client's folder can be made");
+pub fn client_dir(language: &str) -> PathBuf {
+    let dir = target_dir().join("clients").join(language);
+    std::fs::create_dir_all(&dir).expect("the client's folder can be made");
     // Tools run in folders of their own.
-    folder.canonicalize().expect("the client's folder is there")
+    dir.canonicalize().expect("the client's folder is there")
 }
 
 /// A running program. Dropping it kills it and all processes that it started.
@@ -83,12 +82,12 @@ impl ClientProgram {
     /// When the file system has no locks.
     #[must_use]
     pub fn lock(language: &str) -> Flock<File> {
-        let path = client_folder(language).with_extension("lock");
+        let path = client_dir(language).with_extension("lock");
         let file = File::create(path).expect("the lock file can be created");
         Flock::lock(file, FlockArg::LockExclusive).expect("the lock is acquired")
     }
 
-    /// Runs `commands` to fill the language's [`client_folder`] from scratch, unless they have already
+    /// Runs `commands` to fill the language's [`client_dir`] from scratch, unless they have already
     /// succeeded with the same `inputs`. The caller holds [`ClientProgram::lock`].
     ///
     /// # Panics
@@ -96,13 +95,13 @@ impl ClientProgram {
     pub async fn build(language: &str, inputs: impl Hash, commands: Vec<Command>) {
         let mut hasher = DefaultHasher::new();
         inputs.hash(&mut hasher);
-        let folder = client_folder(language);
-        let stamp = folder.join(format!("built-{:016x}", hasher.finish()));
+        let dir = client_dir(language);
+        let stamp = dir.join(format!("built-{:016x}", hasher.finish()));
         if stamp.exists() {
             return;
         }
-        std::fs::remove_dir_all(&folder).expect("the old build can be removed");
-        std::fs::create_dir(&folder).expect("the build folder can be created");
+        std::fs::remove_dir_all(&dir).expect("the old build can be removed");
+        std::fs::create_dir(&dir).expect("the build folder can be created");
         for command in commands {
             Self::run_build(&format!("{language}-build"), command).await;
         }
@@ -115,9 +114,9 @@ impl ClientProgram {
     /// # Panics
     /// When it cannot be started.
     pub fn start(name: &str, mut command: Command) -> Self {
-        let folder = target_folder().join("clients");
-        std::fs::create_dir_all(&folder).expect("the folder for output can be made");
-        let output = folder.join(format!("{name}.out"));
+        let dir = target_dir().join("clients");
+        std::fs::create_dir_all(&dir).expect("the folder for output can be made");
+        let output = dir.join(format!("{name}.out"));
         let file = File::create(&output).expect("the output can be written");
         command
             .stdin(Stdio::piped())

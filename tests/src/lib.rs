@@ -47,7 +47,7 @@ mod wait;
 
 pub use acknowledged::Acknowledged;
 pub use binary::strata_binary;
-pub use client_program::{CLIENT_DEADLINE, ClientProgram, client_folder, has_tools};
+pub use client_program::{CLIENT_DEADLINE, ClientProgram, client_dir, has_tools};
 pub use cluster::{Cluster, ClusterOptions, Host, RAFT_ENGINE, STABLE_LEADERS, WHOLE_LOGS};
 pub use command::{Finished, Running, strata};
 pub use http_get::{HttpAnswer, http_get};
@@ -57,7 +57,7 @@ pub use open_loop::{
     CALLS_UNDER_WAY_MAX, CallAnswer, DirectPuts, LoadAnswers, closed_loop, open_loop, percentile,
 };
 pub use power_cut::cut_to_synced;
-pub use process::{Node, NodeSpec, RAFT_FOLDERS};
+pub use process::{Node, NodeSpec, RAFT_DIRS};
 pub use proxy::{Link, Proxy, Weather};
 pub use read_shim::ReadShim;
 pub use replicas::replicas_equal;

@@ -326,8 +326,8 @@ mod tests {
 
     #[test]
     fn nemesis_wall_clock_of_a_process_jumps_both_ways() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut clocks = NodeClocks::create(&folder.path().join("clocks"));
+        let dir = tempfile::tempdir().unwrap();
+        let mut clocks = NodeClocks::create(&dir.path().join("clocks"));
         let start = wall(&clocks);
         for (offset, expected) in [(7200, 7200), (-7200, -7200), (0, 0)] {
             clocks.set_wall_offset(offset);

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
-/// Truncates every log below `folder` to its length at its last recorded sync; logs that were never synced
+/// Truncates every log below `dir` to its length at its last recorded sync; logs that were never synced
 /// become empty. Logs of the raft engine `log` have their length in advance, so they are truncated behind the
 /// last synced record. Returns the number of lost bytes other than zeros.
 ///
 /// # Errors
 /// When a file cannot be cut.
-pub fn cut_to_synced(folder: &Path, syncs: &[SyncRecord]) -> std::io::Result<u64> {
+pub fn cut_to_synced(dir: &Path, syncs: &[SyncRecord]) -> std::io::Result<u64> {
     let mut synced: BTreeMap<&Path, u64> = BTreeMap::new();
     for record in syncs {
         let length = synced.entry(&record.path).or_default();
@@ -22,7 +22,7 @@ pub fn cut_to_synced(folder: &Path, syncs: &[SyncRecord]) -> std::io::Result<u64
         };
     }
     let mut lost = 0;
-    for path in write_ahead_logs(folder)? {
+    for path in write_ahead_logs(dir)? {
         let keep = synced.get(path.as_path()).copied().unwrap_or(0);
         let length = path.metadata()?.len();
         if length > keep {
@@ -35,13 +35,13 @@ pub fn cut_to_synced(folder: &Path, syncs: &[SyncRecord]) -> std::io::Result<u64
 }
 
 fn is_of_raft_engine(path: &Path) -> bool {
-    path.parent().is_some_and(|folder| folder.ends_with("raft"))
+    path.parent().is_some_and(|dir| dir.ends_with("raft"))
 }
 
-/// All files below `folder` that are named as logs are: `NUMBER.log`.
-fn write_ahead_logs(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+/// All files below `dir` that are named as logs are: `NUMBER.log`.
+fn write_ahead_logs(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in folder.read_dir()? {
+    for entry in dir.read_dir()? {
         let path = entry?.path();
         if path.is_dir() {
             found.extend(write_ahead_logs(&path)?);
@@ -63,9 +63,9 @@ mod tests {
 
     #[test]
     fn logs_lose_what_was_not_synced_and_nothing_else() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, length: usize| {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(&path, vec![1; length]).unwrap();
             path
@@ -86,7 +86,7 @@ mod tests {
             record(&again, 800),
             record(&again, 300),
         ];
-        let lost = cut_to_synced(folder.path(), &syncs).unwrap();
+        let lost = cut_to_synced(dir.path(), &syncs).unwrap();
         let length = |path: &Path| path.metadata().unwrap().len();
         assert_eq!(lost, 310 + 600);
         assert_eq!((length(&synced), length(&never)), (700, 0));

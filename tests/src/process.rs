@@ -27,7 +27,7 @@ pub(crate) fn strata_command(program: impl AsRef<std::ffi::OsStr>) -> Command {
 }
 
 /// Folders of the two kinds of raft engine: a log in files of its own, and RocksDB.
-pub const RAFT_FOLDERS: [&str; 2] = ["raft", "raftdb"];
+pub const RAFT_DIRS: [&str; 2] = ["raft", "raftdb"];
 
 /// How a node is started.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ pub struct NodeSpec {
     /// Where it listens.
     pub address: String,
     /// Its data folder.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Where its output goes.
     pub log: PathBuf,
     /// Words after those for id, address and folder.
@@ -52,8 +52,8 @@ pub struct NodeSpec {
 
 impl NodeSpec {
     /// Where the raft engine of its data folder is.
-    pub fn raft_folder(&self) -> PathBuf {
-        let [files, database] = RAFT_FOLDERS.map(|name| self.folder.join(name));
+    pub fn raft_dir(&self) -> PathBuf {
+        let [files, database] = RAFT_DIRS.map(|name| self.dir.join(name));
         if database.exists() { database } else { files }
     }
 }
@@ -85,7 +85,7 @@ impl Node {
         }
         command
             .args(["--addr", &spec.address, "--data-dir"])
-            .arg(&spec.folder)
+            .arg(&spec.dir)
             .args(&spec.words)
             .envs(spec.environment.iter().cloned())
             .stdin(Stdio::null())

@@ -31,15 +31,15 @@ const SOURCE: &str = include_str!("sync_shim.c");
 /// # Panics
 /// When there is no C compiler.
 pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
-    let folder = library_folder();
+    let dir = library_dir();
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
-    let library = folder.join(format!("strata-{name}-{:016x}.so", hasher.finish()));
+    let library = dir.join(format!("strata-{name}-{:016x}.so", hasher.finish()));
     if library.exists() {
         return library;
     }
     // Concurrent test processes compile in folders of their own, and their renames give the same result.
-    let aside = tempfile::tempdir_in(&folder).expect("a folder for the shim");
+    let aside = tempfile::tempdir_in(&dir).expect("a folder for the shim");
     let source = aside.path().join("shim.c");
     let compiled = aside.path().join("shim.so");
     std::fs::write(&source, text).expect("the source is written");
@@ -57,11 +57,11 @@ pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
 
 /// The folder of this test program, or the system's for temporary files if the path has a character that
 /// separates paths in `LD_PRELOAD`.
-fn library_folder() -> PathBuf {
+fn library_dir() -> PathBuf {
     let program = std::env::current_exe().expect("the system names this program");
-    let folder = program.parent().expect("a program is in a folder");
-    match folder.to_str() {
-        Some(path) if !path.contains([' ', ':']) => folder.to_owned(),
+    let dir = program.parent().expect("a program is in a folder");
+    match dir.to_str() {
+        Some(path) if !path.contains([' ', ':']) => dir.to_owned(),
         _ => std::env::temp_dir(),
     }
 }
@@ -189,9 +189,9 @@ mod tests {
 
     #[test]
     fn the_shim_records_what_was_synced() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("syncs");
-        let file = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("syncs");
+        let file = dir.path().join("file");
         let output = Command::new("dd")
             .args(["if=/dev/zero", "bs=1000", "count=3", "conv=fdatasync"])
             .arg(format!("of={}", file.display()))
@@ -231,8 +231,8 @@ os.fdatasync(fd)
 
     #[test]
     fn the_shim_records_where_the_records_of_a_raft_engine_end() {
-        let folder = tempfile::tempdir().unwrap();
-        let (log, raft) = (folder.path().join("syncs"), folder.path().join("raft"));
+        let dir = tempfile::tempdir().unwrap();
+        let (log, raft) = (dir.path().join("syncs"), dir.path().join("raft"));
         std::fs::create_dir(&raft).unwrap();
         let output = Command::new("python3")
             .args(["-c", WRITER])
@@ -261,9 +261,9 @@ os.fdatasync(fd)
     #[test]
     fn the_shim_slows_the_syncs_of_a_raft_engine_alone() {
         const DELAY: Duration = Duration::from_millis(700);
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let took = |name: &str, delay| {
-            let file = folder.path().join(name);
+            let file = dir.path().join(name);
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             let begun = std::time::Instant::now();
             let output = Command::new("dd")

@@ -76,8 +76,8 @@ impl SmallDisk {
     ///
     /// # Panics
     /// When they cannot be copied.
-    pub fn copy_from(&self, folder: &Path) {
-        let from = folder.join(".");
+    pub fn copy_from(&self, dir: &Path) {
+        let from = dir.join(".");
         let status = Command::new("cp")
             .arg("-a")
             .arg(from)
@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn small_disk_is_full_and_grows() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = SmallDisk::mount(folder.path(), 1 << 20);
+        let dir = tempfile::tempdir().unwrap();
+        let disk = SmallDisk::mount(dir.path(), 1 << 20);
         disk.fill_but(64 << 10);
         let file = disk.path().join("file");
         let error = std::fs::write(&file, vec![1; 256 << 10]).unwrap_err();
@@ -182,6 +182,6 @@ mod tests {
         disk.empty();
         disk.empty();
         std::fs::write(&file, vec![1; 1 << 20]).unwrap();
-        assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     }
 }

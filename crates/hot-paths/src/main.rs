@@ -54,15 +54,15 @@ enum Command {
     Run {
         /// The path
         name: String,
-        /// An empty folder for those that need a disk
+        /// An empty directory for those that need a disk
         #[arg(long, value_name = "DIR")]
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// Check that each path does its work
     Check {
-        /// An empty folder
+        /// An empty directory
         #[arg(long, value_name = "DIR")]
-        folder: PathBuf,
+        dir: PathBuf,
     },
 }
 
@@ -73,12 +73,12 @@ fn main() -> anyhow::Result<()> {
                 println!("{}\t{}\t{}", path.name, path.operations, path.operation);
             }
         }
-        Command::Run { name, folder } => {
+        Command::Run { name, dir } => {
             let path = paths::find(&name)
                 .with_context(|| format!("there is no path {name}; see `hot-paths list`"))?;
             let started = Instant::now();
             let report = |phase: &str| println!("{phase} ended at {:.1?}", started.elapsed());
-            let mut work = (path.prepare)(&folder).context("set-up")?;
+            let mut work = (path.prepare)(&dir).context("set-up")?;
             report("set-up");
             work.run(path.operations).context("warm-up")?;
             report("warm-up");
@@ -88,7 +88,7 @@ fn main() -> anyhow::Result<()> {
             drop(work);
             report("clean-up");
         }
-        Command::Check { folder } => paths::check_all(&folder)?,
+        Command::Check { dir } => paths::check_all(&dir)?,
     }
     Ok(())
 }

@@ -91,13 +91,13 @@ pub static PATHS: [PathEntry; 18] = [
         name: "server-put",
         operations: 1024,
         operation: "a put to a node over a socket: its network, the metrics and the client",
-        prepare: |folder| Ok(Box::new(ServerCall::new(folder, Call::Put)?)),
+        prepare: |dir| Ok(Box::new(ServerCall::new(dir, Call::Put)?)),
     },
     PathEntry {
         name: "server-get",
         operations: 4096,
         operation: "the same for a get",
-        prepare: |folder| Ok(Box::new(ServerCall::new(folder, Call::Get)?)),
+        prepare: |dir| Ok(Box::new(ServerCall::new(dir, Call::Get)?)),
     },
     PathEntry {
         name: "store-idle",
@@ -127,30 +127,25 @@ pub static PATHS: [PathEntry; 18] = [
         name: "raft-log-write-16",
         operations: 2048,
         operation: "a batch of 16 entries into the log on disk, collecting included; no sync",
-        prepare: |folder| Ok(Box::new(RaftLogWrite::new(folder, RaftEngineKind::Log)?)),
+        prepare: |dir| Ok(Box::new(RaftLogWrite::new(dir, RaftEngineKind::Log)?)),
     },
     PathEntry {
         name: "raft-db-write-16",
         operations: 512,
         operation: "the same into a raft engine in RocksDB, without a flush",
-        prepare: |folder| {
-            Ok(Box::new(RaftLogWrite::new(
-                folder,
-                RaftEngineKind::RocksDb,
-            )?))
-        },
+        prepare: |dir| Ok(Box::new(RaftLogWrite::new(dir, RaftEngineKind::RocksDb)?)),
     },
     PathEntry {
         name: "rocks-write-16",
         operations: 512,
         operation: "a batch of 16 puts written to RocksDB without a sync",
-        prepare: |folder| Ok(Box::new(RocksWrite::new(folder)?)),
+        prepare: |dir| Ok(Box::new(RocksWrite::new(dir)?)),
     },
     PathEntry {
         name: "rocks-get",
         operations: 4096,
         operation: "a value read from a table of RocksDB in the block cache",
-        prepare: |folder| Ok(Box::new(RocksGet::new(folder)?)),
+        prepare: |dir| Ok(Box::new(RocksGet::new(dir)?)),
     },
     PathEntry {
         name: "put-messages",
@@ -181,15 +176,15 @@ pub fn find(name: &str) -> Option<&'static PathEntry> {
 ///
 /// # Errors
 /// Names the first path that does not.
-pub fn check_all(folder: &Path) -> anyhow::Result<()> {
+pub fn check_all(dir: &Path) -> anyhow::Result<()> {
     // The checks work with any number.
     const OPERATIONS: u64 = 96;
     for path in &PATHS {
         let named = PATHS.iter().filter(|other| other.name == path.name);
         anyhow::ensure!(named.count() == 1, "two paths are called {}", path.name);
-        let folder = folder.join(path.name);
-        std::fs::create_dir(&folder)?;
-        let mut work = (path.prepare)(&folder).context(path.name)?;
+        let dir = dir.join(path.name);
+        std::fs::create_dir(&dir)?;
+        let mut work = (path.prepare)(&dir).context(path.name)?;
         for runs in 1..=2 {
             work.run(OPERATIONS).context(path.name)?;
             work.check(runs * OPERATIONS).context(path.name)?;

@@ -32,14 +32,14 @@ impl RaftLogWrite {
     ///
     /// # Errors
     /// The engine does not open.
-    pub fn new(folder: &Path, raft_engine: RaftEngineKind) -> anyhow::Result<Self> {
+    pub fn new(dir: &Path, raft_engine: RaftEngineKind) -> anyhow::Result<Self> {
         let options = EngineOptions {
             raft_engine,
             log_file_bytes: 1 << 20,
             ..EngineOptions::default()
         };
         Ok(Self {
-            engine: DiskEngine::open(EngineKind::Raft, &folder.join("raft"), &options)?,
+            engine: DiskEngine::open(EngineKind::Raft, &dir.join("raft"), &options)?,
             entry: Bytes::from(vec![b'e'; ENTRY_BYTES]),
             state: Bytes::from(vec![b's'; 32]),
             written: 0,

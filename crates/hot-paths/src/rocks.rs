@@ -18,9 +18,9 @@ const KEYS_TO_READ: u64 = 8192;
 /// successive reads use different blocks.
 const STRIDE: u64 = 3_571;
 
-fn open(folder: &Path) -> anyhow::Result<RocksEngine> {
+fn open(dir: &Path) -> anyhow::Result<RocksEngine> {
     Ok(RocksEngine::open(
-        &folder.join("kv"),
+        &dir.join("kv"),
         &EngineOptions::default(),
     )?)
 }
@@ -54,9 +54,9 @@ impl RocksWrite {
     ///
     /// # Errors
     /// The engine does not open.
-    pub fn new(folder: &Path) -> anyhow::Result<Self> {
+    pub fn new(dir: &Path) -> anyhow::Result<Self> {
         Ok(Self {
-            engine: open(folder)?,
+            engine: open(dir)?,
             value: value(),
             written: 0,
         })
@@ -93,8 +93,8 @@ impl RocksGet {
     ///
     /// # Errors
     /// The engine does not open, or refuses.
-    pub fn new(folder: &Path) -> anyhow::Result<Self> {
-        let engine = open(folder)?;
+    pub fn new(dir: &Path) -> anyhow::Result<Self> {
+        let engine = open(dir)?;
         let value = value();
         for number in 0..KEYS_TO_READ / PUTS {
             write(&engine, number, &value)?;

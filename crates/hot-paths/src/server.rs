@@ -53,18 +53,18 @@ pub struct ServerCall {
 }
 
 impl ServerCall {
-    /// A node with its data in `folder`, which holds all keys.
+    /// A node with its data in `dir`, which holds all keys.
     ///
     /// # Errors
     /// It does not start, or refuses a put.
-    pub fn new(folder: &Path, call: Call) -> anyhow::Result<Self> {
+    pub fn new(dir: &Path, call: Call) -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let address = free_address()?;
         let options = NodeOptions {
             id: 1,
             addr: address.clone(),
             advertise_addr: None,
-            data_dir: folder.join("node"),
+            data_dir: dir.join("node"),
             initial_cluster: BTreeMap::from([(1, address.clone())]),
             join: Vec::new(),
             labels: Vec::new(),

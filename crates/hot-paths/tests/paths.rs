@@ -8,9 +8,9 @@ fn hot_paths() -> Command {
 
 #[test]
 fn every_path_does_its_work_and_notices_what_was_not_done() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut command = hot_paths();
-    let command = command.arg("check").arg("--folder").arg(folder.path());
+    let command = command.arg("check").arg("--dir").arg(dir.path());
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }
@@ -19,7 +19,7 @@ fn every_path_does_its_work_and_notices_what_was_not_done() {
 fn unknown_path_is_refused() {
     let command = &mut hot_paths();
     let output = command
-        .args(["run", "raft-commit", "--folder", "none"])
+        .args(["run", "raft-commit", "--dir", "none"])
         .output();
     let output = output.unwrap();
     let words = String::from_utf8_lossy(&output.stderr);

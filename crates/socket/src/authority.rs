@@ -78,9 +78,9 @@ impl Signed {
     ///
     /// # Errors
     /// What the system says.
-    pub fn write(&self, authority: &Authority, folder: &Path) -> io::Result<CertificateFiles> {
-        std::fs::create_dir_all(folder)?;
-        let files = CertificateFiles::in_folder(folder);
+    pub fn write(&self, authority: &Authority, dir: &Path) -> io::Result<CertificateFiles> {
+        std::fs::create_dir_all(dir)?;
+        let files = CertificateFiles::in_dir(dir);
         std::fs::write(&files.ca, &authority.pem)?;
         std::fs::write(&files.certificate, &self.certificate)?;
         std::fs::write(&files.key, "")?;
@@ -93,11 +93,11 @@ impl Signed {
 impl CertificateFiles {
     /// Under the names that [`Signed::write`] gives them.
     #[must_use]
-    pub fn in_folder(folder: &Path) -> Self {
+    pub fn in_dir(dir: &Path) -> Self {
         CertificateFiles {
-            ca: folder.join("ca.pem"),
-            certificate: folder.join("cert.pem"),
-            key: folder.join("key.pem"),
+            ca: dir.join("ca.pem"),
+            certificate: dir.join("cert.pem"),
+            key: dir.join("key.pem"),
         }
     }
 }

@@ -19,9 +19,9 @@ const VALID: i32 = 4000;
 
 /// One side whose certificate `authority` signed, and that trusts `trusted`.
 fn side_of(authority: &Authority, trusted: &Authority, host: &str, last_year: i32) -> Security {
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let signed = authority.sign("test", &[host], last_year).unwrap();
-    Security::read(signed.write(trusted, folder.path()).unwrap()).unwrap()
+    Security::read(signed.write(trusted, dir.path()).unwrap()).unwrap()
 }
 
 /// One side with a certificate for `host` that `authority` signed.
@@ -244,9 +244,9 @@ async fn changed_files_are_used_once_they_fit_together() {
         Authority::new("test").unwrap(),
         Authority::new("test").unwrap(),
     );
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let sign = |authority: &Authority| authority.sign("test", &["127.0.0.1"], VALID).unwrap();
-    let files = sign(&first).write(&first, folder.path()).unwrap();
+    let files = sign(&first).write(&first, dir.path()).unwrap();
     let news = Arc::new(Mutex::new(Vec::new()));
     let told = news.clone();
     let credentials = Credentials::read(files.clone(), move |change| told.lock().push(change));
@@ -281,7 +281,7 @@ async fn changed_files_are_used_once_they_fit_together() {
     // Whole, and nobody would accept them: expired, and of another authority.
     let expired = second.sign("test", &["127.0.0.1"], 2020).unwrap();
     for (at, signed) in [(2, expired), (3, sign(&first))] {
-        signed.write(&second, folder.path()).unwrap();
+        signed.write(&second, dir.path()).unwrap();
         tokio::time::sleep(Duration::from_millis(1100)).await;
         assert!(meet(&server, &new).await.1.is_ok(), "{at}");
         assert!(matches!(
@@ -295,13 +295,13 @@ async fn changed_files_are_used_once_they_fit_together() {
 #[tokio::test]
 async fn a_client_of_another_authority_renews_its_certificate() {
     let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(name).unwrap());
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let sign = || clients.sign("client", &["127.0.0.1"], VALID).unwrap();
-    let files = sign().write(&servers, folder.path()).unwrap();
+    let files = sign().write(&servers, dir.path()).unwrap();
     let news = Arc::new(Mutex::new(Vec::new()));
     let told = news.clone();
     let credentials = Credentials::read(files, move |change| told.lock().push(change)).unwrap();
-    sign().write(&servers, folder.path()).unwrap();
+    sign().write(&servers, dir.path()).unwrap();
     tokio::time::sleep(Duration::from_millis(1100)).await;
     credentials.current();
     assert_eq!(news.lock()[..], [Ok(())]);
@@ -309,7 +309,7 @@ async fn a_client_of_another_authority_renews_its_certificate() {
 
 #[test]
 fn bad_input_certificate_files_are_refused_with_their_name() {
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let authority = Authority::new("test").unwrap();
     let signed = authority.sign("test", &["a"], VALID).unwrap();
     let refusal = |files: CertificateFiles| Security::read(files).unwrap_err().to_string();
@@ -323,13 +323,13 @@ fn bad_input_certificate_files_are_refused_with_their_name() {
             "no certificate",
         ),
     ] {
-        let files = signed.write(&authority, folder.path()).unwrap();
+        let files = signed.write(&authority, dir.path()).unwrap();
         Security::read(files.clone()).unwrap();
-        std::fs::write(folder.path().join(file), content).unwrap();
+        std::fs::write(dir.path().join(file), content).unwrap();
         let line = refusal(files);
         assert!(line.contains(words) && line.contains(file), "{line}");
         assert_eq!(line.lines().count(), 1);
     }
-    let line = refusal(CertificateFiles::in_folder(&folder.path().join("none")));
+    let line = refusal(CertificateFiles::in_dir(&dir.path().join("none")));
     assert!(line.contains("cannot read"), "{line}");
 }

@@ -18,7 +18,7 @@ use crate::raft_db::{self, RaftDbEngine};
 use crate::raft_log::{RaftLogEngine, RaftLogSnapshot};
 use crate::rocks::{
     EngineOptions, OpenError, OpenWith, RaftEngineKind, RocksEngine, RocksReader, RocksSnapshot,
-    SnapshotTable, check_raft_folder,
+    SnapshotTable, check_raft_dir,
 };
 use crate::snapshot::{DiskFiles, SnapshotEngine, SnapshotError};
 
@@ -52,43 +52,39 @@ pub enum DiskReader {
 }
 
 impl DiskEngine {
-    /// Opens the engine in `folder`, or makes it there. Most callers open a whole
-    /// [`DataFolder`](crate::DataFolder) instead.
+    /// Opens the engine in `dir`, or makes it there. Most callers open a whole
+    /// [`DataDir`](crate::DataDir) instead.
     ///
     /// # Errors
     /// If the settings, the logs or RocksDB refuse; nothing is changed then by the first
     /// two.
-    pub fn open(
-        kind: EngineKind,
-        folder: &Path,
-        options: &EngineOptions,
-    ) -> Result<Self, OpenError> {
+    pub fn open(kind: EngineKind, dir: &Path, options: &EngineOptions) -> Result<Self, OpenError> {
         let with = OpenWith {
             cache: &options.new_cache(),
             create: true,
             keep: None,
         };
-        Self::open_with(kind, folder, options, with)
+        Self::open_with(kind, dir, options, with)
     }
 
     pub(crate) fn open_with(
         kind: EngineKind,
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
         options.validate()?;
         match kind {
-            EngineKind::Kv => RocksEngine::open_with(kind, folder, options, with).map(Self::Kv),
+            EngineKind::Kv => RocksEngine::open_with(kind, dir, options, with).map(Self::Kv),
             EngineKind::Raft if options.raft_engine == RaftEngineKind::RocksDb => {
-                RaftDbEngine::open(folder, options, with).map(Self::RaftDb)
+                RaftDbEngine::open(dir, options, with).map(Self::RaftDb)
             }
             EngineKind::Raft => {
-                check_raft_folder(folder, with.create)?;
+                check_raft_dir(dir, with.create)?;
                 let bytes = options.log_file_bytes as u64;
-                RaftLogEngine::open(folder, bytes, with.keep)
+                RaftLogEngine::open(dir, bytes, with.keep)
                     .map(Self::Raft)
-                    .map_err(|error| OpenError::of_raft_log(folder, error))
+                    .map_err(|error| OpenError::of_raft_log(dir, error))
             }
         }
     }
@@ -104,26 +100,26 @@ impl DiskEngine {
 }
 
 impl DiskReader {
-    /// Opens the engine in `folder`. The caller holds the lock of the data folder.
+    /// Opens the engine in `dir`. The caller holds the lock of the data folder.
     ///
     /// # Errors
     /// If the settings, the logs or RocksDB refuse.
     pub(crate) fn open(
         kind: EngineKind,
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
         match kind {
-            EngineKind::Kv => RocksReader::open(folder, options, with).map(Self::Rocks),
+            EngineKind::Kv => RocksReader::open(dir, options, with).map(Self::Rocks),
             EngineKind::Raft if options.raft_engine == RaftEngineKind::RocksDb => {
-                raft_db::open_read_only(folder, options, with).map(Self::Rocks)
+                raft_db::open_read_only(dir, options, with).map(Self::Rocks)
             }
             EngineKind::Raft => {
-                check_raft_folder(folder, with.create)?;
-                RaftLogEngine::open_read_only(folder, with.keep)
+                check_raft_dir(dir, with.create)?;
+                RaftLogEngine::open_read_only(dir, with.keep)
                     .map(Self::Raft)
-                    .map_err(|error| OpenError::of_raft_log(folder, error))
+                    .map_err(|error| OpenError::of_raft_log(dir, error))
             }
         }
     }

@@ -128,7 +128,7 @@ pub enum IdentFault {
 }
 
 /// Errors of this crate, except those of opening a folder
-/// ([`FolderError`](crate::FolderError)).
+/// ([`DataDirError`](crate::DataDirError)).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// An engine failed.

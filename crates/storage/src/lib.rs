@@ -8,8 +8,8 @@
 //!            replica in step, and is what `strata-raft` reads.
 //! Snapshots  [`snapshot`] makes, keeps, receives and installs the files of a region.
 //! Checksum   [`region_checksum`] sums up what a region holds.
-//! Folder     [`DataFolder`] opens a node's folder, or says in one line why not;
-//!            [`FolderReader`] looks at one; [`bootstrap`] lays out a new cluster.
+//! Folder     [`DataDir`] opens a node's folder, or says in one line why not;
+//!            [`DataDirReader`] looks at one; [`bootstrap`] lays out a new cluster.
 //!
 //! Invariants that callers rely on
 //! * What a crash leaves of an engine is a prefix of its batches; a synced write makes
@@ -20,12 +20,12 @@
 
 mod batch;
 pub mod bootstrap;
+mod data_dir;
 mod disk;
 mod engine;
 mod entry_cache;
 mod error;
 mod expiry;
-mod folder;
 mod key_range;
 pub mod keys;
 mod live_spans;
@@ -49,6 +49,10 @@ mod fuzz_tests;
 mod proptest_config;
 
 pub use batch::{Change, WriteBatch};
+pub use data_dir::{
+    DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, TRANSACTION_LEVEL,
+    change_raft_engine,
+};
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{
     Cached, Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines,
@@ -56,10 +60,6 @@ pub use engine::{
 };
 pub use error::{Error, IdentFault, RecordFault, StartFault};
 pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};
-pub use folder::{
-    DataFolder, ExpectedIdentity, FolderError, FolderReader, SalvagedFolder, TRANSACTION_LEVEL,
-    change_raft_engine,
-};
 pub use key_range::KeyRange;
 pub use live_spans::{LiveSpan, live_spans};
 pub use mem::{Fault, MemDurable, MemEngine, MemSnapshot};

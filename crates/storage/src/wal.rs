@@ -63,8 +63,8 @@ pub struct WalDamage {
 ///
 /// # Errors
 /// The outer error if a file cannot be read, the inner one is damage.
-pub fn check_folder(folder: &Path) -> io::Result<Result<(), WalDamage>> {
-    for file in log_files(folder)? {
+pub fn check_dir(dir: &Path) -> io::Result<Result<(), WalDamage>> {
+    for file in log_files(dir)? {
         if let Err((offset, fault)) = check_log(&mut File::open(&file)?)? {
             return Ok(Err(WalDamage {
                 file,
@@ -77,8 +77,8 @@ pub fn check_folder(folder: &Path) -> io::Result<Result<(), WalDamage>> {
 }
 
 /// The write-ahead logs of a folder, oldest first: names of digits that end in `.log`.
-pub(crate) fn log_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(folder) {
+pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };

@@ -10,7 +10,7 @@
 
 mod certificates;
 mod children;
-mod folder;
+mod data_dir;
 mod ready;
 
 use crate::args::{Global, UpArgs};
@@ -18,7 +18,7 @@ use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use certificates::Certificates;
 use children::Children;
-use folder::Folder;
+use data_dir::ClusterDir;
 use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -32,22 +32,18 @@ const STOP_GRACE: Duration = Duration::from_secs(8);
 /// Starts the cluster and stays until it is stopped.
 pub fn run(global: &Global, args: UpArgs) -> Outcome {
     let started = Instant::now();
-    let folder = Folder::open(&args)?;
-    let addresses = addresses(args.port, folder.cluster.nodes + folder.cluster.joined)?;
+    let dir = ClusterDir::open(&args)?;
+    let addresses = addresses(args.port, dir.cluster.nodes + dir.cluster.joined)?;
     for address in &addresses {
         check_port(address)?;
     }
-    folder.keep()?;
+    dir.keep()?;
     let secured = match args.tls {
-        true => certificates::in_folder(&args.data_dir)?,
+        true => certificates::in_dir(&args.data_dir)?,
         false => crate::connect::certificates(global)?.map(Certificates::all_alike),
     };
     // On the main thread, which ends last: children are killed when the thread that started them ends.
-    let children = Children::start(
-        &folder,
-        &addresses,
-        secured.as_ref().map(|with| &with.nodes),
-    )?;
+    let children = Children::start(&dir, &addresses, secured.as_ref().map(|with| &with.nodes))?;
     for child in children.all() {
         print_line(&format!(
             "node {} {} pid {}",

@@ -79,8 +79,8 @@ fn bad_input_sim_seed_range_is_one_line_and_code_two() {
 
 #[test]
 fn sim_trace_is_written_compared_and_refused_in_another_version() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("run.txt");
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("run.txt");
     let file = path.to_str().expect("a path of plain letters");
     let done = sim(&["--seeds", "1..2", "--ops", "100", "--trace", file]);
     assert_eq!(done.status.code(), Some(0), "{}", text(&done.stderr));
@@ -124,8 +124,8 @@ fn sim_trace_is_written_compared_and_refused_in_another_version() {
 
 #[test]
 fn bad_input_sim_plan_that_is_none_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("plan.json");
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("plan.json");
     let file = path.to_str().expect("a path of plain letters");
     for (plan, said) in [("{}", "not a plan"), ("{\"version\":9}", "has version 9")] {
         std::fs::write(&path, plan).expect("a file");
@@ -135,7 +135,7 @@ fn bad_input_sim_plan_that_is_none_is_refused() {
         assert!(line.contains(said), "{line}");
     }
     // A plan that a run has printed, with one number that no machine has room for.
-    let run = folder.path().join("run.txt");
+    let run = dir.path().join("run.txt");
     let run = run.to_str().expect("a path of plain letters");
     sim(&["--seeds", "1..2", "--ops", "10", "--trace", run]);
     let written = std::fs::read_to_string(run).expect("the trace");

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, Splits, client_folder, eventually, has_tools, is_soak,
+    ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually, has_tools, is_soak,
 };
 
 /// The newest client in all ways in which it looks for regions and keys, and the older one as it is.
@@ -36,14 +36,14 @@ fn go(module: &str, words: &[&str]) -> Command {
     let mut command = Command::new("go");
     command
         .current_dir(source(module))
-        .env("GOCACHE", client_folder("go").join("cache"))
+        .env("GOCACHE", client_dir("go").join("cache"))
         .args(words);
     command
 }
 
 /// Builds a package of a module with these flags and returns the program.
 async fn build(module: &str, name: &str, flags: &[&str], package: &str) -> PathBuf {
-    let program = client_folder("go").join(name);
+    let program = client_dir("go").join(name);
     let mut command = go(module, &["build", "-buildvcs=false", "-o"]);
     command.arg(&program).args(flags).arg(package);
     ClientProgram::run_build(&format!("go-build-{name}"), command).await;
@@ -212,9 +212,9 @@ async fn go_example_runs() {
     let text = std::fs::read_to_string(&file).unwrap();
     let (there, here) = ("127.0.0.1:2379", cluster.address(1));
     assert!(text.contains(there), "the example names its cluster");
-    let changed = client_folder("go").join("example.go");
+    let changed = client_dir("go").join("example.go");
     std::fs::write(&changed, text.replace(there, &here)).unwrap();
-    let overlay = client_folder("go").join("overlay.json");
+    let overlay = client_dir("go").join("overlay.json");
     let replace = serde_json::json!({ "Replace": { file.to_str().unwrap(): changed } });
     std::fs::write(&overlay, replace.to_string()).unwrap();
     let flag = format!("-overlay={}", overlay.display());
@@ -241,8 +241,8 @@ async fn go_ycsb_runs_every_workload_without_an_error() {
     const PACKAGE: &str = "github.com/pingcap/go-ycsb";
     let program = build("ycsb", "ycsb", &[], &format!("{PACKAGE}/cmd/go-ycsb")).await;
     let found = go("ycsb", &["list", "-m", "-f", "{{.Dir}}", PACKAGE]).output();
-    let folder = String::from_utf8(found.unwrap().stdout).unwrap();
-    let workloads = Path::new(folder.trim()).join("workloads");
+    let dir = String::from_utf8(found.unwrap().stdout).unwrap();
+    let workloads = Path::new(dir.trim()).join("workloads");
     let (cluster, splits) = cluster_with(
         ClusterOptions::default().stable(),
         Duration::from_millis(100),
@@ -259,7 +259,7 @@ async fn go_ycsb_runs_every_workload_without_an_error() {
         let mut program = ClientProgram::start(&name, command);
         program.wait_for_line("Run finished").await;
         program.succeeded().await;
-        let output = client_folder("go").with_file_name(format!("{name}.out"));
+        let output = client_dir("go").with_file_name(format!("{name}.out"));
         let output = std::fs::read_to_string(output).unwrap();
         assert!(!output.lines().any(is_ycsb_error), "{name}:\n{output}");
     };

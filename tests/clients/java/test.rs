@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, Splits, client_folder, eventually, has_tools, is_soak,
+    ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually, has_tools, is_soak,
 };
 
 const REGIONS: u64 = 50;
@@ -36,7 +36,7 @@ async fn build() -> Option<PathBuf> {
     if !has_tools("Java", &["java", "javac", "mvn"]) {
         return None;
     }
-    let folder = client_folder("java");
+    let dir = client_dir("java");
     // Asked for at run time: one target folder may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let project = PathBuf::from(package).join("clients/java/pom.xml");
@@ -52,14 +52,14 @@ async fn build() -> Option<PathBuf> {
     maven
         .args(["--batch-mode", "--quiet", "--file"])
         .arg(project)
-        .arg(format!("-Doutput={}", folder.display()))
+        .arg(format!("-Doutput={}", dir.display()))
         .arg("compile");
     ClientProgram::build("java", inputs, vec![maven]).await;
-    Some(folder)
+    Some(dir)
 }
 
 /// Starts one of the programs with the addresses of all nodes.
-fn start(name: &str, folder: &std::path::Path, cluster: &Cluster, words: &[&str]) -> ClientProgram {
+fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, words: &[&str]) -> ClientProgram {
     let mut java = Command::new("java");
     // The programs are too short-lived to repay the optimising compiler and a parallel collector.
     java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
@@ -80,7 +80,7 @@ fn start(name: &str, folder: &std::path::Path, cluster: &Cluster, words: &[&str]
             .arg(format!("-Dtikv.key_file={}", files.key.display()));
     }
     java.arg("-cp")
-        .arg(format!("{0}/classes:{0}/lib/*", folder.display()))
+        .arg(format!("{0}/classes:{0}/lib/*", dir.display()))
         .arg(name)
         .arg(cluster.endpoints_flag())
         .args(words);
@@ -102,19 +102,19 @@ async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
 #[tokio::test]
 async fn every_raw_call_is_answered_right() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     let (mut cluster, splits) = cluster_of_many_regions(ClusterOptions::default().stable()).await;
-    let mut example = start("Example", &folder, &cluster, &[]);
+    let mut example = start("Example", &dir, &cluster, &[]);
     example.wait_for_line("hello").await;
     example.succeeded().await;
-    let mut calls = start("Calls", &folder, &cluster, &[&REGIONS.to_string()]);
+    let mut calls = start("Calls", &dir, &cluster, &[&REGIONS.to_string()]);
     let right = calls.wait_for_line("all calls are right");
     cluster.while_restarting(right).await;
     calls.succeeded().await;
     // All keys of API v2 begin alike.
-    let mut calls = start("Calls", &folder, &cluster, &["1", "v2"]);
+    let mut calls = start("Calls", &dir, &cluster, &["1", "v2"]);
     let right = calls.wait_for_line("all calls are right");
     cluster.while_restarting(right).await;
     calls.succeeded().await;
@@ -128,7 +128,7 @@ async fn every_raw_call_is_answered_right() {
 #[tokio::test]
 async fn every_raw_call_is_answered_right_under_tls() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     let mut cluster = Cluster::start_with(ClusterOptions {
@@ -137,7 +137,7 @@ async fn every_raw_call_is_answered_right_under_tls() {
         ..ClusterOptions::default().stable()
     })
     .await;
-    let mut calls = start("Calls", &folder, &cluster, &[&REGIONS.to_string()]);
+    let mut calls = start("Calls", &dir, &cluster, &[&REGIONS.to_string()]);
     let right = calls.wait_for_line("all calls are right");
     cluster.while_restarting(right).await;
     calls.succeeded().await;
@@ -146,11 +146,11 @@ async fn every_raw_call_is_answered_right_under_tls() {
 #[tokio::test]
 async fn user_sees_no_error_while_all_nodes_are_restarted() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     let (mut cluster, splits) = cluster_of_many_regions(ClusterOptions::default()).await;
-    let mut load = start("Load", &folder, &cluster, &[]);
+    let mut load = start("Load", &dir, &cluster, &[]);
     load.wait_for_line("progress ").await;
     for id in cluster.ids() {
         cluster.stop(id, Signal::SIGTERM).await;
@@ -171,14 +171,14 @@ async fn user_sees_no_error_while_all_nodes_are_restarted() {
 #[tokio::test]
 async fn user_sees_no_error_when_the_scheduler_or_a_leader_is_killed() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     let (mut cluster, splits) = cluster_of_many_regions(ClusterOptions::default()).await;
     let client = cluster.client().await;
     // The client goes to the scheduler's leader as soon as it starts, and stays there.
     let scheduler = scheduler_leader(&client).await;
-    let mut load = start("Load", &folder, &cluster, &[]);
+    let mut load = start("Load", &dir, &cluster, &[]);
     load.wait_for_line("progress ").await;
     kill_under_load(&mut cluster, &mut load, scheduler).await;
     let scheduler = scheduler_leader(&client).await;
@@ -202,7 +202,7 @@ async fn user_sees_no_error_when_the_scheduler_or_a_leader_is_killed() {
 #[tokio::test]
 async fn user_sees_no_error_while_every_node_is_replaced() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     let mut cluster = Cluster::start_with(ClusterOptions {
@@ -211,7 +211,7 @@ async fn user_sees_no_error_while_every_node_is_replaced() {
         ..ClusterOptions::default()
     })
     .await;
-    let mut load = start("Load", &folder, &cluster, &[]);
+    let mut load = start("Load", &dir, &cluster, &[]);
     load.wait_for_line("progress ").await;
     cluster.grow_and_drain().await;
     cluster.retire_drained().await;
@@ -249,22 +249,22 @@ async fn kill_under_load(cluster: &mut Cluster, load: &mut ClientProgram, id: u6
 #[tokio::test]
 async fn regions_are_split_and_scattered() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     let cluster = Cluster::start_stable().await;
-    let split = async { start("Split", &folder, &cluster, &[]).succeeded().await };
+    let split = async { start("Split", &dir, &cluster, &[]).succeeded().await };
     cluster.assert_adds_regions(40, split).await;
 }
 
 #[tokio::test]
 async fn java_transactions_are_correct() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     for api in ["v1", "v2"] {
-        let calls = |cluster: &Cluster| start("Transactions", &folder, cluster, &["calls", api]);
+        let calls = |cluster: &Cluster| start("Transactions", &dir, cluster, &["calls", api]);
         txn_program::check_calls(calls).await;
     }
 }
@@ -272,11 +272,11 @@ async fn java_transactions_are_correct() {
 #[tokio::test]
 async fn java_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
     let _lock = ClientProgram::lock("java");
-    let Some(folder) = build().await else {
+    let Some(dir) = build().await else {
         return;
     };
     txn_program::check_banks(|cluster| {
-        ["v1", "v2"].map(|api| start("Transactions", &folder, cluster, &["bank", api]))
+        ["v1", "v2"].map(|api| start("Transactions", &dir, cluster, &["bank", api]))
     })
     .await;
 }

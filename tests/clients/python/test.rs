@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, Splits, client_folder, has_tools, is_soak,
+    ClientProgram, Cluster, ClusterOptions, Splits, client_dir, has_tools, is_soak,
 };
 use txn_program::txn_cluster;
 use txn_steps::{LEFTOVERS_MAX, Steps};
@@ -31,10 +31,10 @@ async fn python() -> Option<PathBuf> {
     if !has_tools("Python", &["python3"]) {
         return None;
     }
-    let folder = client_folder("python");
+    let dir = client_dir("python");
     let mut make = Command::new("python3");
-    make.args(["-m", "venv"]).arg(&folder);
-    let python = folder.join("bin/python");
+    make.args(["-m", "venv"]).arg(&dir);
+    let python = dir.join("bin/python");
     let mut install = Command::new(&python);
     install
         .args(["-m", "pip", "install", "--quiet", "--requirement"])

@@ -9,7 +9,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use strata_tests::{
-    ClientProgram, Cluster, DEADLINE, ReservedPort, client_folder, eventually_sync, has_tools,
+    ClientProgram, Cluster, DEADLINE, ReservedPort, client_dir, eventually_sync, has_tools,
     reserve_consecutive,
 };
 
@@ -28,11 +28,11 @@ const PORT_FLAGS: [&str; 6] = [
 async fn build() -> PathBuf {
     // Read at run time: one target directory may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
-    let program = client_folder("go").join("weed");
+    let program = client_dir("go").join("weed");
     let mut command = Command::new("go");
     command
         .current_dir(Path::new(&package).join("clients/seaweedfs"))
-        .env("GOCACHE", client_folder("go").join("cache"))
+        .env("GOCACHE", client_dir("go").join("cache"))
         .args(["build", "-buildvcs=false", "-tags=tikv", "-o"])
         .arg(&program)
         .arg("github.com/seaweedfs/seaweedfs/weed");

@@ -17,7 +17,7 @@ impl Cluster {
             id,
             program: None,
             address: port.address(),
-            folder: first.folder.with_file_name(format!("node-{id}")),
+            dir: first.dir.with_file_name(format!("node-{id}")),
             log: first.log.with_file_name(format!("node-{id}.out")),
             words: vec!["--join".into(), self.endpoints_flag()],
             ..first

@@ -21,7 +21,7 @@ pub struct Cluster {
     specs: Vec<NodeSpec>,
     nodes: Vec<Option<Node>>,
     ports: Vec<ReservedPort>,
-    folder: Option<TempDir>,
+    dir: Option<TempDir>,
     /// How the test connects to the nodes.
     pub security: Option<Arc<Security>>,
 }
@@ -78,7 +78,7 @@ impl Cluster {
     /// # Panics
     /// When the system has no port or folder.
     pub fn prepare(options: ClusterOptions) -> Self {
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("strata-test-")
             .tempdir()
             .expect("a temporary folder");
@@ -116,15 +116,15 @@ impl Cluster {
                     choose_log_files(&mut environment);
                 }
                 if let Some(shim) = &shim {
-                    environment.extend(shim.environment(&sync_log(&folder, id)));
+                    environment.extend(shim.environment(&sync_log(&dir, id)));
                 }
                 NodeSpec {
                     id,
                     program: None,
                     enter: host.enter,
                     address: host.address,
-                    folder: folder.path().join(format!("node-{id}")),
-                    log: folder.path().join(format!("node-{id}.out")),
+                    dir: dir.path().join(format!("node-{id}")),
+                    log: dir.path().join(format!("node-{id}.out")),
                     words: words.clone(),
                     environment,
                 }
@@ -134,7 +134,7 @@ impl Cluster {
             nodes: specs.iter().map(|_| None).collect(),
             specs,
             ports,
-            folder: Some(folder),
+            dir: Some(dir),
             security: None,
         };
         if options.tls {
@@ -152,15 +152,15 @@ impl Cluster {
     /// # Panics
     /// When they cannot be written.
     pub fn certificates(&self) -> CertificateFiles {
-        let folder = self.folder.as_ref().expect("the folder is there");
-        let folder = folder.path().join("tls");
-        if !folder.exists() {
+        let dir = self.dir.as_ref().expect("the folder is there");
+        let dir = dir.path().join("tls");
+        if !dir.exists() {
             let authority = Authority::new("test").expect("an authority");
             let signed = authority.sign("node", &["127.0.0.1", "localhost"], 4000);
             let signed = signed.expect("a certificate");
-            signed.write(&authority, &folder).expect("files");
+            signed.write(&authority, &dir).expect("files");
         }
-        CertificateFiles::in_folder(&folder)
+        CertificateFiles::in_dir(&dir)
     }
 
     /// Has a node use TLS from its next start on; `transition` is the setting of that name.
@@ -456,15 +456,15 @@ impl Cluster {
     /// # Panics
     /// When they are not recorded.
     pub fn syncs(&self, id: u64) -> Vec<SyncRecord> {
-        let folder = self.folder.as_ref().expect("the folder is there");
-        let path = sync_log(folder, id);
+        let dir = self.dir.as_ref().expect("the folder is there");
+        let path = sync_log(dir, id);
         assert!(path.exists(), "the syncs of node {id} are not recorded");
         SyncShim::read(&path)
     }
 }
 
-fn sync_log(folder: &TempDir, id: u64) -> PathBuf {
-    folder.path().join(format!("node-{id}.syncs"))
+fn sync_log(dir: &TempDir, id: u64) -> PathBuf {
+    dir.path().join(format!("node-{id}.syncs"))
 }
 
 /// One get in each region, which needs a leader that serves.
@@ -511,8 +511,8 @@ impl Drop for Cluster {
             for spec in &self.specs {
                 eprintln!("--- end of the output of node {}\n{}", spec.id, tail(spec));
             }
-            if let Some(folder) = self.folder.take() {
-                eprintln!("--- the folder is kept: {}", folder.keep().display());
+            if let Some(dir) = self.dir.take() {
+                eprintln!("--- the folder is kept: {}", dir.keep().display());
             }
         }
     }

@@ -36,7 +36,7 @@ impl Nemesis {
             self.seed,
             findings.join("\n")
         );
-        self.compare_folders().await;
+        self.compare_dirs().await;
     }
 
     /// Ends the load and returns all violations. All nodes must run and reach each other.
@@ -116,7 +116,7 @@ impl Nemesis {
     /// Stops all nodes and compares their folders by `strata debug checksum`. A leader that compacts its log
     /// meanwhile applies a further entry, so the nodes are restarted and stopped until all have the same
     /// applied index.
-    async fn compare_folders(&mut self) {
+    async fn compare_dirs(&mut self) {
         let until = Instant::now() + DEADLINE;
         loop {
             self.same_applied_indices().await;
@@ -152,12 +152,12 @@ impl Nemesis {
         let mut all: BTreeMap<u64, BTreeMap<u64, Value>> = BTreeMap::new();
         for id in self.cluster.ids() {
             // A small disk is seen from outside through its holder.
-            let folder = match self.disks.get(&id) {
+            let dir = match self.disks.get(&id) {
                 Some(disk) => disk.path(),
-                None => self.cluster.spec(id).folder.clone(),
+                None => self.cluster.spec(id).dir.clone(),
             };
-            let folder = folder.to_str().expect("a folder in UTF-8");
-            let words = ["debug", command, "--format", "json", "--data-dir", folder];
+            let dir = dir.to_str().expect("a folder in UTF-8");
+            let words = ["debug", command, "--format", "json", "--data-dir", dir];
             for line in strata(&words, b"").expect(0).stdout.lines() {
                 let row: Value = serde_json::from_str(line).expect("a row");
                 let region = row["region_id"].as_u64().expect("a region");

@@ -101,7 +101,7 @@ pub struct Nemesis {
     options: NemesisOptions,
     seed: u64,
     _altering: Vec<Proxy>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 /// Runs a test on a thread of its own, from which the kernel ends all that is left.
@@ -160,11 +160,11 @@ impl Nemesis {
     async fn start(options: NemesisOptions, network: Network) -> Self {
         let seed = seed();
         println!("seed {seed}: {SEED}={seed} draws the same faults");
-        let folder = TempDir::with_prefix("strata-nemesis-").expect("a folder");
+        let dir = TempDir::with_prefix("strata-nemesis-").expect("a folder");
         let ids: Vec<u64> = (1..=options.nodes).collect();
         let clocks: Vec<NodeClocks> = ids
             .iter()
-            .map(|id| NodeClocks::create(&folder.path().join(format!("clocks-{id}"))))
+            .map(|id| NodeClocks::create(&dir.path().join(format!("clocks-{id}"))))
             .collect();
         let hosts = ids
             .iter()
@@ -196,7 +196,7 @@ impl Nemesis {
         let mut disks = BTreeMap::new();
         for (id, bytes) in &options.small_disks {
             let spec = cluster.spec_mut(*id);
-            let disk = SmallDisk::mount(&spec.folder, *bytes);
+            let disk = SmallDisk::mount(&spec.dir, *bytes);
             spec.enter = [disk.enter(), spec.enter.clone()].concat();
             disks.insert(*id, disk);
         }
@@ -219,7 +219,7 @@ impl Nemesis {
             options,
             seed,
             _altering: altering,
-            _folder: folder,
+            _dir: dir,
         };
         nemesis.progress(100).await;
         nemesis

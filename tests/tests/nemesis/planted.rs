@@ -72,14 +72,13 @@ fn copy(from: &Path, to: &Path) {
 fn planted_fault_nemesis_wiped_writes_are_found() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
         let copies = tempfile::tempdir().unwrap();
-        let folders = |nemesis: &Nemesis| -> Vec<_> {
+        let dirs = |nemesis: &Nemesis| -> Vec<_> {
             let ids = nemesis.ids().into_iter();
-            ids.map(|id| nemesis.cluster.spec(id).folder.clone())
-                .collect()
+            ids.map(|id| nemesis.cluster.spec(id).dir.clone()).collect()
         };
         nemesis.kill_all();
-        for folder in folders(nemesis) {
-            copy(&folder, copies.path());
+        for dir in dirs(nemesis) {
+            copy(&dir, copies.path());
         }
         nemesis.start_all();
         nemesis.progress(500).await;
@@ -87,10 +86,10 @@ fn planted_fault_nemesis_wiped_writes_are_found() {
         let probe = nemesis.probe().await;
         nemesis.write_probe(&probe).await;
         nemesis.kill_all();
-        for folder in folders(nemesis) {
-            std::fs::remove_dir_all(&folder).unwrap();
-            let name = folder.file_name().expect("a folder of the cluster");
-            copy(&copies.path().join(name), &folder);
+        for dir in dirs(nemesis) {
+            std::fs::remove_dir_all(&dir).unwrap();
+            let name = dir.file_name().expect("a folder of the cluster");
+            copy(&copies.path().join(name), &dir);
         }
         nemesis.start_all();
         nemesis.progress(100).await;

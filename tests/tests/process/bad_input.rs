@@ -221,8 +221,8 @@ async fn bad_input_unknown_configuration_key() {
         nodes: 1,
         ..ClusterOptions::default()
     });
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("strata.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("strata.toml");
     std::fs::write(
         &path,
         "[raft]\nelection-ticks = 8\ntick-intervall = \"50ms\"\n",
@@ -242,7 +242,7 @@ async fn bad_input_unknown_configuration_key() {
     for part in ["line 3", "tick-intervall", "raft.tick-interval"] {
         assert!(line.contains(part), "{part} is missing in: {line}");
     }
-    assert!(!cluster.spec(1).folder.exists(), "the folder was touched");
+    assert!(!cluster.spec(1).dir.exists(), "the folder was touched");
     // A variable that is unknown may belong to another program: a warning.
     cluster.kill(1);
     cluster.spec_mut(1).words = words;
@@ -311,7 +311,7 @@ async fn bad_input_wiped_store_refused() {
     // A majority acknowledges without store 3, which must have taken part before it is wiped.
     cluster.assert_replicas_equal().await;
     cluster.kill(3);
-    std::fs::remove_dir_all(&cluster.spec(3).folder).unwrap();
+    std::fs::remove_dir_all(&cluster.spec(3).dir).unwrap();
     cluster.start_node(3);
     // The others name the store and the way out.
     eventually_sync("a refusal of store 3", || {

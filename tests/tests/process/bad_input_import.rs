@@ -9,10 +9,10 @@ async fn bad_input_import_bad_row() {
     let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rows.tsv");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rows.tsv");
     let file = path.to_str().unwrap();
-    let note = folder.path().join("rows.tsv.strata-import");
+    let note = dir.path().join("rows.tsv.strata-import");
     let import = |more: &[&str]| {
         let words = ["--endpoints", &endpoints, "kv", "import", file];
         strata(&[&words, more].concat(), b"")

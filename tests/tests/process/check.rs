@@ -51,8 +51,8 @@ async fn leading_store(cluster: &Cluster) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn strata_check_finds_a_live_cluster_linearizable_while_leaders_are_killed() {
     let mut cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("run.jsonl");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("run.jsonl");
     let file = file.to_str().unwrap().to_owned();
     let check = start_check(&cluster, &file).await;
     for _ in 0..2 {
@@ -149,8 +149,8 @@ fn overwritten_value(text: &str) -> (Value, Value) {
 #[tokio::test(flavor = "multi_thread")]
 async fn strata_check_writes_and_judges_its_history_when_the_cluster_is_gone_at_the_end() {
     let mut cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("run.jsonl");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("run.jsonl");
     let file = file.to_str().unwrap();
     let check = start_check(&cluster, file).await;
     cluster.kill_all();
@@ -182,10 +182,10 @@ async fn planted_fault_strata_check_finds_lost_writes_of_a_cluster_that_is_gone_
     let mut cluster = Cluster::start().await;
     let copies = tempfile::tempdir().unwrap();
     let ids = cluster.ids().into_iter();
-    let folders: Vec<_> = ids.map(|id| cluster.spec(id).folder.clone()).collect();
+    let dirs: Vec<_> = ids.map(|id| cluster.spec(id).dir.clone()).collect();
     cluster.kill_all();
-    for folder in &folders {
-        copy(folder, copies.path());
+    for dir in &dirs {
+        copy(dir, copies.path());
     }
     cluster.start_all();
     cluster.wait_ready().await;
@@ -193,9 +193,9 @@ async fn planted_fault_strata_check_finds_lost_writes_of_a_cluster_that_is_gone_
     let file = file.to_str().unwrap();
     let check = start_check(&cluster, file).await;
     cluster.kill_all();
-    for folder in &folders {
-        std::fs::remove_dir_all(folder).unwrap();
-        copy(&copies.path().join(folder.file_name().unwrap()), folder);
+    for dir in &dirs {
+        std::fs::remove_dir_all(dir).unwrap();
+        copy(&copies.path().join(dir.file_name().unwrap()), dir);
     }
     cluster.start_all();
     cluster.wait_ready().await;
@@ -221,8 +221,8 @@ fn line(places: &str, key: &str) -> String {
 }
 
 fn verify(text: &str) -> strata_tests::Finished {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("history.jsonl");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("history.jsonl");
     std::fs::write(&file, text).unwrap();
     strata(&["check", "--verify", file.to_str().unwrap()], b"")
 }

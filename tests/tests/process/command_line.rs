@@ -45,8 +45,8 @@ async fn keys_are_read_and_written() {
     // In a pipe or a file the line end would damage the value.
     let shown = shell.run(&["kv", "get", "filed"], b"").expect(0);
     assert!(shown.stderr.contains("--raw"), "{shown:?}");
-    let folder = tempfile::tempdir().unwrap();
-    let [copy, absent] = ["copy", "absent"].map(|name| folder.path().join(name));
+    let dir = tempfile::tempdir().unwrap();
+    let [copy, absent] = ["copy", "absent"].map(|name| dir.path().join(name));
     shell.ok(&["kv", "get", "filed", "--file", copy.to_str().unwrap()]);
     assert_eq!(std::fs::read(&copy).unwrap(), b"\x00\xff");
     let name = absent.to_str().unwrap();
@@ -282,15 +282,15 @@ async fn regions_and_stores_are_shown_and_operated() {
 
 #[test]
 fn an_engine_alone_is_iterated_over_and_leaves_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().to_str().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().to_str().unwrap();
     let words = ["bench", "iterator", "--keys", "500", "--limit", "100"];
     let more = ["--seconds", "1", "--format", "json", "--dir", dir];
     let printed = strata(&[&words[..], &more[..]].concat(), b"").expect(0);
     let report: serde_json::Value = serde_json::from_str(&printed.stdout).unwrap();
     assert!(report["operations"].as_u64().unwrap() >= 100, "{report}");
     assert_eq!(report["wrong_answers"], 0, "{report}");
-    assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
     let words = ["bench", "iterator", "--keys", "99", "--limit", "100"];
     strata(&words, b"").expect(2);
 }

@@ -56,7 +56,7 @@ async fn all_nodes_killed_at_once_lose_nothing_between_flushes() {
     });
     let cluster = kill_all_and_restart(cluster.await).await;
     for id in cluster.ids() {
-        let kv = cluster.spec(id).folder.join("kv");
+        let kv = cluster.spec(id).dir.join("kv");
         let logs = std::fs::read_dir(kv).unwrap().map(Result::unwrap);
         let logs = logs.filter(|file| {
             file.path()

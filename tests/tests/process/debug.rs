@@ -9,14 +9,14 @@ use std::time::SystemTime;
 use strata_client::RawClient;
 use strata_tests::{Cluster, ClusterOptions, Finished, WHOLE_LOGS, strata};
 
-fn debug(folder: &Path, words: &[&str]) -> Finished {
-    let dir = folder.to_str().unwrap();
+fn debug(directory: &Path, words: &[&str]) -> Finished {
+    let dir = directory.to_str().unwrap();
     strata(&[&["debug"], words, &["--data-dir", dir]].concat(), b"")
 }
 
-fn json_lines(folder: &Path, words: &[&str]) -> Vec<Value> {
+fn json_lines(dir: &Path, words: &[&str]) -> Vec<Value> {
     let words = [words, &["--format", "json"]].concat();
-    let printed = debug(folder, &words).expect(0).stdout;
+    let printed = debug(dir, &words).expect(0).stdout;
     printed
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -24,9 +24,9 @@ fn json_lines(folder: &Path, words: &[&str]) -> Vec<Value> {
 }
 
 /// Every file with its length and time of change.
-fn listing(folder: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
+fn listing(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
     let mut found = BTreeMap::new();
-    for entry in folder.read_dir().unwrap() {
+    for entry in dir.read_dir().unwrap() {
         let path = entry.unwrap().path();
         let metadata = path.metadata().unwrap();
         if metadata.is_dir() {
@@ -67,7 +67,7 @@ async fn debug_reads_the_folder_of_a_stopped_node() {
     let region = region.to_string();
     cluster.assert_replicas_equal().await;
 
-    let running = debug(&cluster.spec(1).folder, &["checksum"]).expect(3);
+    let running = debug(&cluster.spec(1).dir, &["checksum"]).expect(3);
     assert!(running.stderr.contains("in use"), "{running:?}");
     // One node is killed and cannot close its engines, so its logs must be read.
     cluster.kill(3);
@@ -77,24 +77,20 @@ async fn debug_reads_the_folder_of_a_stopped_node() {
 
     let mut lines = Vec::new();
     for id in cluster.ids() {
-        let folder = &cluster.spec(id).folder;
-        let before = listing(folder);
+        let dir = &cluster.spec(id).dir;
+        let before = listing(dir);
         lines.push(
-            debug(folder, &["checksum", "--region", &region])
+            debug(dir, &["checksum", "--region", &region])
                 .expect(0)
                 .stdout,
         );
         // The whole store holds what the raw read of all regions saw.
-        let sums = json_lines(folder, &["checksum"]);
+        let sums = json_lines(dir, &["checksum"]);
         let users = sums.iter().filter(|line| line["region_id"] != 1);
         let keys: u64 = users.map(|line| line["keys"].as_u64().unwrap()).sum();
         assert_eq!(keys, sum.pairs, "node {id}");
-        check_records(folder, &region);
-        assert_eq!(
-            listing(folder),
-            before,
-            "the folder of node {id} was written"
-        );
+        check_records(dir, &region);
+        assert_eq!(listing(dir), before, "the folder of node {id} was written");
     }
     let words: Vec<&str> = lines[0].split_whitespace().collect();
     assert_eq!(words[..3], ["region", &region, "keys"], "{lines:?}");
@@ -130,11 +126,11 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
         cluster.stop(id, Signal::SIGTERM).await;
     }
     let applied = |id: u64, kind: &str, name: &str| {
-        let lines = json_lines(&cluster.spec(id).folder, &[kind, "--region", &region]);
+        let lines = json_lines(&cluster.spec(id).dir, &[kind, "--region", &region]);
         lines[0][name].as_u64().unwrap()
     };
     for id in [1, 2] {
-        let sums = json_lines(&cluster.spec(id).folder, &["checksum"]);
+        let sums = json_lines(&cluster.spec(id).dir, &["checksum"]);
         let users = sums.iter().filter(|line| line["region_id"] != 1);
         let keys: u64 = users.map(|line| line["keys"].as_u64().unwrap()).sum();
         assert_eq!(keys, sum.pairs, "node {id}");
@@ -145,12 +141,9 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
     let flushed = applied(3, "apply-state", "applied_index");
     assert!(flushed < last, "{flushed} of {last} were flushed");
     // The data engine has exactly the keys of the entries up to its applied index.
-    let folder = &cluster.spec(3).folder;
+    let dir = &cluster.spec(3).dir;
     let limit = last.to_string();
-    let log = json_lines(
-        folder,
-        &["raft-log", "--region", &region, "--limit", &limit],
-    );
+    let log = json_lines(dir, &["raft-log", "--region", &region, "--limit", &limit]);
     let expected: BTreeSet<&str> = log
         .iter()
         .filter(|entry| entry["index"].as_u64().unwrap() <= flushed)
@@ -159,7 +152,7 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
         .map(|key| key.as_str().unwrap())
         .collect();
     assert!(!expected.contains("debug-late"), "flushed to {flushed}");
-    let found = json_lines(folder, &["checksum", "--region", &region]);
+    let found = json_lines(dir, &["checksum", "--region", &region]);
     assert_eq!(found[0]["keys"], expected.len(), "flushed to {flushed}");
 
     cluster.start_all();
@@ -169,9 +162,9 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
 }
 
 /// The records of one store agree with each other, and pages join without a gap.
-fn check_records(folder: &Path, region: &str) {
+fn check_records(dir: &Path, region: &str) {
     let one = |kind: &str| {
-        let found = json_lines(folder, &[kind, "--region", region]);
+        let found = json_lines(dir, &[kind, "--region", region]);
         assert_eq!(found.len(), 1, "{kind}: {found:?}");
         found[0].clone()
     };
@@ -183,7 +176,7 @@ fn check_records(folder: &Path, region: &str) {
     let state = one("region-state");
     assert_eq!(state["state"], "normal", "{state}");
     assert_eq!(state["peers"].as_array().unwrap().len(), 3, "{state}");
-    assert_eq!(json_lines(folder, &["region-state"]).len(), 7);
+    assert_eq!(json_lines(dir, &["region-state"]).len(), 7);
 
     let mut next = 0;
     let mut indexes: Vec<u64> = Vec::new();
@@ -192,7 +185,7 @@ fn check_records(folder: &Path, region: &str) {
         let words = [
             "raft-log", "--region", region, "--limit", "100", "--from", &from,
         ];
-        let page = json_lines(folder, &words);
+        let page = json_lines(dir, &words);
         assert!(page.len() <= 100);
         let Some(entry) = page.last() else { break };
         next = entry["index"].as_u64().unwrap() + 1;
@@ -204,19 +197,19 @@ fn check_records(folder: &Path, region: &str) {
     }
     let first = apply["truncated_index"].as_u64().unwrap() + 1;
     assert!(indexes.into_iter().eq(first..=last), "the log has a gap");
-    let log = debug(folder, &["raft-log", "--region", region, "--limit", "5"]).expect(0);
+    let log = debug(dir, &["raft-log", "--region", region, "--limit", "5"]).expect(0);
     assert!(log.stderr.contains("--from"), "{log:?}");
 
-    let keys = json_lines(folder, &["keys", "--region", region, "--start", "debug-"]);
+    let keys = json_lines(dir, &["keys", "--region", region, "--start", "debug-"]);
     assert_eq!(keys.len(), 100);
     assert_eq!(keys[0]["key"], "debug-000");
     assert_eq!(keys[0]["value_bytes"], 100);
-    let ttl = json_lines(folder, &["keys", "--start", "debug-ttl", "--values"]);
+    let ttl = json_lines(dir, &["keys", "--start", "debug-ttl", "--values"]);
     assert_eq!(ttl[0]["value"], "v", "{ttl:?}");
     assert!(ttl[0]["expires_at_ms"].as_u64().unwrap() > 0, "{ttl:?}");
-    let hex = json_lines(folder, &["keys", "--hex", "--end", "64656275672d303031"]);
+    let hex = json_lines(dir, &["keys", "--hex", "--end", "64656275672d303031"]);
     assert_eq!(hex.last().unwrap()["key"], "64656275672d303030");
-    assert!(!json_lines(folder, &["keys", "--cf", "raft", "--hex"]).is_empty());
+    assert!(!json_lines(dir, &["keys", "--cf", "raft", "--hex"]).is_empty());
     for kind in [
         "raft-log",
         "raft-state",
@@ -224,16 +217,16 @@ fn check_records(folder: &Path, region: &str) {
         "region-state",
         "checksum",
     ] {
-        debug(folder, &[kind, "--region", "4711"]).expect(1);
+        debug(dir, &[kind, "--region", "4711"]).expect(1);
     }
 }
 
 #[test]
 fn debug_refuses_what_is_no_stores_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    debug(folder.path(), &["raft-state"]).expect(3);
-    debug(&folder.path().join("absent"), &["raft-state"]).expect(3);
-    assert_eq!(listing(folder.path()), BTreeMap::new(), "nothing was made");
+    let dir = tempfile::tempdir().unwrap();
+    debug(dir.path(), &["raft-state"]).expect(3);
+    debug(&dir.path().join("absent"), &["raft-state"]).expect(3);
+    assert_eq!(listing(dir.path()), BTreeMap::new(), "nothing was made");
     strata(&["debug", "raft-state"], b"").expect(2);
     strata(&["debug", "raft-log", "--data-dir", "x"], b"").expect(2);
 }

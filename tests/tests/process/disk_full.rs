@@ -50,9 +50,9 @@ fn value(number: u64) -> Bytes {
 /// Stops the victim and puts a folder of its data on a disk of its own.
 async fn move_to_small_disk(cluster: &mut Cluster, part: &str, bytes: u64) -> SmallDisk {
     cluster.stop(VICTIM, Signal::SIGTERM).await;
-    let folder = cluster.spec(VICTIM).folder.join(part);
-    let disk = SmallDisk::mount(&folder, bytes);
-    disk.copy_from(&folder);
+    let dir = cluster.spec(VICTIM).dir.join(part);
+    let disk = SmallDisk::mount(&dir, bytes);
+    disk.copy_from(&dir);
     cluster.spec_mut(VICTIM).enter = disk.enter();
     disk
 }
@@ -115,9 +115,9 @@ fn large_log_file() -> ClusterOptions {
 }
 
 /// The victim's last line names the full disk, what to do, and the file.
-fn assert_names(line: &str, folder: &Path, ending: &str) {
-    let folder = folder.to_str().expect("a folder in UTF-8");
-    for part in ["No space left", "free up space", folder, ending] {
+fn assert_names(line: &str, dir: &Path, ending: &str) {
+    let dir = dir.to_str().expect("a folder in UTF-8");
+    for part in ["No space left", "free up space", dir, ending] {
         assert!(line.contains(part), "{part} is missing in: {line}");
     }
 }
@@ -126,7 +126,7 @@ fn assert_names(line: &str, folder: &Path, ending: &str) {
 async fn bad_input_disk_full_raft_write() {
     let mut cluster = Cluster::start_with(large_log_file()).await;
     let client = patient_client(&cluster).await;
-    let raft = cluster.spec(VICTIM).raft_folder();
+    let raft = cluster.spec(VICTIM).raft_dir();
     let name = raft.file_name().expect("a folder").to_str().expect("UTF-8");
     let disk = move_to_small_disk(&mut cluster, name, 8 * MIB).await;
     cluster.start_node(VICTIM);
@@ -155,7 +155,7 @@ async fn fill_the_only_node(raft_engine: &str) {
         nodes: 1,
         ..options
     });
-    let disk = SmallDisk::mount(&cluster.spec(1).folder, 16 * MIB);
+    let disk = SmallDisk::mount(&cluster.spec(1).dir, 16 * MIB);
     cluster.spec_mut(1).enter = disk.enter();
     cluster.start_node(1);
     cluster.wait_ready().await;
@@ -175,7 +175,7 @@ async fn fill_the_only_node(raft_engine: &str) {
     }
     assert!(acknowledged.len() > 10, "{} puts", acknowledged.len());
     let line = last_words(&mut cluster, 1).await;
-    assert_names(&line, &cluster.spec(1).folder, "");
+    assert_names(&line, &cluster.spec(1).dir, "");
     disk.resize(ROOM);
     cluster.start_node(1);
     cluster.wait_ready().await;
@@ -195,7 +195,7 @@ async fn bad_input_disk_full_kv_flush() {
     disk.fill_but(2 * MIB);
     let acknowledged = write_until_end(&mut cluster, &client).await;
     let line = last_words(&mut cluster, VICTIM).await;
-    assert_names(&line, &cluster.spec(VICTIM).folder.join("kv"), ".sst");
+    assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), ".sst");
     acknowledged.assert_present(&client).await;
     assert_comes_back(&mut cluster, &disk, &acknowledged).await;
 }
@@ -221,8 +221,8 @@ async fn bad_input_disk_full_snapshot_receive() {
     })
     .await;
     println!("{line}");
-    let folder = cluster.spec(VICTIM).folder.join("snapshots");
-    for part in ["disk full", "free up space", folder.to_str().unwrap()] {
+    let dir = cluster.spec(VICTIM).dir.join("snapshots");
+    for part in ["disk full", "free up space", dir.to_str().unwrap()] {
         assert!(line.contains(part), "{part} is missing in: {line}");
     }
     eventually_sync("the sender to know why", || {
@@ -255,7 +255,7 @@ async fn bad_input_disk_full_snapshot_install() {
     compacted_past(&cluster, region, last).await;
     cluster.start_node(VICTIM);
     let line = last_words(&mut cluster, VICTIM).await;
-    assert_names(&line, &cluster.spec(VICTIM).folder.join("kv"), ".sst");
+    assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), ".sst");
     assert!(line.contains(&format!("region {region}: installing")));
     client.put(b"meanwhile", "1").await.unwrap();
     // The region is marked, so that the next start takes the same files again.
@@ -279,7 +279,7 @@ async fn bad_input_disk_full_start() {
         ..small_buffers()
     });
     // Files that the failed first start left behind do not prevent the next one.
-    let disk = SmallDisk::mount(&cluster.spec(1).folder, 4096);
+    let disk = SmallDisk::mount(&cluster.spec(1).dir, 4096);
     cluster.spec_mut(1).enter = disk.enter();
     for kib in [4, 16, 64, 200] {
         disk.resize(kib << 10);
@@ -314,8 +314,8 @@ async fn assert_refused(cluster: &mut Cluster) {
     println!("{status}: {output}");
     assert_eq!(status.code(), Some(3), "{output}");
     assert_eq!(output.trim_end().lines().count(), 1, "{output}");
-    let folder = cluster.spec(1).folder.display().to_string();
-    for part in ["No space left", "free up space", &folder] {
+    let dir = cluster.spec(1).dir.display().to_string();
+    for part in ["No space left", "free up space", &dir] {
         assert!(output.contains(part), "{part} is missing in: {output}");
     }
 }
@@ -329,7 +329,7 @@ async fn bad_input_disk_nearly_full_refuses_writes_and_heals() {
             ("STRATA_STORE_SPACE_CHECK_INTERVAL", "50ms"),
         ])
     });
-    let disk = SmallDisk::mount(&cluster.spec(1).folder, ROOM);
+    let disk = SmallDisk::mount(&cluster.spec(1).dir, ROOM);
     cluster.spec_mut(1).enter = disk.enter();
     cluster.start_node(1);
     cluster.wait_ready().await;

@@ -35,7 +35,7 @@ async fn what_is_exported_is_imported_again() {
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
     let pairs = fill(&client).await;
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let kv = |words: &[&str], input: &[u8]| {
         let words = [&["--endpoints", &endpoints, "kv"], words].concat();
         strata(&words, input).expect(0)
@@ -47,7 +47,7 @@ async fn what_is_exported_is_imported_again() {
         ("rows", &["--rows", "tsv"]),
         ("rows.csv", &["--hex", "--rows", "csv"]),
     ] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         let file = path.to_str().unwrap();
         kv(&[&["export", file], more].concat(), b"");
         let lines = std::fs::read_to_string(&path).unwrap().lines().count();
@@ -85,8 +85,8 @@ async fn rows_are_imported_where_nothing_can_be_noted() {
     let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rows.tsv");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rows.tsv");
     let file = path.to_str().unwrap();
     let words = ["--endpoints", &endpoints, "kv", "import", file];
 

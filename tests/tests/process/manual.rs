@@ -33,8 +33,8 @@ fn the_completion_script_is_one_that_bash_reads() {
 fn manual_pages_are_written_for_every_command() {
     let page = strata(&["man"], b"").expect(0).stdout;
     assert!(page.contains(".TH strata 1"), "{page}");
-    let folder = tempfile::tempdir().unwrap();
-    let man = folder.path().join("man/man1");
+    let directory = tempfile::tempdir().unwrap();
+    let man = directory.path().join("man/man1");
     let dir = man.to_str().unwrap();
     strata(&["man", "--dir", dir], b"").expect(0);
     for name in ["strata", "strata-kv-import", "strata-debug-checksum"] {
@@ -42,7 +42,7 @@ fn manual_pages_are_written_for_every_command() {
         assert!(page.contains("Examples:"), "{name} has no examples");
     }
     assert!(!man.join("strata-noop-server.1").exists());
-    std::fs::write(folder.path().join("file"), "").unwrap();
-    let file = folder.path().join("file");
+    std::fs::write(directory.path().join("file"), "").unwrap();
+    let file = directory.path().join("file");
     strata(&["man", "--dir", file.to_str().unwrap()], b"").expect(3);
 }

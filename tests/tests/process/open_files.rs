@@ -16,8 +16,8 @@ fn with_few_files() -> Vec<String> {
     ["sh", "-c", &script, "sh"].map(str::to_owned).into()
 }
 
-fn log_files(folder: &Path) -> usize {
-    let files = folder.join("raft").read_dir().unwrap();
+fn log_files(dir: &Path) -> usize {
+    let files = dir.join("raft").read_dir().unwrap();
     let name = |file: std::io::Result<std::fs::DirEntry>| file.unwrap().path();
     let is_log = |path: &std::path::PathBuf| path.extension().is_some_and(|end| end == "log");
     files.map(name).filter(is_log).count()
@@ -45,8 +45,8 @@ async fn node_and_debug_open_a_log_of_more_files_than_the_soft_limit() {
         client.put(key.as_bytes(), value).await.unwrap();
     }
     cluster.stop(1, Signal::SIGTERM).await;
-    let folder = cluster.spec(1).folder.clone();
-    let files = log_files(&folder);
+    let dir = cluster.spec(1).dir.clone();
+    let files = log_files(&dir);
     assert!(files > 2 * SOFT_LIMIT, "the log has {files} files");
 
     let words = with_few_files();
@@ -54,7 +54,7 @@ async fn node_and_debug_open_a_log_of_more_files_than_the_soft_limit() {
         .args(&words[1..])
         .arg(strata_binary())
         .args(["debug", "raft-state", "--data-dir"])
-        .arg(&folder)
+        .arg(&dir)
         .output()
         .unwrap();
     assert!(looked.status.success(), "{looked:?}");

@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use strata_storage::{
-    Cf, DataFolder, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
+    Cf, DataDir, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
 use strata_tests::{
     Acknowledged, Cluster, ClusterOptions, RAFT_ENGINE, ReservedPort, WHOLE_LOGS, strata,
@@ -79,8 +79,8 @@ fn assert_says(line: &str, parts: &[&str]) {
     }
 }
 
-fn folder(cluster: &Cluster) -> String {
-    cluster.spec(1).folder.display().to_string()
+fn dir(cluster: &Cluster) -> String {
+    cluster.spec(1).dir.display().to_string()
 }
 
 /// The node starts again and holds everything.
@@ -94,25 +94,25 @@ async fn assert_comes_back(cluster: &mut Cluster, acknowledged: &Acknowledged) {
 async fn bad_input_foreign_cluster_folder_of_a_node() {
     let (mut cluster, acknowledged) = one_node().await;
     cluster.kill(1);
-    let folder = folder(&cluster);
+    let dir = dir(&cluster);
     let usual = cluster.spec(1).words.clone();
     let address = cluster.address(1);
 
     let other = ["--cluster-token", "another"].map(String::from);
     cluster.spec_mut(1).words = [&usual[..], &other].concat();
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&folder, "belongs to cluster", "token"]);
+    assert_says(&line, &[&dir, "belongs to cluster", "token"]);
 
     let two = format!("1={address},2=127.0.0.1:9");
     cluster.spec_mut(1).words = vec!["--initial-cluster".into(), two];
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&folder, "initial stores [1], not [1, 2]"]);
+    assert_says(&line, &[&dir, "initial stores [1], not [1, 2]"]);
 
     // The folder of store 1 under another id.
     cluster.spec_mut(1).id = 2;
     cluster.spec_mut(1).words = vec!["--initial-cluster".into(), format!("2={address}")];
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&folder, "belongs to store 1, not to store 2"]);
+    assert_says(&line, &[&dir, "belongs to store 1, not to store 2"]);
 
     cluster.spec_mut(1).id = 1;
     cluster.spec_mut(1).words = usual;
@@ -122,7 +122,7 @@ async fn bad_input_foreign_cluster_folder_of_a_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_folder_that_a_node_cannot_use() {
     let (mut cluster, acknowledged) = one_node().await;
-    let folder = folder(&cluster);
+    let dir = dir(&cluster);
 
     // In use: the same command once more, on a port of its own.
     let pid = cluster.node(1).pid().to_string();
@@ -136,31 +136,31 @@ async fn bad_input_folder_that_a_node_cannot_use() {
             "--addr",
             &port,
             "--data-dir",
-            &folder,
+            &dir,
             "--initial-cluster",
             &members,
         ],
         b"",
     )
     .expect(3);
-    assert_says(&second.stderr, &[&folder, "in use", &pid, "stop"]);
+    assert_says(&second.stderr, &[&dir, "in use", &pid, "stop"]);
     acknowledged.assert_present(&cluster.client().await).await;
     cluster.kill(1);
 
     // Of a newer format.
-    let format = cluster.spec(1).folder.join("FORMAT");
+    let format = cluster.spec(1).dir.join("FORMAT");
     let usual = fs::read(&format).unwrap();
     fs::write(&format, "strata 99\n").unwrap();
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&folder, "format 99 is newer", "newer version"]);
+    assert_says(&line, &[&dir, "format 99 is newer", "newer version"]);
     fs::write(&format, usual).unwrap();
 
     // Read-only.
-    let path = cluster.spec(1).folder.clone();
+    let path = cluster.spec(1).dir.clone();
     fs::set_permissions(&path, Permissions::from_mode(0o555)).unwrap();
     let line = refusal(&mut cluster).await;
     fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
-    assert_says(&line, &[&folder, "read-only"]);
+    assert_says(&line, &[&dir, "read-only"]);
 
     // The port is taken, by something that is no node.
     let address = cluster.address(1);
@@ -181,13 +181,13 @@ async fn bad_input_folder_that_a_node_cannot_use() {
 }
 
 /// The newest log in an engine's folder.
-fn wal(folder: &Path) -> PathBuf {
-    paths(folder, "log").into_iter().max().expect("a log")
+fn wal(dir: &Path) -> PathBuf {
+    paths(dir, "log").into_iter().max().expect("a log")
 }
 
 /// The files of a folder whose names end so. A running node may have removed one by now.
-fn paths(folder: &Path, extension: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(folder).unwrap().map(|of| of.unwrap().path());
+fn paths(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(dir).unwrap().map(|of| of.unwrap().path());
     files
         .filter(|path| path.extension().is_some_and(|ending| ending == extension))
         .collect()
@@ -207,7 +207,7 @@ async fn bad_input_flipped_bit_raft_wal_of_a_node() {
     for raft_engine in ["rocksdb", "log"] {
         let (mut cluster, acknowledged) = one_node_with(&[(RAFT_ENGINE, raft_engine)]).await;
         cluster.kill(1);
-        let wal = wal(&cluster.spec(1).raft_folder());
+        let wal = wal(&cluster.spec(1).raft_dir());
         // At the beginning of the file, and in a record that others follow.
         for offset in [8, 5 * VALUE_BYTES as u64] {
             flip(&wal, offset);
@@ -236,8 +236,8 @@ async fn bad_input_cut_raft_wal_of_a_node() {
         let settings = [DATA_LOG, (RAFT_ENGINE, raft_engine)];
         let (mut cluster, acknowledged) = one_node_with(&settings).await;
         cluster.kill(1);
-        let folder = cluster.spec(1).raft_folder();
-        let (wal, whole) = (wal(&folder), files_of(&folder));
+        let dir = cluster.spec(1).raft_dir();
+        let (wal, whole) = (wal(&dir), files_of(&dir));
         // Later records may be unsynced, and a node may lose those.
         let last_value = [VALUES - 1; 64];
         let mut windows = whole[&wal].windows(last_value.len());
@@ -255,8 +255,8 @@ async fn bad_input_cut_raft_wal_of_a_node() {
         let line = refusal(&mut cluster).await;
         assert_says(&line, &["region ", "start check failed", "applied index"]);
 
-        fs::remove_dir_all(&folder).unwrap();
-        fs::create_dir(&folder).unwrap();
+        fs::remove_dir_all(&dir).unwrap();
+        fs::create_dir(&dir).unwrap();
         for (path, bytes) in &whole {
             fs::write(path, bytes).unwrap();
         }
@@ -271,8 +271,8 @@ async fn bad_input_cut_raft_wal_of_a_node() {
 }
 
 /// Every file of a folder that no node uses, with its bytes.
-fn files_of(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let files = fs::read_dir(folder).unwrap().map(|of| of.unwrap().path());
+fn files_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let files = fs::read_dir(dir).unwrap().map(|of| of.unwrap().path());
     files
         .map(|path| (path.clone(), fs::read(path).unwrap()))
         .collect()
@@ -282,7 +282,7 @@ fn files_of(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 async fn bad_input_flipped_bit_kv_wal_of_a_node() {
     let (mut cluster, acknowledged) = one_node_with(&[DATA_LOG]).await;
     cluster.kill(1);
-    let wal = wal(&cluster.spec(1).folder.join("kv"));
+    let wal = wal(&cluster.spec(1).dir.join("kv"));
     let length = wal.metadata().unwrap().len();
     assert!(length > BLOCK_BYTES, "{length} bytes are too few");
     flip(&wal, length / 2);
@@ -297,12 +297,12 @@ async fn bad_input_flipped_bit_kv_wal_of_a_node_that_has_tables() {
     let buffer = ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "128KiB");
     let (mut cluster, mut acknowledged) = one_node_with(&[DATA_LOG, buffer]).await;
     let client = cluster.client().await;
-    let folder = cluster.spec(1).folder.join("kv");
+    let dir = cluster.spec(1).dir.join("kv");
     for number in 0.. {
-        let length = wal(&folder).metadata().map_or(0, |log| log.len());
-        if paths(&folder, "sst").len() > 1 && length > BLOCK_BYTES {
+        let length = wal(&dir).metadata().map_or(0, |log| log.len());
+        if paths(&dir, "sst").len() > 1 && length > BLOCK_BYTES {
             cluster.kill(1);
-            if wal(&folder).metadata().unwrap().len() > BLOCK_BYTES {
+            if wal(&dir).metadata().unwrap().len() > BLOCK_BYTES {
                 break;
             }
             // A flush started a new log just before the kill.
@@ -313,7 +313,7 @@ async fn bad_input_flipped_bit_kv_wal_of_a_node_that_has_tables() {
         client.put(&key, value.clone()).await.unwrap();
         acknowledged.note(key, value);
     }
-    flip(&wal(&folder), BLOCK_BYTES / 2);
+    flip(&wal(&dir), BLOCK_BYTES / 2);
     assert_comes_back(&mut cluster, &acknowledged).await;
 }
 
@@ -327,20 +327,20 @@ async fn bad_input_flipped_bit_state_record_of_a_node() {
         ("RegionLocalState", keys::region_state(region_id)),
         ("RaftApplyState", keys::apply_state(region_id)),
     ] {
-        flip_record(&cluster.spec(1).folder, &key);
+        flip_record(&cluster.spec(1).dir, &key);
         let line = refusal(&mut cluster).await;
         let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_says(&line, &[name, &digits, "is corrupt"]);
-        flip_record(&cluster.spec(1).folder, &key);
+        flip_record(&cluster.spec(1).dir, &key);
     }
     assert_comes_back(&mut cluster, &acknowledged).await;
 }
 
 /// Flips a bit of a record of the kv engine, of a node that is down.
-fn flip_record(folder: &Path, key: &[u8]) {
+fn flip_record(dir: &Path, key: &[u8]) {
     let options = EngineOptions::default();
-    let folder = DataFolder::open(folder, &options, &ExpectedIdentity::default()).unwrap();
-    let kv = &folder.engines().kv;
+    let dir = DataDir::open(dir, &options, &ExpectedIdentity::default()).unwrap();
+    let kv = &dir.engines().kv;
     let mut record = kv.get(Cf::Raft, key).unwrap().unwrap().to_vec();
     record[0] ^= 1;
     let mut batch = WriteBatch::new();
@@ -384,7 +384,7 @@ async fn nodes_stop_on_signals_and_come_back_without_a_word_of_panic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_refuse_a_wrong_command_line_with_code_two() {
     let data = tempfile::tempdir().unwrap();
-    let folder = data.path().join("node-1");
+    let dir = data.path().join("node-1");
     let base = ["node", "--addr", "127.0.0.1:9", "--data-dir"];
     for (words, part) in [
         (&["--id", "1"][..], "--initial-cluster"),
@@ -395,9 +395,9 @@ async fn nodes_refuse_a_wrong_command_line_with_code_two() {
         (&["--id", "0", "--initial-cluster", "1=a:1"], "--id"),
         (&["--id", "1", "--initial-cluster", "1=a"], "HOST:PORT"),
     ] {
-        let words = [&base[..], &[folder.to_str().unwrap()], words].concat();
+        let words = [&base[..], &[dir.to_str().unwrap()], words].concat();
         let ended = strata(&words, b"").expect(2);
         assert_says(&ended.stderr, &[part]);
     }
-    assert!(!folder.exists(), "the folder was touched");
+    assert!(!dir.exists(), "the folder was touched");
 }

@@ -16,8 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overload_spike_is_worked_off_without_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let stall = folder.path().join("stall");
+    let dir = tempfile::tempdir().unwrap();
+    let stall = dir.path().join("stall");
     let mut environment = SyncShim::build().stalling_environment(&stall);
     environment.push(("STRATA_STORE_MAX_WRITE_WAIT".into(), "1m".into()));
     let cluster = Cluster::start_with(

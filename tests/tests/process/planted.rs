@@ -8,7 +8,7 @@ use strata_client::{Options, RawClient};
 use strata_proto::stratapb::RawSpace;
 use strata_sim::history::{Action, Outcome};
 use strata_storage::{
-    Cf, DataFolder, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
+    Cf, DataDir, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
 use strata_tests::{
     Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, eventually,
@@ -102,7 +102,7 @@ async fn planted_fault_process_harness_diverged_replica_is_found() {
     for id in cluster.ids() {
         cluster.stop(id, Signal::SIGTERM).await;
     }
-    drop_key(&cluster.spec(follower).folder, &victim);
+    drop_key(&cluster.spec(follower).dir, &victim);
     cluster.start_all();
     cluster.wait_ready().await;
     let place = format!("region {}: replicas differ", info.region.id);
@@ -137,10 +137,10 @@ async fn planted_fault_process_harness_diverged_replica_is_found() {
 }
 
 /// Takes a raw key out of the data of a node that is down.
-fn drop_key(folder: &Path, key: &[u8]) {
+fn drop_key(dir: &Path, key: &[u8]) {
     let options = EngineOptions::default();
-    let folder = DataFolder::open(folder, &options, &ExpectedIdentity::default()).unwrap();
-    let kv = &folder.engines().kv;
+    let dir = DataDir::open(dir, &options, &ExpectedIdentity::default()).unwrap();
+    let kv = &dir.engines().kv;
     let stored = keys::raw_key(RawSpace::RawV1, key);
     assert!(kv.get(Cf::Raw, &stored).unwrap().is_some(), "nothing there");
     let mut batch = WriteBatch::new();
@@ -166,7 +166,7 @@ async fn planted_fault_process_harness_lying_disk_is_found() {
     cluster.kill_all();
     for (id, syncs) in cluster.ids().into_iter().zip(early) {
         // Later syncs are ignored.
-        cut_to_synced(&cluster.spec(id).folder, &syncs).unwrap();
+        cut_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
     }
     cluster.start_all();
     let is_refused = |id| cluster.output(id).contains("\nerror: ");

@@ -6,27 +6,20 @@ use std::ops::ControlFlow;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use strata_storage::{Cf, Direction, EngineOptions, FolderReader, ReadView, keys};
+use strata_storage::{Cf, DataDirReader, Direction, EngineOptions, ReadView, keys};
 use strata_tests::{
     Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, SyncShim, WHOLE_LOGS, strata,
     strata_binary,
 };
 
-fn convert_words<'a>(folder: &'a Path, to: &'a str) -> [&'a str; 6] {
-    let folder = folder.to_str().expect("a folder in UTF-8");
-    [
-        "debug",
-        "convert",
-        "--raft-engine",
-        to,
-        "--data-dir",
-        folder,
-    ]
+fn convert_words<'a>(dir: &'a Path, to: &'a str) -> [&'a str; 6] {
+    let dir = dir.to_str().expect("a folder in UTF-8");
+    ["debug", "convert", "--raft-engine", to, "--data-dir", dir]
 }
 
 /// The raft engine of a stopped node, as `strata debug` reads it: its kind and the records of all regions.
-fn seen(folder: &Path) -> (String, Vec<u8>) {
-    let reader = FolderReader::open(folder, &EngineOptions::default()).unwrap();
+fn seen(dir: &Path) -> (String, Vec<u8>) {
+    let reader = DataDirReader::open(dir, &EngineOptions::default()).unwrap();
     let ((start, end), mut held) = (keys::all_region_raft_range(), Vec::new());
     let mut add = |key: &[u8], value: &[u8]| {
         held.extend_from_slice(key);
@@ -66,15 +59,15 @@ async fn raft_engine_is_changed_node_by_node_under_load() {
         load.wait_for(200).await;
         assert_eq!(engine_of(&cluster, id), before);
         cluster.stop(id, Signal::SIGTERM).await;
-        let folder = cluster.spec(id).folder.clone();
-        let output = strata(&convert_words(&folder, after), b"").expect(0).stdout;
+        let dir = cluster.spec(id).dir.clone();
+        let output = strata(&convert_words(&dir, after), b"").expect(0).stdout;
         assert_eq!(output, format!("the raft engine is now {after}\n"));
-        let output = strata(&convert_words(&folder, after), b"").expect(0).stdout;
+        let output = strata(&convert_words(&dir, after), b"").expect(0).stdout;
         assert_eq!(output, format!("the raft engine is already {after}\n"));
         cluster.start_node(id);
         cluster.wait_ready().await;
         assert_eq!(engine_of(&cluster, id), after);
-        let refused = strata(&convert_words(&folder, before), b"").expect(3);
+        let refused = strata(&convert_words(&dir, before), b"").expect(3);
         assert!(refused.stderr.contains("in use"), "{}", refused.stderr);
     }
     load.wait_for(200).await;
@@ -102,20 +95,20 @@ async fn raft_engine_change_that_is_killed_leaves_one_of_both_whole() {
             .unwrap();
     }
     cluster.stop(1, Signal::SIGTERM).await;
-    let folder = cluster.spec(1).folder.clone();
-    let (engine, held) = seen(&folder);
+    let dir = cluster.spec(1).dir.clone();
+    let (engine, held) = seen(&dir);
     assert!(engine == "rocksdb" && held.len() > 200 * (50 << 10));
     for (from, to) in [("rocksdb", "log"), ("log", "rocksdb")] {
         // Killed before each of its syncs in turn, until it has none left.
         for sync in 1.. {
             assert!(sync < 200, "the change to {to} does not end");
             let status = Command::new(strata_binary())
-                .args(convert_words(&folder, to))
+                .args(convert_words(&dir, to))
                 .envs(SyncShim::build().with("STRATA_SYNC_KILL_AT", sync))
                 .stdout(Stdio::null())
                 .status()
                 .unwrap();
-            let (found, holds) = seen(&folder);
+            let (found, holds) = seen(&dir);
             assert!(holds == held, "sync {sync}: {from} became {found}");
             if status.success() {
                 assert!(found == to && sync > 3, "{found} after {sync} syncs");
@@ -123,7 +116,7 @@ async fn raft_engine_change_that_is_killed_leaves_one_of_both_whole() {
             }
             assert_eq!(status.signal(), Some(Signal::SIGKILL as i32));
             // This also finishes the recovery, whose remains would add a sync to each later round.
-            strata(&convert_words(&folder, from), b"").expect(0);
+            strata(&convert_words(&dir, from), b"").expect(0);
         }
     }
     cluster.start_node(1);

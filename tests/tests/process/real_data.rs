@@ -141,7 +141,7 @@ async fn expired_values_of_an_idle_region_free_their_space_on_every_replica() {
     load(&client, 10..400, 3).await;
     for id in cluster.ids() {
         eventually_sync("12 MiB of expired values to leave the disk", || {
-            let bytes = table_bytes(&cluster.spec(id).folder);
+            let bytes = table_bytes(&cluster.spec(id).dir);
             let is_reclaimed =
                 bytes < MIB && cluster.metric(id, "strata_store_reclaim_compactions_total") > 0.0;
             is_reclaimed.then_some(()).ok_or(bytes)

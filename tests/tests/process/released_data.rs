@@ -54,7 +54,7 @@ async fn assert_transactional_data(client: &RawClient) {
 
 async fn assert_opens(archive: &str, has_transactions: bool) {
     let mut cluster = Cluster::prepare(one_node());
-    let directory = &cluster.spec(1).folder;
+    let directory = &cluster.spec(1).dir;
     std::fs::create_dir(directory).unwrap();
     let tar = Command::new("tar")
         .args(["-xzf", archive, "-C"])

@@ -37,10 +37,10 @@ async fn cluster_on_slow_disks_gets_ready_and_names_them() {
 /// Heartbeats go on while the disk of a leader hangs, so no other node would campaign by itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_leave_a_node_whose_disk_hangs() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     for id in cluster.ids() {
-        let stall = folder.path().join(id.to_string());
+        let stall = dir.path().join(id.to_string());
         let environment = SyncShim::build().stalling_environment(&stall);
         cluster.spec_mut(id).environment.extend(environment);
     }
@@ -53,7 +53,7 @@ async fn regions_leave_a_node_whose_disk_hangs() {
         region.leader.unwrap().store_id
     };
     let stuck = leader().await;
-    let stall = folder.path().join(stuck.to_string());
+    let stall = dir.path().join(stuck.to_string());
     std::fs::write(&stall, "").unwrap();
     eventually("a write after the disk hangs", || {
         client.put(b"key", "after")

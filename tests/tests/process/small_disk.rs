@@ -15,7 +15,7 @@ async fn on_small_disk(bytes: u64, settings: &[(&str, &str)]) -> (Cluster, Small
         environment: settings.iter().map(own).collect(),
         ..ClusterOptions::default()
     });
-    let disk = SmallDisk::mount(&cluster.spec(1).folder, bytes);
+    let disk = SmallDisk::mount(&cluster.spec(1).dir, bytes);
     cluster.spec_mut(1).enter = disk.enter();
     cluster.start_node(1);
     cluster.wait_ready().await;

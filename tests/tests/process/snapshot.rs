@@ -111,10 +111,10 @@ pub(super) fn number(cluster: &Cluster, id: u64, region: u64, name: &str) -> u64
 /// the node may have appended entries until it died.
 pub(super) fn last_index_of_the_dead(cluster: &Cluster, id: u64, region: u64) -> u64 {
     assert!(!cluster.running().contains(&id), "node {id} runs");
-    let folder = cluster.spec(id).folder.display().to_string();
+    let dir = cluster.spec(id).dir.display().to_string();
     let region = region.to_string();
     let words = ["debug", "raft-state", "--region", &region];
-    let with = ["--format", "json", "--data-dir", &folder];
+    let with = ["--format", "json", "--data-dir", &dir];
     let printed = strata(&[&words[..], &with].concat(), b"").expect(0).stdout;
     let state: Value = serde_json::from_str(&printed).expect("one region, one line");
     state["last_index"].as_u64().expect("a log has an end")
@@ -184,8 +184,8 @@ pub(super) async fn held(cluster: &Cluster, id: u64, region: u64, mib: u64) -> (
 
 /// Beginnings of the names of a region's received snapshots on a node, one a snapshot.
 pub(super) fn received_names(cluster: &Cluster, id: u64, region: u64) -> BTreeSet<String> {
-    let folder = cluster.spec(id).folder.join("snapshots");
-    let names = folder.read_dir().into_iter().flatten().flatten();
+    let dir = cluster.spec(id).dir.join("snapshots");
+    let names = dir.read_dir().into_iter().flatten().flatten();
     let prefix = format!("rev_{region}_");
     names
         .filter_map(|entry| entry.file_name().into_string().ok())

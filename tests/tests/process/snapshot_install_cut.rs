@@ -43,7 +43,7 @@ async fn snapshot_install_goes_on_after_each_power_cut_in_its_middle() {
         })
         .await;
         cluster.kill(NODE);
-        cut_to_synced(&cluster.spec(NODE).folder, &cluster.syncs(NODE)).unwrap();
+        cut_to_synced(&cluster.spec(NODE).dir, &cluster.syncs(NODE)).unwrap();
         let Some(status) = ended else {
             assert!(cuts >= 4, "only {cuts} power cuts");
             break;

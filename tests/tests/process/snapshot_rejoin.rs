@@ -15,8 +15,8 @@ const LOG_FILES_MAX_MIB: u64 = 128;
 /// Resident memory of a node with default caches and buffers.
 const MEMORY_MAX_MIB: u64 = 640;
 
-fn folder_size(folder: &Path) -> u64 {
-    let entries = folder.read_dir().into_iter().flatten().flatten();
+fn dir_size(dir: &Path) -> u64 {
+    let entries = dir.read_dir().into_iter().flatten().flatten();
     // A file may be removed meanwhile.
     entries
         .filter_map(|entry| entry.metadata().ok())
@@ -58,9 +58,9 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
     recorded.assert_all(&cluster).await;
     assert_written(&client, WRITTEN_MIB).await;
     for id in cluster.ids() {
-        let logs = cluster.spec(id).raft_folder();
+        let logs = cluster.spec(id).raft_dir();
         eventually("old logs to be deleted", || async {
-            let size = folder_size(&logs) / MIB;
+            let size = dir_size(&logs) / MIB;
             if size <= LOG_FILES_MAX_MIB {
                 return Ok(());
             }
@@ -78,7 +78,7 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
         let memory = cluster.node(id).peak_memory() / MIB;
         println!(
             "node {id}: {} MiB of logs, {memory} MiB of memory",
-            folder_size(&logs) / MIB
+            dir_size(&logs) / MIB
         );
         assert!(memory <= MEMORY_MAX_MIB, "node {id} took {memory} MiB");
     }

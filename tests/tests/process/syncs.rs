@@ -30,11 +30,11 @@ fn raft_syncs(cluster: &Cluster) -> BTreeMap<u64, usize> {
         .ids()
         .into_iter()
         .map(|id| {
-            let folder = cluster.spec(id).raft_folder();
+            let dir = cluster.spec(id).raft_dir();
             let count = cluster
                 .syncs(id)
                 .iter()
-                .filter(|record| record.call == "fdatasync" && record.path.starts_with(&folder))
+                .filter(|record| record.call == "fdatasync" && record.path.starts_with(&dir))
                 .filter(|record| {
                     record
                         .path
@@ -49,10 +49,10 @@ fn raft_syncs(cluster: &Cluster) -> BTreeMap<u64, usize> {
 
 /// Whether records of a file of the node's raft engine have begun anew.
 fn is_used_again(cluster: &Cluster, id: u64) -> bool {
-    let folder = cluster.spec(id).raft_folder();
+    let dir = cluster.spec(id).raft_dir();
     let mut ends = BTreeMap::new();
     cluster.syncs(id).iter().any(|record| {
-        let is_log = record.path.starts_with(&folder) && record.path != folder;
+        let is_log = record.path.starts_with(&dir) && record.path != dir;
         let before = ends.insert(record.path.clone(), record.length);
         is_log && before.is_some_and(|before| record.length < before)
     })
@@ -150,7 +150,7 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
     for id in cluster.ids() {
         let syncs = cluster.syncs(id);
         assert!(!syncs.is_empty(), "node {id} never synced");
-        lost += cut_to_synced(&cluster.spec(id).folder, &syncs).unwrap();
+        lost += cut_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
     }
     println!("the power cut took {lost} bytes");
     assert!(lost > 0, "nothing was cut, so nothing is shown");
@@ -168,11 +168,11 @@ async fn the_shim_sees_the_files_of_both_engines() {
     for id in cluster.ids() {
         let syncs = cluster.syncs(id);
         let spec = cluster.spec(id);
-        for folder in [spec.raft_folder(), spec.folder.join("kv")] {
+        for dir in [spec.raft_dir(), spec.dir.join("kv")] {
             assert!(
-                syncs.iter().any(|record| record.path.starts_with(&folder)),
+                syncs.iter().any(|record| record.path.starts_with(&dir)),
                 "node {id} synced nothing in {}",
-                folder.display()
+                dir.display()
             );
         }
     }

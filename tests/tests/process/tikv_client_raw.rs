@@ -16,17 +16,17 @@ pub struct Up {
 
 impl Up {
     /// Starts a cluster in a folder, with further words, and waits until it is ready.
-    pub fn start_in(folder: &std::path::Path, regions: u64, words: &[&str]) -> Self {
-        Self::start_nodes(3, folder, regions, words)
+    pub fn start_in(dir: &std::path::Path, regions: u64, words: &[&str]) -> Self {
+        Self::start_nodes(3, dir, regions, words)
     }
 
     /// The same for a cluster that has so many nodes.
-    pub fn start_nodes(count: u16, folder: &std::path::Path, regions: u64, words: &[&str]) -> Self {
+    pub fn start_nodes(count: u16, dir: &std::path::Path, regions: u64, words: &[&str]) -> Self {
         let ports = reserve_consecutive(count).expect("free ports in a row");
         let mut process = Command::new(strata_binary())
             .args(["up", "--regions", &regions.to_string()])
             .args(["--port", &ports[0].number().to_string(), "--data-dir"])
-            .arg(folder)
+            .arg(dir)
             .args(words)
             .envs([STABLE_LEADERS, ("STRATA_SCHEDULER_BALANCE_DELAY", "24h")])
             .stdin(Stdio::null())
@@ -101,8 +101,8 @@ fn keys(pairs: &[KvPair]) -> Vec<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tikv_client_raw_calls_against_strata_up() {
-    let folder = tempfile::tempdir().unwrap();
-    let up = Up::start_in(folder.path(), 8, &[]);
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::start_in(dir.path(), 8, &[]);
     // With API v1, and with API v2 in the keyspace DEFAULT: neither sees the other's keys.
     for config in [Config::default(), Config::default().with_default_keyspace()] {
         let client =

@@ -163,9 +163,9 @@ fn flags(files: &CertificateFiles) -> [String; 6] {
 /// `up` prints the flags that clients need, and a second start uses the same certificates.
 #[test]
 fn tls_local_cluster_says_what_clients_need() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (word, value) in [("put", "1"), ("get", "")] {
-        let up = Up::start_in(folder.path(), 6, &["--tls"]);
+        let up = Up::start_in(dir.path(), 6, &["--tls"]);
         let said = up
             .lines
             .iter()

@@ -95,8 +95,8 @@ async fn records(client: &RawClient, key: &[u8]) -> Result<MvccInfo, strata_clie
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_is_at_the_highest_level_and_undecided_when_it_is_ready() {
-    let folder = tempfile::tempdir().unwrap();
-    let up = Up::start_in(folder.path(), 6, &[]);
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::start_in(dir.path(), 6, &[]);
     for endpoint in &up.endpoints {
         let status: Value =
             serde_json::from_str(&http_get(endpoint, "/status").unwrap().body).unwrap();
@@ -400,9 +400,9 @@ async fn v2_transactions_survive_a_kill_and_reach_a_replica_by_snapshot() {
     }
 
     cluster.stop(victim, Signal::SIGTERM).await;
-    let folder = cluster.spec(victim).folder.display().to_string();
+    let dir = cluster.spec(victim).dir.display().to_string();
     let keys = |words: &str| {
-        let words = ["debug", "keys", "--data-dir", &folder, "--hex"]
+        let words = ["debug", "keys", "--data-dir", &dir, "--hex"]
             .into_iter()
             .chain(words.split(' '));
         strata(&Vec::from_iter(words), b"").expect(0)

@@ -16,11 +16,11 @@ fn ahead_ms(cluster: &Cluster, id: u64) -> anyhow::Result<i64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     let mut clocks: Vec<_> = (1..=3)
         .map(|id| {
-            let clocks = NodeClocks::create(&folder.path().join(id.to_string()));
+            let clocks = NodeClocks::create(&dir.path().join(id.to_string()));
             let environment = clocks.environment();
             cluster.spec_mut(id).environment.extend(environment);
             clocks

@@ -7,7 +7,7 @@ use strata_proto::stratapb::{
     ArchiveHeader, ClusterDecisions, StoreIdent, StoreIncarnation, Version1Use,
 };
 use strata_scheduler::find_record;
-use strata_storage::{Cf, EngineOptions, FolderError, RecordKind, SalvagedFolder, keys, record};
+use strata_storage::{Cf, DataDirError, EngineOptions, RecordKind, SalvagedDir, keys, record};
 
 use super::{OUTDATED, Survivor, salvage};
 use crate::archive::Summary;
@@ -23,7 +23,7 @@ pub struct Directories {
 struct Directory {
     path: PathBuf,
     copy: PathBuf,
-    folder: SalvagedFolder,
+    dir: SalvagedDir,
     decisions: ClusterDecisions,
 }
 
@@ -44,9 +44,9 @@ fn with_original(message: &str, copy: &Path, path: &Path) -> String {
 }
 
 impl Directory {
-    fn new(path: &Path, copy: PathBuf, folder: SalvagedFolder) -> Result<Self> {
+    fn new(path: &Path, copy: PathBuf, dir: SalvagedDir) -> Result<Self> {
         let key = keys::cluster_decisions();
-        let decisions = record::get(&folder.kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
+        let decisions = record::get(&dir.kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
         // Without them, the mode of API v1 follows from the data.
         let decisions: ClusterDecisions = decisions.unwrap_or(None).unwrap_or_default();
         if decisions.level > strata_raftstore::KNOWN_LEVEL {
@@ -58,7 +58,7 @@ impl Directory {
         Ok(Directory {
             path: path.to_owned(),
             copy,
-            folder,
+            dir,
             decisions,
         })
     }
@@ -72,23 +72,18 @@ impl Directory {
             .as_ref()
             .and_then(|list| find_record(list, other.store_id));
         let key = keys::store_incarnation(other.store_id);
-        let met = record::get(
-            &self.folder.kv,
-            Cf::Raft,
-            RecordKind::StoreIncarnation,
-            &key,
-        );
+        let met = record::get(&self.dir.kv, Cf::Raft, RecordKind::StoreIncarnation, &key);
         let met: Option<StoreIncarnation> = met.unwrap_or(None);
         let listed = listed
             .map(|(_, record)| record.incarnation)
             .filter(|known| *known != 0);
         let known = listed.or(met.map(|met| met.incarnation));
-        self.folder.ident.cluster_id != other.cluster_id
+        self.dir.ident.cluster_id != other.cluster_id
             || known.is_some_and(|known| known != other.incarnation)
     }
 
     fn check_fits(&self, new: &Directory) -> Result<()> {
-        let (old_ident, new_ident) = (&self.folder.ident, &new.folder.ident);
+        let (old_ident, new_ident) = (&self.dir.ident, &new.dir.ident);
         let conflict = if self.is_foreign(new_ident) || new.is_foreign(old_ident) {
             "belong to different clusters"
         } else if old_ident.store_id == new_ident.store_id {
@@ -114,15 +109,15 @@ impl Directories {
         let (mut opened, mut skipped) = (Vec::<Directory>::new(), Vec::new());
         for (number, path) in paths.iter().enumerate() {
             let copy = scratch.join(number.to_string());
-            let cause = match SalvagedFolder::open(path, &copy, &engine_options()) {
-                Ok(folder) => {
-                    let new = Directory::new(path, copy, folder)?;
+            let cause = match SalvagedDir::open(path, &copy, &engine_options()) {
+                Ok(dir) => {
+                    let new = Directory::new(path, copy, dir)?;
                     opened.iter().try_for_each(|old| old.check_fits(&new))?;
                     opened.push(new);
                     continue;
                 }
-                Err(FolderError::Engine(error)) => with_original(&error.cause(), &copy, path),
-                Err(FolderError::EnginesLost { .. }) => "it has no store identity".into(),
+                Err(DataDirError::Engine(error)) => with_original(&error.cause(), &copy, path),
+                Err(DataDirError::EnginesLost { .. }) => "it has no store identity".into(),
                 Err(error) => return Err(Error::Salvage(error.to_string())),
             };
             skipped.push(format!("{} cannot be opened ({cause})", path.display()));
@@ -162,26 +157,26 @@ impl Directories {
         let mut stores = Vec::new();
         for Directory {
             path,
-            folder,
+            dir,
             decisions,
             ..
         } in &self.opened
         {
             let name = path.display().to_string();
-            for line in &folder.damage {
+            for line in &dir.damage {
                 progress.warn(&format!("{name}: {line}"));
             }
-            if folder.lacks_logs {
+            if dir.lacks_logs {
                 progress.warn(&format!("{name}: its logs are incomplete; {OUTDATED}"));
             }
             stores.push(Survivor {
                 name,
-                store_id: folder.ident.store_id,
-                kv: folder.kv.clone(),
-                raft: &*folder.raft,
-                snapshots: folder.snapshots.clone(),
+                store_id: dir.ident.store_id,
+                kv: dir.kv.clone(),
+                raft: &*dir.raft,
+                snapshots: dir.snapshots.clone(),
             });
-            header.cluster_id = folder.ident.cluster_id;
+            header.cluster_id = dir.ident.cluster_id;
             if decisions.v1() != Version1Use::Undecided {
                 header.api_v1 = decisions.v1;
             }

@@ -26,16 +26,16 @@ use script::Script;
 use world::World;
 
 /// Runs all scripts of one subject and compares or rewrites their output.
-fn run_folder(subject: &str) {
+fn run_directory(subject: &str) {
     // Asked for at run time: one target folder may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
-    let folder = Path::new(&package).join("testdata").join(subject);
-    let listing = std::fs::read_dir(&folder).expect("the folder of scripts exists");
+    let dir = Path::new(&package).join("testdata").join(subject);
+    let listing = std::fs::read_dir(&dir).expect("the folder of scripts exists");
     let mut paths: Vec<PathBuf> = listing
         .map(|entry| entry.expect("an entry").path())
         .collect();
     paths.sort();
-    assert!(!paths.is_empty(), "no scripts in {}", folder.display());
+    assert!(!paths.is_empty(), "no scripts in {}", dir.display());
     let rewrite = std::env::var_os("STRATA_REWRITE").is_some_and(|value| value == "1");
     let mut wrong = Vec::new();
     for path in paths {
@@ -88,32 +88,32 @@ fn first_difference(expected: &str, found: &str) -> String {
 
 #[test]
 fn election() {
-    run_folder("election");
+    run_directory("election");
 }
 
 #[test]
 fn replication() {
-    run_folder("replication");
+    run_directory("replication");
 }
 
 #[test]
 fn snapshot() {
-    run_folder("snapshot");
+    run_directory("snapshot");
 }
 
 #[test]
 fn read() {
-    run_folder("read");
+    run_directory("read");
 }
 
 #[test]
 fn membership() {
-    run_folder("membership");
+    run_directory("membership");
 }
 
 #[test]
 fn transfer() {
-    run_folder("transfer");
+    run_directory("transfer");
 }
 
 #[test]

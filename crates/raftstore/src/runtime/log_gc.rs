@@ -170,7 +170,7 @@ mod tests {
 
     /// A worker on engines of a folder, the kv engine without a log.
     struct Running {
-        folder: tempfile::TempDir,
+        dir: tempfile::TempDir,
         engines: Engines<DiskEngine>,
         jobs: Sender<RegionJob>,
         answers: MailReceiver<ShardMail>,
@@ -178,7 +178,7 @@ mod tests {
     }
 
     fn run(limits: FlushLimits) -> Running {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let settings = EngineOptions {
             kv_wal: false,
             kv_atomic_flush: true,
@@ -187,7 +187,7 @@ mod tests {
             log_file_bytes: LOG_FILE_BYTES,
             ..EngineOptions::default()
         };
-        let open = |kind, name| DiskEngine::open(kind, &folder.path().join(name), &settings);
+        let open = |kind, name| DiskEngine::open(kind, &dir.path().join(name), &settings);
         let kv = open(EngineKind::Kv, "kv").unwrap();
         let engines = Engines::new(kv, open(EngineKind::Raft, "raft").unwrap());
         let (jobs, taken) = unbounded();
@@ -198,7 +198,7 @@ mod tests {
             run_log_gc_worker(&shared, &taken, limits, &[inbox], &logger);
         });
         let running = Running {
-            folder,
+            dir,
             engines,
             jobs,
             answers,
@@ -266,7 +266,7 @@ mod tests {
         }
 
         fn log_bytes(&self) -> u64 {
-            let entries = self.folder.path().join("raft").read_dir().unwrap();
+            let entries = self.dir.path().join("raft").read_dir().unwrap();
             entries
                 .filter_map(|entry| entry.ok()?.metadata().ok())
                 .map(|metadata| metadata.len())

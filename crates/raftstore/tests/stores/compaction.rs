@@ -273,13 +273,13 @@ fn crash_rule_log_deletion() {
 #[test]
 fn crash_rule_atomic_flush_comes_before_the_truncation() {
     use strata_storage::{DiskEngine, EngineKind, EngineOptions};
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let settings = EngineOptions {
         kv_wal: false,
         kv_atomic_flush: true,
         ..EngineOptions::default()
     };
-    let kv = DiskEngine::open(EngineKind::Kv, folder.path(), &settings).unwrap();
+    let kv = DiskEngine::open(EngineKind::Kv, dir.path(), &settings).unwrap();
     let rafts = tempfile::tempdir().unwrap();
     let raft = DiskEngine::open(EngineKind::Raft, rafts.path(), &settings).unwrap();
     let engines = Engines::new(kv, raft);
@@ -300,7 +300,7 @@ fn crash_rule_atomic_flush_comes_before_the_truncation() {
 
     // What a crash leaves now: the files, without what is in memory.
     let crashed = tempfile::tempdir().unwrap();
-    for file in std::fs::read_dir(folder.path()).unwrap() {
+    for file in std::fs::read_dir(dir.path()).unwrap() {
         let file = file.unwrap();
         match std::fs::copy(file.path(), crashed.path().join(file.file_name())) {
             // RocksDB removes logs that it no longer needs in the background.

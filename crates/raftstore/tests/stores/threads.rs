@@ -60,7 +60,7 @@ struct Cluster {
     stores: Vec<Store>,
     regions: Vec<Region>,
     wires: Arc<Wires>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     /// Goes last: the stores' shards are its tasks.
     _runtime: tokio::runtime::Runtime,
 }
@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     fn start_with(count: u64, options: &StoreOptions) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_time()
@@ -86,7 +86,7 @@ impl Cluster {
         let stores: Vec<Store> = ids
             .iter()
             .map(|id| {
-                let path = folder.path().join(id.to_string());
+                let path = dir.path().join(id.to_string());
                 let open = |kind: EngineKind, name: &str| {
                     let path = path.join(name);
                     std::fs::create_dir_all(&path).unwrap();
@@ -121,7 +121,7 @@ impl Cluster {
             stores,
             wires,
             regions,
-            _folder: folder,
+            _dir: dir,
             _runtime: runtime,
         }
     }
@@ -367,7 +367,7 @@ fn an_engine_that_holds_writers_up_is_left_to_the_thread() {
         stores: vec![store],
         regions: spec.layout(),
         wires: Arc::default(),
-        _folder: tempfile::tempdir().unwrap(),
+        _dir: tempfile::tempdir().unwrap(),
         _runtime: runtime,
     };
     let region_id = cluster.region_of(b"k");

@@ -54,15 +54,15 @@ pub(crate) async fn watch_log_disk(
         metrics
             .log_sync_seconds
             .set(times.mean().max(under_way).as_secs_f64());
-        let folder = disk.folder().display().to_string();
+        let dir = disk.dir().display().to_string();
         match event {
             Some(SyncEvent::Slow(mean)) => warn!(logger,
                 "the disk is slow: writes are waiting for Raft log syncs";
-                "sync_ms" => mean.as_millis() as u64, "folder" => folder),
+                "sync_ms" => mean.as_millis() as u64, "folder" => dir),
             Some(SyncEvent::Recovered) => info!(logger, "Raft log sync latency is back to normal"),
             Some(SyncEvent::Hangs) => {
                 warn!(logger, "the disk is unresponsive: transferring leadership of regions with writes to other nodes";
-                    "sync_ms" => under_way.as_millis() as u64, "folder" => folder);
+                    "sync_ms" => under_way.as_millis() as u64, "folder" => dir);
                 transfer_stuck_leaders(&cluster, &store, &logger).await;
             }
             None => {}

@@ -30,7 +30,7 @@ const PARTS: [&str; 4] = [
     "kv",
     "raft",
     "raftdb",
-    strata_storage::snapshot::SNAPSHOT_FOLDER,
+    strata_storage::snapshot::SNAPSHOT_DIR,
 ];
 
 /// Pause between two compactions of deleted values: each also reads the live values beside them.
@@ -93,7 +93,7 @@ pub(crate) async fn watch_space(
             Some(true) => {
                 warn!(logger, "the disk is nearly full: rejecting writes; reads, raw deletes and range deletions still work";
                     "free_bytes" => available, "reserve_bytes" => reserve.bytes,
-                    "folder" => %disk.folder.display());
+                    "folder" => %disk.dir.display());
                 let shortage = DiskShortage {
                     free_bytes: available.unwrap_or(0),
                     reserve_bytes: reserve.bytes,
@@ -103,7 +103,7 @@ pub(crate) async fn watch_space(
             }
             Some(false) => {
                 info!(logger, "disk space is available again: accepting writes";
-                    "free_bytes" => available, "folder" => %disk.folder.display());
+                    "free_bytes" => available, "folder" => %disk.dir.display());
                 disk.set_short(false);
                 store.set_disk_nearly_full(None);
             }
@@ -162,14 +162,14 @@ pub(crate) struct DiskUsage {
 /// for a disk that hangs.
 #[derive(Debug, Clone)]
 pub(crate) struct DiskSpace {
-    folder: PathBuf,
+    dir: PathBuf,
     usage: Arc<Mutex<DiskUsage>>,
 }
 
 impl DiskSpace {
-    pub(crate) fn new(folder: &Path) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         DiskSpace {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             usage: Arc::default(),
         }
     }
@@ -183,7 +183,7 @@ impl DiskSpace {
     pub(crate) fn refresh(&self) {
         let (bytes, free_bytes) = self.measure();
         let free_bytes = self.available().unwrap_or(free_bytes);
-        let used_bytes = used_by(&self.folder, 2);
+        let used_bytes = used_by(&self.dir, 2);
         let mut usage = self.usage.lock();
         *usage = DiskUsage {
             bytes,
@@ -198,14 +198,14 @@ impl DiskSpace {
     }
 
     /// The data folder.
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Bytes of the disk, and bytes that are free for this user; zeros where the system
     /// does not say.
     fn measure(&self) -> (u64, u64) {
-        nix::sys::statvfs::statvfs(&self.folder).map_or((0, 0), |stat| {
+        nix::sys::statvfs::statvfs(&self.dir).map_or((0, 0), |stat| {
             let unit = stat.fragment_size();
             (
                 stat.blocks().saturating_mul(unit),
@@ -217,13 +217,13 @@ impl DiskSpace {
     /// Bytes of the smallest of the folder's disks, whether the folder is there already or not; none
     /// where the system does not say.
     pub(crate) fn smallest(&self) -> Option<u64> {
-        let there = self.folder.ancestors().find(|folder| folder.exists());
+        let there = self.dir.ancestors().find(|dir| dir.exists());
         let here = there.unwrap_or(Path::new("."));
-        let parts = PARTS.iter().map(|part| self.folder.join(part));
+        let parts = PARTS.iter().map(|part| self.dir.join(part));
         std::iter::once(here.to_owned())
             .chain(parts)
-            .filter_map(|folder| {
-                let stat = nix::sys::statvfs::statvfs(&folder).ok()?;
+            .filter_map(|dir| {
+                let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
                 let bytes = stat.blocks().saturating_mul(stat.fragment_size());
                 (bytes > 0).then_some(bytes)
             })
@@ -232,22 +232,22 @@ impl DiskSpace {
 
     /// Free bytes on the fullest of the folder's disks; `None` if the system does not say.
     fn available(&self) -> Option<u64> {
-        let free = |folder: PathBuf| {
-            let stat = nix::sys::statvfs::statvfs(&folder).ok()?;
+        let free = |dir: PathBuf| {
+            let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
             // Some file systems do not count.
             let bytes = stat.blocks_available().saturating_mul(stat.fragment_size());
             (stat.blocks() > 0).then_some(bytes)
         };
-        let parts = PARTS.iter().map(|part| self.folder.join(part));
-        std::iter::once(self.folder.clone())
+        let parts = PARTS.iter().map(|part| self.dir.join(part));
+        std::iter::once(self.dir.clone())
             .chain(parts)
             .filter_map(free)
             .min()
     }
 }
 
-fn used_by(folder: &Path, depth: u32) -> u64 {
-    let Ok(entries) = std::fs::read_dir(folder) else {
+fn used_by(dir: &Path, depth: u32) -> u64 {
+    let Ok(entries) = std::fs::read_dir(dir) else {
         return 0;
     };
     entries
@@ -279,20 +279,20 @@ mod tests {
 
     #[test]
     fn the_disk_with_the_least_room_counts_and_a_missing_folder_does_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = DiskSpace::new(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DiskSpace::new(dir.path());
         assert!(disk.available().unwrap() > 0);
-        let nowhere = DiskSpace::new(&folder.path().join("missing"));
+        let nowhere = DiskSpace::new(&dir.path().join("missing"));
         assert_eq!(nowhere.available(), None);
     }
 
     #[test]
     fn files_in_the_folder_and_one_below_are_counted() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("a"), [0; 10]).unwrap();
-        std::fs::create_dir(folder.path().join("kv")).unwrap();
-        std::fs::write(folder.path().join("kv/b"), [0; 5]).unwrap();
-        let disk = DiskSpace::new(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("a"), [0; 10]).unwrap();
+        std::fs::create_dir(dir.path().join("kv")).unwrap();
+        std::fs::write(dir.path().join("kv/b"), [0; 5]).unwrap();
+        let disk = DiskSpace::new(dir.path());
         disk.refresh();
         assert_eq!(disk.usage().used_bytes, 15);
         let (capacity, available) = disk.measure();

@@ -15,9 +15,9 @@ use strata_proto::stratapb::{ClusterDecisions, StoreIdent, StoreIncarnation, Ver
 use strata_raftstore::KNOWN_LEVEL;
 use strata_storage::bootstrap::{ClusterSpec, layout_of_ident, token_hash};
 use strata_storage::record::{self, RecordKind};
-use strata_storage::snapshot::{DiskFiles, SNAPSHOT_FOLDER, SnapshotEngine, SnapshotManager};
+use strata_storage::snapshot::{DiskFiles, SNAPSHOT_DIR, SnapshotEngine, SnapshotManager};
 use strata_storage::{
-    Cf, DataFolder, Direction, DiskEngine, Durability, Engine, Engines, ExpectedIdentity,
+    Cf, DataDir, Direction, DiskEngine, Durability, Engine, Engines, ExpectedIdentity,
     RaftEngineKind, WalDamage, WriteBatch, keys,
 };
 
@@ -41,16 +41,16 @@ pub(crate) struct Opened<E: SnapshotEngine> {
     /// Regions as the cluster began, region 1 among them.
     pub(crate) layout: Vec<Region>,
     /// Syncs that the store is admitted.
-    pub(crate) persist_admission: WriteFolder,
+    pub(crate) persist_admission: WriteDataDir,
     /// Syncs the folder's format for a cluster level.
     pub(crate) mark_level: MarkLevel,
 }
 
-/// See [`DataFolder::mark_level`].
+/// See [`DataDir::mark_level`].
 pub(crate) type MarkLevel = Box<dyn Fn(u64) -> Result<(), String> + Send + Sync>;
 
 /// Writes something to the data folder so that it survives a power cut.
-pub(crate) type WriteFolder = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+pub(crate) type WriteDataDir = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// Opens the folder of the options, and bootstraps it if it is new. Blocks. `small_disk_bytes`: see
 /// [`EngineOptions`](strata_storage::EngineOptions). With `--join`, `join` asks the cluster; it gets
@@ -74,40 +74,36 @@ pub(crate) fn open(
     };
     let mut settings = engine_options(&options.config);
     settings.small_disk_bytes = small_disk_bytes;
-    let mut folder = DataFolder::open(&options.data_dir, &settings, &expected)
-        .map_err(|error| refuse(&error))?;
+    let mut dir =
+        DataDir::open(&options.data_dir, &settings, &expected).map_err(|error| refuse(&error))?;
     superseded::check(&options.data_dir)?;
     if !options.join.is_empty() {
-        let known = read_decisions(&folder.engines().kv)?;
-        if let Some(Joined { ident, decisions }) = join(folder.ident(), &known)? {
+        let known = read_decisions(&dir.engines().kv)?;
+        if let Some(Joined { ident, decisions }) = join(dir.ident(), &known)? {
             let decisions = ClusterDecisions {
                 // A store that joins must not make a new cluster look old.
                 is_new_cluster: decisions.is_new_cluster,
                 ..together(&known, &decisions).map_err(NodeError::Refused)?
             };
-            folder
-                .mark_level(decisions.level)
+            dir.mark_level(decisions.level)
                 .map_err(|error| refuse(&error))?;
-            if folder.ident().is_none() {
-                folder
-                    .bootstrap(&ident, &[])
-                    .map_err(|error| refuse(&error))?;
+            if dir.ident().is_none() {
+                dir.bootstrap(&ident, &[]).map_err(|error| refuse(&error))?;
             }
-            write_decisions(&folder.engines().kv, &decisions).map_err(NodeError::Refused)?;
+            write_decisions(&dir.engines().kv, &decisions).map_err(NodeError::Refused)?;
         }
-    } else if folder.ident().is_none() {
+    } else if dir.ident().is_none() {
         let (ident, layout) = new_ident(options, &initial)?;
-        folder
-            .bootstrap(&ident, &layout)
+        dir.bootstrap(&ident, &layout)
             .map_err(|error| refuse(&error))?;
         // After a crash before this write, the cluster keeps the hashed ID, which is consistent, too.
         let decisions = ClusterDecisions {
             is_new_cluster: true,
             ..ClusterDecisions::default()
         };
-        write_decisions(&folder.engines().kv, &decisions).map_err(NodeError::Refused)?;
+        write_decisions(&dir.engines().kv, &decisions).map_err(NodeError::Refused)?;
     }
-    let Some(mut ident) = folder.ident().cloned() else {
+    let Some(mut ident) = dir.ident().cloned() else {
         return Err(NodeError::Refused(format!(
             "{}: the store identity is missing after bootstrap",
             options.data_dir.display()
@@ -117,26 +113,26 @@ pub(crate) fn open(
         && (ident.initial_stores.len() == 1 || !ident.initial_stores.contains(&ident.store_id))
     {
         // There is no other store to ask, or region 1 has recorded the incarnation.
-        folder.mark_admitted().map_err(|error| refuse(&error))?;
+        dir.mark_admitted().map_err(|error| refuse(&error))?;
         ident.admitted = true;
     }
     let layout = layout_of_ident(&ident).map_err(|error| refuse(&error))?;
-    let engines = folder.engines().clone();
-    let (raft_engine, truncated_at) = (folder.raft_engine(), folder.truncated_at().cloned());
+    let engines = dir.engines().clone();
+    let (raft_engine, truncated_at) = (dir.raft_engine(), dir.truncated_at().cloned());
     let snapshot_bytes_max = options.config.snapshot.max_total_size.0;
-    let files = DiskFiles::open(&options.data_dir.join(SNAPSHOT_FOLDER));
+    let files = DiskFiles::open(&options.data_dir.join(SNAPSHOT_DIR));
     let snapshots = files
         .and_then(|files| SnapshotManager::open(files, snapshot_bytes_max))
         .map_err(|error| refuse(&error))?;
-    let folder = Arc::new(Mutex::new(folder));
-    let same = folder.clone();
+    let dir = Arc::new(Mutex::new(dir));
+    let same = dir.clone();
     let persist_admission = move || {
-        let mut folder = folder.lock();
-        folder.mark_admitted().map_err(|error| error.to_string())
+        let mut dir = dir.lock();
+        dir.mark_admitted().map_err(|error| error.to_string())
     };
     let mark_level = move |level| {
-        let folder = same.lock();
-        folder.mark_level(level).map_err(|error| error.to_string())
+        let dir = same.lock();
+        dir.mark_level(level).map_err(|error| error.to_string())
     };
     Ok(Opened {
         engines,

@@ -60,10 +60,10 @@ async fn connection() -> (Arc<WriteHalf>, FrameReader<ReadHalf>) {
 
 /// The same under TLS.
 async fn secure_connection() -> (Arc<WriteHalf>, FrameReader<ReadHalf>) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("test").unwrap();
     let signed = authority.sign("test", &["127.0.0.1"], 4000).unwrap();
-    let security = Security::read(signed.write(&authority, folder.path()).unwrap()).unwrap();
+    let security = Security::read(signed.write(&authority, dir.path()).unwrap()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accept = async { security.accept(listener.accept().await?.0).await };

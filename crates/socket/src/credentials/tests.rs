@@ -56,19 +56,19 @@ fn authority(name: &str, expires: i32, parent: Option<&Ca>) -> Ca {
 struct Setup {
     ca: Ca,
     files: CertificateFiles,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Setup {
     fn new() -> Self {
-        let folder = TempDir::new().unwrap();
-        let files = CertificateFiles::in_folder(folder.path());
+        let dir = TempDir::new().unwrap();
+        let files = CertificateFiles::in_dir(dir.path());
         let ca = authority("root", 2030, None);
         std::fs::write(&files.ca, ca.pem()).unwrap();
         Setup {
             ca,
             files,
-            _folder: folder,
+            _dir: dir,
         }
     }
 

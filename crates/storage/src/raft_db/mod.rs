@@ -105,31 +105,31 @@ struct Syncing {
 }
 
 impl RaftDbEngine {
-    /// Opens the engine in `folder`, or makes it there. What is found is durable when this returns.
+    /// Opens the engine in `dir`, or makes it there. What is found is durable when this returns.
     pub(crate) fn open(
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
         if with.create {
-            std::fs::create_dir_all(folder)
-                .map_err(|error| OpenError::unreadable_logs(folder, &error))?;
+            std::fs::create_dir_all(dir)
+                .map_err(|error| OpenError::unreadable_logs(dir, &error))?;
         }
-        let reach = Reach::of(folder, options, &with)?;
-        let truncated_at = reach.repair(folder)?;
+        let reach = Reach::of(dir, options, &with)?;
+        let truncated_at = reach.repair(dir)?;
         // The log is repaired and synced. The marker covers all of it, so that the next start also
         // refuses it if RocksDB finds less.
         let point = SyncedPoint {
             generation: 0,
             sequence: reach.last(),
         };
-        let marker = SyncedMarker::open(&reach::marker_folder(folder), point)
+        let marker = SyncedMarker::open(&reach::marker_dir(dir), point)
             .and_then(|marker| marker.sync().map(|()| marker))
-            .map_err(|error| OpenError::unreadable_logs(folder, &error))?;
-        let db = RocksEngine::open_with(EngineKind::Raft, folder, options, with)?;
+            .map_err(|error| OpenError::unreadable_logs(dir, &error))?;
+        let db = RocksEngine::open_with(EngineKind::Raft, dir, options, with)?;
         let last = reach::last_number(&db.inner.db);
-        let last = last.map_err(|detail| OpenError::refused(folder, detail))?;
-        reach.check(folder, last)?;
+        let last = last.map_err(|detail| OpenError::refused(dir, detail))?;
+        reach.check(dir, last)?;
         Ok(Self {
             db,
             shared: Arc::new(Shared {

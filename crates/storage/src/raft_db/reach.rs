@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::Mark;
 use super::scan::{ScannedLog, scan_logs};
 use crate::engine::EngineKind;
-use crate::raft_log::{DiskFolder, read_marker};
+use crate::raft_log::{DiskDir, read_marker};
 use crate::rocks::{
     BATCH_NUMBER_KEY, EngineOptions, Inner, OpenError, OpenWith, RocksReader, check_current,
 };
@@ -30,8 +30,8 @@ pub(super) struct Reach {
 }
 
 /// Where the marker of an engine's folder is.
-pub(super) fn marker_folder(folder: &Path) -> DiskFolder {
-    DiskFolder::new(folder)
+pub(super) fn marker_dir(dir: &Path) -> DiskDir {
+    DiskDir::new(dir)
 }
 
 /// The number of the last batch that a database has; 0 if there is none.
@@ -46,55 +46,51 @@ pub(super) fn last_number(db: &crate::rocks::Database) -> Result<u64, String> {
     }
 }
 
-/// Opens the engine in `folder` for reading; nothing is written.
+/// Opens the engine in `dir` for reading; nothing is written.
 pub(crate) fn open_read_only(
-    folder: &Path,
+    dir: &Path,
     options: &EngineOptions,
     with: OpenWith<'_>,
 ) -> Result<RocksReader, OpenError> {
-    let reach = Reach::of(folder, options, &with)?;
+    let reach = Reach::of(dir, options, &with)?;
     // RocksDB might read on behind the damage, or loop for ever.
     if let Some((damage, _)) = reach.stop {
         return Err(OpenError::UnfinishedRaftLog(damage));
     }
-    let inner = Inner::open_read_only(EngineKind::Raft, folder, None, options, with)?;
-    let last = last_number(&inner.db).map_err(|detail| OpenError::refused(folder, detail))?;
-    reach.check(folder, last)?;
+    let inner = Inner::open_read_only(EngineKind::Raft, dir, None, options, with)?;
+    let last = last_number(&inner.db).map_err(|detail| OpenError::refused(dir, detail))?;
+    reach.check(dir, last)?;
     Ok(RocksReader::new(inner))
 }
 
 /// Truncates the logs of a scratch copy where they break off, even within the synced batches.
-pub(crate) fn cut_at_damage(folder: &Path, options: &EngineOptions) -> Result<(), OpenError> {
-    let unreadable = |error: io::Error| OpenError::unreadable_logs(folder, &error);
+pub(crate) fn cut_at_damage(dir: &Path, options: &EngineOptions) -> Result<(), OpenError> {
+    let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
     let with = OpenWith {
         cache: &options.new_cache(),
         create: false,
         keep: None,
     };
-    let logs = scan_logs(folder).map_err(unreadable)?;
+    let logs = scan_logs(dir).map_err(unreadable)?;
     let first = logs
         .iter()
         .find_map(|log| log.batches)
         .map_or(0, |(first, _)| first);
-    let tables = number_in_tables(folder, options, &with).unwrap_or(first.saturating_sub(1));
-    reach(tables, 0, logs).cut(folder).map_err(unreadable)
+    let tables = number_in_tables(dir, options, &with).unwrap_or(first.saturating_sub(1));
+    reach(tables, 0, logs).cut(dir).map_err(unreadable)
 }
 
 impl Reach {
     /// Scans a folder, and refuses one that must not be opened.
-    pub fn of(
-        folder: &Path,
-        options: &EngineOptions,
-        with: &OpenWith<'_>,
-    ) -> Result<Self, OpenError> {
-        let unreadable = |error: io::Error| OpenError::unreadable_logs(folder, &error);
-        let marker = read_marker(&marker_folder(folder));
-        let marker = marker.map_err(|error| OpenError::of_raft_log(folder, error))?;
+    pub fn of(dir: &Path, options: &EngineOptions, with: &OpenWith<'_>) -> Result<Self, OpenError> {
+        let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
+        let marker = read_marker(&marker_dir(dir));
+        let marker = marker.map_err(|error| OpenError::of_raft_log(dir, error))?;
         let synced = marker.sequence;
-        check_current(EngineKind::Raft, folder)?;
-        if !folder.join("CURRENT").exists() {
+        check_current(EngineKind::Raft, dir)?;
+        if !dir.join("CURRENT").exists() {
             if synced > 0 || !with.create {
-                return Err(OpenError::RaftLogMissing(folder.to_owned()));
+                return Err(OpenError::RaftLogMissing(dir.to_owned()));
             }
             return Ok(Self {
                 last: 0,
@@ -102,8 +98,8 @@ impl Reach {
                 stop: None,
             });
         }
-        let tables = number_in_tables(folder, options, with)?;
-        let logs = scan_logs(folder).map_err(unreadable)?;
+        let tables = number_in_tables(dir, options, with)?;
+        let logs = scan_logs(dir).map_err(unreadable)?;
         // After a power cut the marker may be older than what was synced last.
         let synced = logs.iter().fold(synced, |most, log| most.max(log.synced));
         let reach = reach(tables, synced, logs);
@@ -116,7 +112,7 @@ impl Reach {
                 damage,
             },
             None => OpenError::RaftLogEnds {
-                folder: folder.to_owned(),
+                dir: dir.to_owned(),
                 last: reach.last,
                 synced,
             },
@@ -129,27 +125,27 @@ impl Reach {
     }
 
     /// Truncates the logs where they break off, and syncs the rest. Returns the place.
-    pub fn repair(&self, folder: &Path) -> Result<Option<WalDamage>, OpenError> {
+    pub fn repair(&self, dir: &Path) -> Result<Option<WalDamage>, OpenError> {
         let sync = || {
-            for log in log_files(folder)? {
+            for log in log_files(dir)? {
                 File::open(log)?.sync_all()?;
             }
             // The name of a new log, too.
-            File::open(folder)?.sync_all()
+            File::open(dir)?.sync_all()
         };
-        let cut = self.cut(folder);
+        let cut = self.cut(dir);
         let mended = cut.and_then(|()| sync());
-        mended.map_err(|error| OpenError::unreadable_logs(folder, &error))?;
+        mended.map_err(|error| OpenError::unreadable_logs(dir, &error))?;
         Ok(self.stop.as_ref().map(|(damage, _)| damage.clone()))
     }
 
-    fn cut(&self, folder: &Path) -> io::Result<()> {
+    fn cut(&self, dir: &Path) -> io::Result<()> {
         if let Some((damage, later)) = &self.stop {
             // The later ones first: after a crash in between, the logs break off at the same place.
             for file in later.iter().rev() {
                 fs::remove_file(file)?;
             }
-            File::open(folder)?.sync_all()?;
+            File::open(dir)?.sync_all()?;
             let file = OpenOptions::new().write(true).open(&damage.file)?;
             file.set_len(damage.offset)?;
             file.sync_all()?;
@@ -158,7 +154,7 @@ impl Reach {
     }
 
     /// Compares with the last batch that RocksDB has found.
-    pub fn check(&self, folder: &Path, found: u64) -> Result<(), OpenError> {
+    pub fn check(&self, dir: &Path, found: u64) -> Result<(), OpenError> {
         if found == self.last {
             return Ok(());
         }
@@ -167,13 +163,13 @@ impl Reach {
              synced",
             self.last, self.synced
         );
-        Err(OpenError::refused(folder, detail))
+        Err(OpenError::refused(dir, detail))
     }
 }
 
 /// The last batch in tables, for which no log is needed.
 fn number_in_tables(
-    folder: &Path,
+    dir: &Path,
     options: &EngineOptions,
     with: &OpenWith<'_>,
 ) -> Result<u64, OpenError> {
@@ -183,10 +179,10 @@ fn number_in_tables(
         keep: None,
     };
     // The parent folder holds no logs itself.
-    let parent = folder.parent().filter(|parent| *parent != Path::new(""));
+    let parent = dir.parent().filter(|parent| *parent != Path::new(""));
     let no_logs = parent.unwrap_or(Path::new("."));
-    let inner = Inner::open_read_only(EngineKind::Raft, folder, Some(no_logs), options, with)?;
-    last_number(&inner.db).map_err(|detail| OpenError::refused(folder, detail))
+    let inner = Inner::open_read_only(EngineKind::Raft, dir, Some(no_logs), options, with)?;
+    last_number(&inner.db).map_err(|detail| OpenError::refused(dir, detail))
 }
 
 /// Combines tables and logs.

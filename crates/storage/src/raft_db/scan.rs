@@ -41,8 +41,8 @@ pub(super) struct ScannedLog {
 }
 
 /// Scans all write-ahead logs in an engine's folder, oldest first.
-pub(super) fn scan_logs(folder: &Path) -> io::Result<Vec<ScannedLog>> {
-    log_files(folder)?
+pub(super) fn scan_logs(dir: &Path) -> io::Result<Vec<ScannedLog>> {
+    log_files(dir)?
         .into_iter()
         .map(|file| {
             let opened = File::open(&file)?;

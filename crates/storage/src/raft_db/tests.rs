@@ -41,17 +41,17 @@ fn with(cache: &rocksdb::Cache, create: bool) -> OpenWith<'_> {
     }
 }
 
-fn try_open(folder: &Path) -> Result<RaftDbEngine, OpenError> {
-    try_open_of(MEMTABLES[0], folder)
+fn try_open(dir: &Path) -> Result<RaftDbEngine, OpenError> {
+    try_open_of(MEMTABLES[0], dir)
 }
 
-fn try_open_of(memtable: usize, folder: &Path) -> Result<RaftDbEngine, OpenError> {
+fn try_open_of(memtable: usize, dir: &Path) -> Result<RaftDbEngine, OpenError> {
     let options = options_of(memtable);
-    RaftDbEngine::open(folder, &options, with(&options.new_cache(), true))
+    RaftDbEngine::open(dir, &options, with(&options.new_cache(), true))
 }
 
-fn open(folder: &Path) -> RaftDbEngine {
-    try_open(folder).unwrap_or_else(|error| panic!("refused: {error}"))
+fn open(dir: &Path) -> RaftDbEngine {
+    try_open(dir).unwrap_or_else(|error| panic!("refused: {error}"))
 }
 
 /// Every key with its value.
@@ -89,8 +89,8 @@ const ENTRIES: u64 = 1000;
 
 /// What a crash leaves of so many entries, the first `synced` of them synced.
 fn crashed(memtable: usize, synced: u64) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = try_open_of(memtable, folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = try_open_of(memtable, dir.path()).unwrap();
     for index in 1..=ENTRIES {
         let durability = match index <= synced {
             true => Durability::Synced,
@@ -98,12 +98,12 @@ fn crashed(memtable: usize, synced: u64) -> TempDir {
         };
         append(&engine, index, durability);
     }
-    image::copy(folder.path())
+    image::copy(dir.path())
 }
 
 /// The newest log.
-fn log_file(folder: &Path) -> PathBuf {
-    let logs = crate::wal::log_files(folder).unwrap();
+fn log_file(dir: &Path) -> PathBuf {
+    let logs = crate::wal::log_files(dir).unwrap();
     logs.into_iter().next_back().expect("there is a log")
 }
 
@@ -115,15 +115,15 @@ fn change(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Expects that the folder is refused and stays as it is.
-fn refused(folder: &Path) -> OpenError {
+fn refused(dir: &Path) -> OpenError {
     let listing = || {
-        let files = fs::read_dir(folder).unwrap();
+        let files = fs::read_dir(dir).unwrap();
         let files = files.map(|entry| entry.unwrap().path());
         let files = files.map(|file| (fs::read(&file).unwrap(), file));
         files.collect::<std::collections::BTreeSet<_>>()
     };
     let before = listing();
-    let error = try_open(folder).expect_err("the folder must be refused");
+    let error = try_open(dir).expect_err("the folder must be refused");
     assert!(before == listing(), "the folder was touched");
     assert!(!error.to_string().contains('\n'), "{error}");
     error
@@ -139,19 +139,19 @@ fn fault(error: &OpenError) -> WalFault {
 #[test]
 fn crash_rule_raft_db_keeps_what_was_written() {
     for memtable in MEMTABLES {
-        let folder = crashed(memtable, ENTRIES / 2);
+        let dir = crashed(memtable, ENTRIES / 2);
         for _ in 0..3 {
             // A crash right after an opening, before anything is written.
-            let engine = open(folder.path());
+            let engine = open(dir.path());
             assert_eq!(entries(&engine), ENTRIES);
             assert_eq!(engine.truncated_at(), None);
-            let again = image::copy(folder.path());
+            let again = image::copy(dir.path());
             assert_eq!(entries(&open(again.path())), ENTRIES);
         }
-        let engine = open(folder.path());
+        let engine = open(dir.path());
         append(&engine, ENTRIES + 1, Durability::Synced);
         drop(engine);
-        assert_eq!(entries(&open(folder.path())), ENTRIES + 1);
+        assert_eq!(entries(&open(dir.path())), ENTRIES + 1);
     }
 }
 
@@ -164,40 +164,37 @@ fn bad_input_raft_db_damage_below_what_was_synced_is_refused() {
         let length = fs::metadata(&log).unwrap().len() as usize;
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         for _ in 0..20 {
-            let folder = image::copy(original.path());
+            let dir = image::copy(original.path());
             let byte = rng.random_range(0..length);
-            change(&folder.path().join(name), |bytes| {
+            change(&dir.path().join(name), |bytes| {
                 bytes[byte] ^= 1 << rng.random_range(0..8);
             });
-            let error = refused(folder.path());
+            let error = refused(dir.path());
             let name = name.to_str().unwrap();
             assert!(error.to_string().contains(name), "{error}");
         }
         // A page that never came to the disk: RocksDB passes over it.
-        let folder = image::copy(original.path());
+        let dir = image::copy(original.path());
         let hole = length / 2..length / 2 + 4096.min(length / 4);
-        change(&folder.path().join(name), |bytes| bytes[hole].fill(0));
-        assert_eq!(fault(&refused(folder.path())), WalFault::Record);
+        change(&dir.path().join(name), |bytes| bytes[hole].fill(0));
+        assert_eq!(fault(&refused(dir.path())), WalFault::Record);
         // The end, within a record and behind one.
-        let folder = image::copy(original.path());
-        change(&folder.path().join(name), |bytes| {
+        let dir = image::copy(original.path());
+        change(&dir.path().join(name), |bytes| {
             bytes.truncate(bytes.len() - 3)
         });
-        assert_eq!(fault(&refused(folder.path())), WalFault::Record);
-        let folder = image::copy(original.path());
-        fs::remove_file(folder.path().join(name)).unwrap();
-        let error = refused(folder.path());
+        assert_eq!(fault(&refused(dir.path())), WalFault::Record);
+        let dir = image::copy(original.path());
+        fs::remove_file(dir.path().join(name)).unwrap();
+        let error = refused(dir.path());
         assert!(
             matches!(error, OpenError::RaftLogEnds { last, synced: ENTRIES, .. } if last < ENTRIES),
             "{error}"
         );
         // The marker itself.
-        let folder = image::copy(original.path());
-        change(&folder.path().join("synced"), |bytes| bytes[17] ^= 1);
-        assert!(matches!(
-            refused(folder.path()),
-            OpenError::DamagedRaftLog(_)
-        ));
+        let dir = image::copy(original.path());
+        change(&dir.path().join("synced"), |bytes| bytes[17] ^= 1);
+        assert!(matches!(refused(dir.path()), OpenError::DamagedRaftLog(_)));
     }
 }
 
@@ -212,29 +209,29 @@ fn crash_rule_raft_db_cuts_what_was_never_synced() {
         ("a hole", bytes * 3 / 4, bytes * 3 / 4 + 4096),
         ("its end", bytes - 3, bytes),
     ] {
-        let folder = image::copy(original.path());
-        change(&folder.path().join(name), |bytes| {
+        let dir = image::copy(original.path());
+        change(&dir.path().join(name), |bytes| {
             bytes[from as usize..to as usize].fill(0);
         });
         let options = options();
         let cache = options.new_cache();
-        let looked = open_read_only(folder.path(), &options, with(&cache, false));
+        let looked = open_read_only(dir.path(), &options, with(&cache, false));
         let looked = looked.expect_err("only a start mends it");
         assert!(
             matches!(looked, OpenError::UnfinishedRaftLog(_)),
             "{looked}"
         );
-        let engine = open(folder.path());
+        let engine = open(dir.path());
         let left = entries(&engine);
         assert!((SYNCED..ENTRIES).contains(&left), "{what}: {left}");
         let cut = engine.truncated_at().expect("it is told");
         assert_eq!(cut.file.file_name(), Some(name), "{what}");
         append(&engine, left + 1, Durability::Synced);
         drop(engine);
-        let looked = open_read_only(folder.path(), &options, with(&cache, false)).unwrap();
+        let looked = open_read_only(dir.path(), &options, with(&cache, false)).unwrap();
         assert_eq!(content(&looked).len() as u64, left + 1);
         drop(looked);
-        let engine = open(folder.path());
+        let engine = open(dir.path());
         assert_eq!((entries(&engine), engine.truncated_at()), (left + 1, None));
     }
 }
@@ -242,23 +239,23 @@ fn crash_rule_raft_db_cuts_what_was_never_synced() {
 /// After a power cut the marker may be old. The log itself says how far it was synced.
 #[test]
 fn crash_rule_raft_db_damage_behind_an_old_marker_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
     let write = |indexes: std::ops::RangeInclusive<u64>| {
         indexes.for_each(|index| append(&engine, index, Durability::Synced));
     };
     write(1..=100);
-    let old = fs::read(folder.path().join("synced")).unwrap();
+    let old = fs::read(dir.path().join("synced")).unwrap();
     write(101..=ENTRIES);
-    let original = image::copy(folder.path());
+    let original = image::copy(dir.path());
     fs::write(original.path().join("synced"), old).unwrap();
     let log = log_file(original.path());
     let length = fs::metadata(&log).unwrap().len() as usize;
     for byte in [length / 2, length * 9 / 10, length - 1000] {
-        let folder = image::copy(original.path());
-        let log = folder.path().join(log.file_name().unwrap());
+        let dir = image::copy(original.path());
+        let log = dir.path().join(log.file_name().unwrap());
         change(&log, |bytes| bytes[byte] ^= 1);
-        assert_eq!(fault(&refused(folder.path())), WalFault::Record, "{byte}");
+        assert_eq!(fault(&refused(dir.path())), WalFault::Record, "{byte}");
     }
     assert_eq!(entries(&open(original.path())), ENTRIES);
 }
@@ -271,30 +268,30 @@ fn crash_rule_raft_db_keeps_what_was_synced_over_power_cuts() {
     for seed in 0..20 {
         eprintln!("seed {seed}");
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let memtable = MEMTABLES[seed as usize % 2];
-        let engine = try_open_of(memtable, folder.path()).unwrap();
-        let lengths = |folder: &Path| -> BTreeMap<_, _> {
-            let logs = crate::wal::log_files(folder).unwrap().into_iter();
+        let engine = try_open_of(memtable, dir.path()).unwrap();
+        let lengths = |dir: &Path| -> BTreeMap<_, _> {
+            let logs = crate::wal::log_files(dir).unwrap().into_iter();
             logs.filter_map(|log| {
                 let length = fs::metadata(&log).ok()?.len();
                 Some((log.file_name().unwrap().to_owned(), length as usize))
             })
             .collect()
         };
-        let mut markers = vec![fs::read(folder.path().join("synced")).unwrap()];
-        let (mut synced, mut on_disk) = (0, lengths(folder.path()));
+        let mut markers = vec![fs::read(dir.path().join("synced")).unwrap()];
+        let (mut synced, mut on_disk) = (0, lengths(dir.path()));
         let last = rng.random_range(1..=600);
         for index in 1..=last {
             if rng.random_bool(0.1) {
                 append(&engine, index, Durability::Synced);
-                (synced, on_disk) = (index, lengths(folder.path()));
-                markers.push(fs::read(folder.path().join("synced")).unwrap());
+                (synced, on_disk) = (index, lengths(dir.path()));
+                markers.push(fs::read(dir.path().join("synced")).unwrap());
             } else {
                 append(&engine, index, Durability::Unsynced);
             }
         }
-        let crashed = image::copy(folder.path());
+        let crashed = image::copy(dir.path());
         let marker = &markers[rng.random_range(0..markers.len())];
         fs::write(crashed.path().join("synced"), marker).unwrap();
         for (name, length) in lengths(crashed.path()) {
@@ -325,8 +322,8 @@ fn crash_rule_raft_db_keeps_what_was_synced_over_power_cuts() {
 /// Where many regions are compacted in one batch, too.
 #[test]
 fn raft_db_removes_few_entries_one_by_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
     let mut batch = WriteBatch::new();
     for region in 1..=5 {
         for index in 1..=100 {
@@ -352,8 +349,8 @@ fn raft_db_removes_few_entries_one_by_one() {
 /// While a disk is nearly full writes are refused, and without writes RocksDB compacts nothing.
 #[test]
 fn room_of_a_log_that_is_gone_comes_back_without_writes() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     for index in 1..=100 {
         let mut batch = WriteBatch::new();
@@ -373,7 +370,7 @@ fn room_of_a_log_that_is_gone_comes_back_without_writes() {
     let left = content(&engine);
     assert_eq!(left.len(), 1);
     drop(engine);
-    assert_eq!(content(&open(folder.path())), left);
+    assert_eq!(content(&open(dir.path())), left);
 }
 
 /// The beginning of the log goes again and again, as its worker has it, and the answers are those of
@@ -383,8 +380,8 @@ fn raft_db_gives_the_answers_of_the_engine_in_memory() {
     for seed in 0..8 {
         eprintln!("seed {seed}");
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let folder = tempfile::tempdir().unwrap();
-        let (mut disk, memory) = (open(folder.path()), MemEngine::new(EngineKind::Raft));
+        let dir = tempfile::tempdir().unwrap();
+        let (mut disk, memory) = (open(dir.path()), MemEngine::new(EngineKind::Raft));
         let mut ends = [1u64; 3];
         for _ in 0..400 {
             let region = rng.random_range(0..3);
@@ -394,11 +391,11 @@ fn raft_db_gives_the_answers_of_the_engine_in_memory() {
                 0 => disk.db.flush().unwrap(),
                 1 => {
                     drop(disk);
-                    disk = open(folder.path());
+                    disk = open(dir.path());
                 }
                 2 => {
                     // A crash of the process keeps what was written, synced or not.
-                    let crashed = image::copy(folder.path());
+                    let crashed = image::copy(dir.path());
                     assert_eq!(content(&open(crashed.path())), content(&memory));
                 }
                 3 | 4 => {
@@ -444,8 +441,8 @@ fn raft_db_gives_the_answers_of_the_engine_in_memory() {
 fn raft_db_writers_and_syncs_side_by_side_lose_nothing() {
     const WRITERS: u64 = 4;
     const WRITES: u64 = 200;
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
     std::thread::scope(|scope| {
         for writer in 1..=WRITERS {
             let engine = &engine;
@@ -458,7 +455,7 @@ fn raft_db_writers_and_syncs_side_by_side_lose_nothing() {
             });
         }
     });
-    let crashed = image::copy(folder.path());
+    let crashed = image::copy(dir.path());
     let again = open(crashed.path());
     assert_eq!(content(&again).len() as u64, WRITERS * WRITES);
     assert_eq!(*again.shared.last.lock(), WRITERS * WRITES);

@@ -1,6 +1,6 @@
 //! The folder of the log's files, as the rest of this module sees it.
 //!
-//! [`DiskFolder`] is a folder of the disk; tests have one in memory that loses at a crash what
+//! [`DiskDir`] is a folder of the disk; tests have one in memory that loses at a crash what
 //! was not synced.
 
 use std::fs::{File, OpenOptions};
@@ -44,7 +44,7 @@ pub(crate) trait LogFile: Send + Sync + 'static {
 }
 
 /// A folder of files with numbers as names.
-pub(crate) trait LogFolder: Send + Sync + 'static {
+pub(crate) trait LogDir: Send + Sync + 'static {
     /// A file of it.
     type File: LogFile;
 
@@ -64,7 +64,7 @@ pub(crate) trait LogFolder: Send + Sync + 'static {
     /// Opens the marker, to be written too if `write`; `None` if there is none.
     fn open_marker(&self, write: bool) -> io::Result<Option<Self::File>>;
 
-    /// Makes the marker, as [`LogFolder::create`] makes a file.
+    /// Makes the marker, as [`LogDir::create`] makes a file.
     fn create_marker(&self, bytes: &[u8]) -> io::Result<Self::File>;
 
     /// Approximate free bytes on the disk.
@@ -82,11 +82,11 @@ pub(crate) trait LogFolder: Send + Sync + 'static {
 
 /// A folder of the disk. Files are named `000001.log`, and the marker `synced`.
 #[derive(Debug)]
-pub(crate) struct DiskFolder {
+pub(crate) struct DiskDir {
     path: PathBuf,
 }
 
-impl DiskFolder {
+impl DiskDir {
     /// The folder `path`, which is not accessed yet.
     pub fn new(path: &Path) -> Self {
         Self {
@@ -127,7 +127,7 @@ fn open_at(path: PathBuf, write: bool) -> io::Result<DiskFile> {
     }
 }
 
-impl LogFolder for DiskFolder {
+impl LogDir for DiskDir {
     type File = DiskFile;
 
     fn list(&self) -> io::Result<Vec<u32>> {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::files::{LogFile, LogFolder};
+use super::files::{LogDir, LogFile};
 use super::index::{Held, Index, Item, Place};
 use super::recovery::{Recovered, RecoveryError, recover};
 use super::state::{Reclaimed, SCAN_BYTES, State};
@@ -34,9 +34,9 @@ const GAP_BYTES_MAX: u64 = 1 << 10;
 const RECLAIMED_PIECES: u64 = (1 << 20) / SCAN_BYTES;
 
 /// See the module.
-pub(super) struct Log<D: LogFolder> {
+pub(super) struct Log<D: LogDir> {
     state: Mutex<State<D>>,
-    folder: Arc<D>,
+    dir: Arc<D>,
     /// Held by the thread that syncs.
     syncing: Mutex<Syncing<D::File>>,
     failure: Mutex<Option<String>>,
@@ -51,28 +51,28 @@ struct Syncing<F> {
 }
 
 /// A snapshot of the log; its files are not recycled while it exists.
-pub(super) struct LogView<D: LogFolder> {
+pub(super) struct LogView<D: LogDir> {
     index: Index,
     files: Vec<(u32, Arc<D::File>)>,
 }
 
-impl<D: LogFolder> Log<D> {
-    /// Reads the log in `folder`. With `write` its contents are made durable, and it can be written
+impl<D: LogDir> Log<D> {
+    /// Reads the log in `dir`. With `write` its contents are made durable, and it can be written
     /// to.
-    pub fn open(folder: D, file_bytes: u64, write: bool) -> Result<Self, RecoveryError> {
-        let found = recover(&folder, write)?;
-        Self::from_recovered(folder, file_bytes, write, found)
+    pub fn open(dir: D, file_bytes: u64, write: bool) -> Result<Self, RecoveryError> {
+        let found = recover(&dir, write)?;
+        Self::from_recovered(dir, file_bytes, write, found)
     }
 
     /// As [`Log::open`], after the files were read.
     pub fn from_recovered(
-        folder: D,
+        dir: D,
         file_bytes: u64,
         write: bool,
         found: Recovered<D::File>,
     ) -> Result<Self, RecoveryError> {
-        let folder = Arc::new(folder);
-        let mut state = State::new(folder.clone(), file_bytes, found);
+        let dir = Arc::new(dir);
+        let mut state = State::new(dir.clone(), file_bytes, found);
         let marker = match write {
             true => Some(state.begin_marker()?),
             false => None,
@@ -83,7 +83,7 @@ impl<D: LogFolder> Log<D> {
         };
         Ok(Self {
             state: Mutex::new(state),
-            folder,
+            dir,
             syncing: Mutex::new(syncing),
             failure: Mutex::new(None),
         })
@@ -190,7 +190,7 @@ impl<D: LogFolder> Log<D> {
         }
         // Outside the lock, and one at a time: a removal may keep the disk busy for long.
         if let Some(number) = number {
-            let removed = self.folder.remove(number);
+            let removed = self.dir.remove(number);
             removed.map_err(|error| self.fail(&error))?;
         }
         Ok(is_more)
@@ -272,7 +272,7 @@ impl<D: LogFolder> Log<D> {
     }
 }
 
-impl<D: LogFolder> LogView<D> {
+impl<D: LogDir> LogView<D> {
     /// As [`ReadView::get`](crate::ReadView::get).
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         check_family(cf)?;

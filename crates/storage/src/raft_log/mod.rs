@@ -44,8 +44,8 @@ use crate::batch::WriteBatch;
 use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView, Visitor,
 };
-use files::LogFolder;
-pub(crate) use files::{DiskFile, DiskFolder};
+use files::LogDir;
+pub(crate) use files::{DiskDir, DiskFile};
 use log::{Log, LogView};
 pub(crate) use recovery::RecoveryError;
 pub(crate) use recovery::read_marker;
@@ -53,14 +53,14 @@ pub use recovery::{LogDamage, LogFault};
 pub(crate) use synced_marker::{SyncedMarker, SyncedPoint};
 
 /// Whether a folder holds files of a log.
-pub(crate) fn has_files(folder: &Path) -> std::io::Result<bool> {
-    Ok(!DiskFolder::new(folder).list()?.is_empty())
+pub(crate) fn has_files(dir: &Path) -> std::io::Result<bool> {
+    Ok(!DiskDir::new(dir).list()?.is_empty())
 }
 
 /// The raft engine on disk. Clones are handles of the same log.
 #[derive(Clone)]
 pub struct RaftLogEngine {
-    log: Arc<Log<DiskFolder>>,
+    log: Arc<Log<DiskDir>>,
     /// Dropped after the log, such as the lock of its folder.
     _keep: Option<Arc<dyn Send + Sync>>,
 }
@@ -68,43 +68,43 @@ pub struct RaftLogEngine {
 /// The state of a [`RaftLogEngine`] at one moment. It holds the index as a copy.
 #[derive(Clone)]
 pub struct RaftLogSnapshot {
-    view: Arc<LogView<DiskFolder>>,
+    view: Arc<LogView<DiskDir>>,
 }
 
 impl RaftLogEngine {
-    /// Opens the log in `folder`, which is made if there is none, or in which one begins. Files
+    /// Opens the log in `dir`, which is made if there is none, or in which one begins. Files
     /// have `file_bytes`. What is found is durable when this returns.
     pub(crate) fn open(
-        folder: &Path,
+        dir: &Path,
         file_bytes: u64,
         keep: Option<Arc<dyn Send + Sync>>,
     ) -> Result<Self, RecoveryError> {
-        std::fs::create_dir_all(folder)?;
+        std::fs::create_dir_all(dir)?;
         // A process that was killed may have made a file whose name is not on disk yet.
-        std::fs::File::open(folder)?.sync_all()?;
+        std::fs::File::open(dir)?.sync_all()?;
         Ok(Self {
-            log: Arc::new(Log::open(DiskFolder::new(folder), file_bytes, true)?),
+            log: Arc::new(Log::open(DiskDir::new(dir), file_bytes, true)?),
             _keep: keep,
         })
     }
 
-    /// Opens the log in `folder` for reading its present contents; nothing is written.
+    /// Opens the log in `dir` for reading its present contents; nothing is written.
     pub(crate) fn open_read_only(
-        folder: &Path,
+        dir: &Path,
         keep: Option<Arc<dyn Send + Sync>>,
     ) -> Result<Self, RecoveryError> {
         Ok(Self {
-            log: Arc::new(Log::open(DiskFolder::new(folder), 0, false)?),
+            log: Arc::new(Log::open(DiskDir::new(dir), 0, false)?),
             _keep: keep,
         })
     }
 
     /// As [`RaftLogEngine::open_read_only`], with the records that precede any damage.
-    pub(crate) fn open_until_damage(folder: &Path) -> Result<Self, RecoveryError> {
-        let folder = DiskFolder::new(folder);
-        let found = recovery::recover_until_damage(&folder)?;
+    pub(crate) fn open_until_damage(dir: &Path) -> Result<Self, RecoveryError> {
+        let dir = DiskDir::new(dir);
+        let found = recovery::recover_until_damage(&dir)?;
         Ok(Self {
-            log: Arc::new(Log::from_recovered(folder, 0, false, found)?),
+            log: Arc::new(Log::from_recovered(dir, 0, false, found)?),
             _keep: None,
         })
     }

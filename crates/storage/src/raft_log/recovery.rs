@@ -20,7 +20,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::files::{LogFile, LogFolder};
+use super::files::{LogDir, LogFile};
 use super::form::{FILE_HEADER_BYTES, FileHeader, RECORD_HEADER_BYTES, RecordHeader};
 use super::index::Index;
 use super::synced_marker::{self, SyncedPoint};
@@ -138,20 +138,20 @@ impl<F> Recovered<F> {
     }
 }
 
-/// Reads all files of `folder`, to write to them later if `write`.
-pub(super) fn recover<D: LogFolder>(
-    folder: &D,
+/// Reads all files of `dir`, to write to them later if `write`.
+pub(super) fn recover<D: LogDir>(
+    dir: &D,
     write: bool,
 ) -> Result<Recovered<D::File>, RecoveryError> {
     let mut by_generation: BTreeMap<u64, (u32, D::File, FileHeader)> = BTreeMap::new();
     let damage = |number, fault| LogDamage {
-        file: folder.path(number),
+        file: dir.path(number),
         fault,
     };
-    let mut numbers = folder.list()?;
+    let mut numbers = dir.list()?;
     numbers.sort_unstable();
     for number in numbers {
-        let file = folder.open(number, write)?;
+        let file = dir.open(number, write)?;
         match read_header(&file)? {
             None => return Err(damage(number, LogFault::Header).into()),
             Some(header) => {
@@ -165,7 +165,7 @@ pub(super) fn recover<D: LogFolder>(
             }
         }
     }
-    let marked = read_marker(folder)?;
+    let marked = read_marker(dir)?;
     let (newest, oldest) = by_generation
         .last_key_value()
         .map_or((0, 0), |(generation, newest)| {
@@ -173,7 +173,7 @@ pub(super) fn recover<D: LogFolder>(
         });
     if newest < marked.generation {
         let damage = LogDamage {
-            file: folder.marker_path(),
+            file: dir.marker_path(),
             fault: LogFault::NewestMissing(marked.generation),
         };
         return Err(damage.into());
@@ -192,7 +192,7 @@ pub(super) fn recover<D: LogFolder>(
     while let Some((generation, (number, file, header))) = files.next() {
         let until = files.peek().map(|(_, (_, _, next))| next.first_sequence);
         let scan = FileScan {
-            folder,
+            dir,
             number,
             file: &file,
             header,
@@ -216,10 +216,10 @@ pub(super) fn recover<D: LogFolder>(
 }
 
 /// Reads the records up to the first that is damaged or missing. The result must not be written to.
-pub(super) fn recover_until_damage<D: LogFolder>(folder: &D) -> io::Result<Recovered<D::File>> {
+pub(super) fn recover_until_damage<D: LogDir>(dir: &D) -> io::Result<Recovered<D::File>> {
     let mut by_generation = BTreeMap::new();
-    for number in folder.list()? {
-        if let Ok(file) = folder.open(number, false)
+    for number in dir.list()? {
+        if let Ok(file) = dir.open(number, false)
             && let Ok(Some(header)) = read_header(&file)
         {
             by_generation.insert(header.generation, (number, file, header));
@@ -234,7 +234,7 @@ pub(super) fn recover_until_damage<D: LogFolder>(folder: &D) -> io::Result<Recov
         }
         let length = file.length()?;
         let scan = FileScan {
-            folder,
+            dir,
             number,
             file: &file,
             header,
@@ -257,10 +257,10 @@ pub(super) fn recover_until_damage<D: LogFolder>(folder: &D) -> io::Result<Recov
 }
 
 /// Reads the marker of a folder.
-pub(crate) fn read_marker<D: LogFolder>(folder: &D) -> Result<SyncedPoint, RecoveryError> {
-    synced_marker::read(folder)?.map_err(|synced_marker::Damaged| {
+pub(crate) fn read_marker<D: LogDir>(dir: &D) -> Result<SyncedPoint, RecoveryError> {
+    synced_marker::read(dir)?.map_err(|synced_marker::Damaged| {
         let damage = LogDamage {
-            file: folder.marker_path(),
+            file: dir.marker_path(),
             fault: LogFault::SyncedMarker,
         };
         damage.into()
@@ -275,8 +275,8 @@ fn read_header(file: &impl LogFile) -> io::Result<Option<FileHeader>> {
 }
 
 /// The scan over one file.
-struct FileScan<'a, D: LogFolder> {
-    folder: &'a D,
+struct FileScan<'a, D: LogDir> {
+    dir: &'a D,
     number: u32,
     file: &'a D::File,
     header: FileHeader,
@@ -285,7 +285,7 @@ struct FileScan<'a, D: LogFolder> {
     marked: u64,
 }
 
-impl<D: LogFolder> FileScan<'_, D> {
+impl<D: LogDir> FileScan<'_, D> {
     /// Applies all records to the index, up to the sequence `until` if another generation begins
     /// with it.
     fn run(&self, until: Option<u64>, index: &mut Index) -> Result<Scanned, RecoveryError> {
@@ -360,7 +360,7 @@ impl<D: LogFolder> FileScan<'_, D> {
 
     fn damage(&self, fault: LogFault) -> LogDamage {
         LogDamage {
-            file: self.folder.path(self.number),
+            file: self.dir.path(self.number),
             fault,
         }
     }

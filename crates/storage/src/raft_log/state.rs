@@ -27,7 +27,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use super::files::{LogFile, LogFolder};
+use super::files::{LogDir, LogFile};
 use super::form::{
     FILE_HEADER_BYTES, FILE_HEADER_FIELDS_BYTES, FileHeader, RECORD_HEADER_BYTES, RecordBuilder,
     StoredChange, StoredChanges,
@@ -70,8 +70,8 @@ impl<F> SpareFile<F> {
 }
 
 /// See the module.
-pub(super) struct State<D: LogFolder> {
-    folder: Arc<D>,
+pub(super) struct State<D: LogDir> {
+    dir: Arc<D>,
     /// Bytes of a file, unless one record is larger.
     file_bytes: u64,
     pub index: Index,
@@ -108,16 +108,16 @@ pub(super) enum Reclaimed {
     Spare(u32),
 }
 
-impl<D: LogFolder> State<D> {
+impl<D: LogDir> State<D> {
     /// Continues the log behind `found`. Its contents may not be durable before
     /// [`State::sync_newest`].
-    pub fn new(folder: Arc<D>, file_bytes: u64, found: Recovered<D::File>) -> Self {
+    pub fn new(dir: Arc<D>, file_bytes: u64, found: Recovered<D::File>) -> Self {
         let live = found.live.iter().map(|live| live.number);
         let spare = found.spare.iter().map(|(number, ..)| *number);
         let next_number = live.chain(spare).max().map_or(1, |number| number + 1);
         let oldest = found.live.first();
         Self {
-            folder,
+            dir,
             file_bytes,
             index: found.index,
             oldest_on_disk: oldest.map_or(found.next_generation, |oldest| oldest.generation),
@@ -163,7 +163,7 @@ impl<D: LogFolder> State<D> {
     /// The log must not be used.
     pub fn begin_marker(&mut self) -> io::Result<SyncedMarker<D::File>> {
         self.sync_newest()?;
-        SyncedMarker::open(&*self.folder, self.newest_point())
+        SyncedMarker::open(&*self.dir, self.newest_point())
     }
 
     /// The marker for a sync of the newest file as it is now.
@@ -298,7 +298,7 @@ impl<D: LogFolder> State<D> {
         let surplus = self.spare.len().saturating_sub(SPARE_MAX);
         for _ in 0..surplus.min(REMOVED_MAX) {
             if let Some(number) = self.take_spare() {
-                self.folder.remove(number)?;
+                self.dir.remove(number)?;
             }
         }
         Ok(())
@@ -324,7 +324,7 @@ impl<D: LogFolder> State<D> {
                 .live
                 .front()
                 .map_or(self.next_generation, |oldest| oldest.generation),
-            mark: self.folder.random_number(),
+            mark: self.dir.random_number(),
         };
         let (number, file) = self.begin_file(&header)?;
         self.live.push_back(LiveFile {
@@ -397,7 +397,7 @@ impl<D: LogFolder> State<D> {
     }
 
     fn is_disk_roomy(&self) -> bool {
-        self.folder.free_bytes() >= FREE_FILES_MIN * self.file_bytes
+        self.dir.free_bytes() >= FREE_FILES_MIN * self.file_bytes
     }
 
     /// Whether more than half of what the files hold is dead.
@@ -434,7 +434,7 @@ impl<D: LogFolder> State<D> {
         }
         let number = self.next_number;
         self.next_number += 1;
-        let file = self.folder.create(number, &header.encode())?;
+        let file = self.dir.create(number, &header.encode())?;
         Ok((number, Arc::new(file)))
     }
 
@@ -488,7 +488,7 @@ impl<D: LogFolder> State<D> {
             let Some((_, record)) = window.record(at)? else {
                 let line = format!(
                     "{}: damaged record at offset {at}; restore the file, or treat the node as lost (docs/operating.md)",
-                    self.folder.path(oldest.number).display()
+                    self.dir.path(oldest.number).display()
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, line));
             };

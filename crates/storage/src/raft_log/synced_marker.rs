@@ -21,7 +21,7 @@
 
 use std::io;
 
-use super::files::{LogFile, LogFolder};
+use super::files::{LogDir, LogFile};
 
 const MAGIC: [u8; 8] = *b"STRATAW1";
 const BYTES: usize = 28;
@@ -65,9 +65,9 @@ impl SyncedPoint {
     }
 }
 
-/// Reads the marker of `folder`; zeros if there is none.
-pub(crate) fn read(folder: &impl LogFolder) -> io::Result<Result<SyncedPoint, Damaged>> {
-    let Some(file) = folder.open_marker(false)? else {
+/// Reads the marker of `dir`; zeros if there is none.
+pub(crate) fn read(dir: &impl LogDir) -> io::Result<Result<SyncedPoint, Damaged>> {
+    let Some(file) = dir.open_marker(false)? else {
         return Ok(Ok(SyncedPoint::default()));
     };
     let mut bytes = [0; BYTES];
@@ -85,15 +85,15 @@ pub(crate) struct SyncedMarker<F> {
 }
 
 impl<F: LogFile> SyncedMarker<F> {
-    /// Opens or creates the marker of `folder` and writes `point`, which is synced in the log
+    /// Opens or creates the marker of `dir` and writes `point`, which is synced in the log
     /// already.
-    pub fn open<D: LogFolder<File = F>>(folder: &D, point: SyncedPoint) -> io::Result<Self> {
-        let file = match folder.open_marker(true)? {
+    pub fn open<D: LogDir<File = F>>(dir: &D, point: SyncedPoint) -> io::Result<Self> {
+        let file = match dir.open_marker(true)? {
             Some(file) => {
                 file.write_at(0, &point.encode())?;
                 file
             }
-            None => folder.create_marker(&point.encode())?,
+            None => dir.create_marker(&point.encode())?,
         };
         Ok(Self { file })
     }

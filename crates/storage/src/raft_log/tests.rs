@@ -1,6 +1,6 @@
 //! The raft engine's log against a plain map: its answers, crashes, damage, threads and bounds.
 //!
-//! All of it works on a folder in memory ([`mem_folder`]) but for a few tests of the disk's own.
+//! All of it works on a folder in memory ([`mem_dir`]) but for a few tests of the disk's own.
 //! Random tests are played from seeds, and name the seed that failed.
 
 mod bounds;
@@ -10,7 +10,7 @@ mod disk;
 mod failure;
 mod index;
 mod maker;
-mod mem_folder;
+mod mem_dir;
 mod model;
 mod threads;
 
@@ -22,7 +22,7 @@ use super::recovery::{LogFault, RecoveryError};
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction, Durability, EngineError};
 use crate::keys;
-use mem_folder::MemFolder;
+use mem_dir::MemDir;
 
 /// Bytes of a file, so few that files change all the time.
 const FILE_BYTES: u64 = 16 << 10;
@@ -30,21 +30,21 @@ const FILE_BYTES: u64 = 16 << 10;
 /// What the log should hold.
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn open(folder: &MemFolder) -> Log<MemFolder> {
-    open_with(folder, FILE_BYTES)
+fn open(dir: &MemDir) -> Log<MemDir> {
+    open_with(dir, FILE_BYTES)
 }
 
-fn open_with(folder: &MemFolder, file_bytes: u64) -> Log<MemFolder> {
-    try_open(folder, file_bytes).unwrap_or_else(|error| panic!("the log is refused: {error}"))
+fn open_with(dir: &MemDir, file_bytes: u64) -> Log<MemDir> {
+    try_open(dir, file_bytes).unwrap_or_else(|error| panic!("the log is refused: {error}"))
 }
 
-fn try_open(folder: &MemFolder, file_bytes: u64) -> Result<Log<MemFolder>, RecoveryError> {
-    Log::open(folder.clone(), file_bytes, true)
+fn try_open(dir: &MemDir, file_bytes: u64) -> Result<Log<MemDir>, RecoveryError> {
+    Log::open(dir.clone(), file_bytes, true)
 }
 
 /// The file and the fault for which the log is refused.
-fn refusal(folder: &MemFolder) -> (u32, LogFault) {
-    match try_open(folder, FILE_BYTES) {
+fn refusal(dir: &MemDir) -> (u32, LogFault) {
+    match try_open(dir, FILE_BYTES) {
         Ok(_) => panic!("the log is damaged and was opened"),
         Err(RecoveryError::System(error)) => panic!("no damage is named: {error}"),
         Err(RecoveryError::Damage(damage)) => {
@@ -72,7 +72,7 @@ fn change(content: &mut Content, batch: &WriteBatch) {
 }
 
 /// Everything that the log holds.
-fn all(log: &Log<MemFolder>) -> Content {
+fn all(log: &Log<MemDir>) -> Content {
     let mut found = Content::new();
     let visit = &mut |key: &[u8], value: &[u8]| {
         let before = found.insert(key.to_vec(), value.to_vec());
@@ -105,15 +105,15 @@ fn delete_entries(region_id: u64, low: u64, high: u64) -> WriteBatch {
     batch
 }
 
-fn write(log: &Log<MemFolder>, batch: &WriteBatch) {
+fn write(log: &Log<MemDir>, batch: &WriteBatch) {
     log.write(batch, Durability::Unsynced).unwrap();
 }
 
-fn write_synced(log: &Log<MemFolder>, batch: &WriteBatch) {
+fn write_synced(log: &Log<MemDir>, batch: &WriteBatch) {
     log.write(batch, Durability::Synced).unwrap();
 }
 
-fn get(log: &Log<MemFolder>, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
+fn get(log: &Log<MemDir>, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
     let found = log.get(Cf::RaftLog, key)?;
     Ok(found.map(|value| value.to_vec()))
 }

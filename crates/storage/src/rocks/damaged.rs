@@ -26,20 +26,20 @@ const FOOTER_BYTES: usize = 53;
 const MARKER: &[u8] = b"this table is lost";
 
 impl RocksEngine {
-    /// Opens the copy in `folder`, whose write-ahead logs must be intact: RocksDB would skip damaged records. Also
+    /// Opens the copy in `dir`, whose write-ahead logs must be intact: RocksDB would skip damaged records. Also
     /// returns the names of the tables that were replaced.
     pub(crate) fn open_damaged(
         kind: EngineKind,
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
     ) -> Result<(Self, Vec<String>), OpenError> {
         let mut replaced = Vec::new();
         loop {
-            let engine = Self::open_copy(kind, folder, options, Purpose::DamagedCopy)?;
+            let engine = Self::open_copy(kind, dir, options, Purpose::DamagedCopy)?;
             let mut tables = engine.inner.db.live_files().unwrap_or_default();
             tables.retain(|table| !replaced.contains(&name_of(table)) && engine.is_lost(table));
             // A table without a stand-in fails more reads than it must.
-            tables.retain(|table| write_stand_in(folder, table).is_ok());
+            tables.retain(|table| write_stand_in(dir, table).is_ok());
             if tables.is_empty() {
                 return Ok((engine, replaced));
             }
@@ -50,7 +50,7 @@ impl RocksEngine {
 
     pub(crate) fn open_copy(
         kind: EngineKind,
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
         purpose: Purpose,
     ) -> Result<Self, OpenError> {
@@ -59,7 +59,7 @@ impl RocksEngine {
             create: false,
             keep: None,
         };
-        Self::open_for(kind, folder, options, with, purpose)
+        Self::open_for(kind, dir, options, with, purpose)
     }
 
     /// Whether a table is unreadable, or hides more data than it holds. If its first block is damaged, every seek
@@ -89,14 +89,14 @@ fn name_of(table: &LiveFile) -> String {
 }
 
 /// A stand-in has two blocks: a tombstone just before the table's range, and a corrupt block with its last key.
-fn write_stand_in(folder: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error::Error>> {
+fn write_stand_in(dir: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error::Error>> {
     let mut format = BlockBasedOptions::default();
     format.set_format_version(STAND_IN_FORMAT);
     format.set_block_size(1);
     let mut options = Options::default();
     options.set_block_based_table_factory(&format);
     options.set_compression_type(DBCompressionType::None);
-    let path = folder.join("stand-in");
+    let path = dir.join("stand-in");
     let mut writer = SstFileWriter::create(&options);
     writer.open(&path)?;
     writer.delete(just_before(table.start_key.clone().unwrap_or_default()))?;
@@ -115,7 +115,7 @@ fn write_stand_in(folder: &Path, table: &LiveFile) -> Result<(), Box<dyn std::er
     file.write_all_at(blocks, 0)?;
     file.write_all_at(footer, (table.size - FOOTER_BYTES) as u64)?;
     // This replaces the link, not the table that it leads to.
-    Ok(fs::rename(path, folder.join(name_of(table)))?)
+    Ok(fs::rename(path, dir.join(name_of(table)))?)
 }
 
 /// A smaller key, with hardly any other between the two.

@@ -100,51 +100,51 @@ pub(crate) enum Purpose {
 }
 
 impl RocksEngine {
-    /// Opens the engine in `folder`, or makes it there. Most callers open a whole
-    /// [`DataFolder`](crate::DataFolder) instead.
+    /// Opens the engine in `dir`, or makes it there. Most callers open a whole
+    /// [`DataDir`](crate::DataDir) instead.
     ///
     /// # Errors
     /// If the settings, the logs or RocksDB refuse; nothing is changed then by the first
     /// two.
-    pub fn open(folder: &Path, options: &EngineOptions) -> Result<Self, OpenError> {
+    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, OpenError> {
         let with = OpenWith {
             cache: &options.new_cache(),
             create: true,
             keep: None,
         };
-        Self::open_with(EngineKind::Kv, folder, options, with)
+        Self::open_with(EngineKind::Kv, dir, options, with)
     }
 
     pub(crate) fn open_with(
         kind: EngineKind,
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
-        Self::open_for(kind, folder, options, with, Purpose::Node)
+        Self::open_for(kind, dir, options, with, Purpose::Node)
     }
 
     pub(super) fn open_for(
         kind: EngineKind,
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
         with: OpenWith<'_>,
         purpose: Purpose,
     ) -> Result<Self, OpenError> {
         options.validate()?;
-        check_current(kind, folder)?;
+        check_current(kind, dir)?;
         if kind == EngineKind::Kv {
-            check_logs(folder)?;
+            check_logs(dir)?;
         }
         let clocks = ExpiryClocks::new();
-        let families = to_open(kind, folder).map(|cf| {
+        let families = to_open(kind, dir).map(|cf| {
             let mut settings = options.column_family(cf, with.cache, &clocks);
             settings.set_disable_auto_compactions(purpose != Purpose::Node);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
         let refused = |error| OpenError::Refused {
             engine: kind,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             detail: advised(error),
         };
         options.start_threads().map_err(refused)?;
@@ -154,7 +154,7 @@ impl RocksEngine {
                 .get_options_from_string(TOLERATE_DAMAGE)
                 .map_err(refused)?;
         }
-        let db = Database::open_cf_descriptors(&database, folder, families).map_err(refused)?;
+        let db = Database::open_cf_descriptors(&database, dir, families).map_err(refused)?;
         let flush_number = match FlushNumber::in_database(&db) {
             Err(_) if purpose == Purpose::DamagedCopy => FlushNumber::default(),
             number => number.map_err(refused)?,
@@ -277,18 +277,18 @@ impl Inner {
     /// `logs` is another folder in which to look for these.
     pub(crate) fn open_read_only(
         kind: EngineKind,
-        folder: &Path,
+        dir: &Path,
         logs: Option<&Path>,
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
         options.validate()?;
-        check_current(kind, folder)?;
+        check_current(kind, dir)?;
         if kind == EngineKind::Kv {
-            check_logs(folder)?;
+            check_logs(dir)?;
         }
         let clocks = ExpiryClocks::new();
-        let families = to_open(kind, folder).map(|cf| {
+        let families = to_open(kind, dir).map(|cf| {
             let settings = options.column_family(cf, with.cache, &clocks);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
@@ -296,10 +296,10 @@ impl Inner {
         if let Some(logs) = logs {
             database.set_wal_dir(logs);
         }
-        let db = Database::open_cf_descriptors_read_only(&database, folder, families, false);
+        let db = Database::open_cf_descriptors_read_only(&database, dir, families, false);
         let db = db.map_err(|error| OpenError::Refused {
             engine: kind,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             detail: advised(error),
         })?;
         Ok(Self {

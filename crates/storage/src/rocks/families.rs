@@ -27,11 +27,11 @@ pub(super) struct Families {
     creation: RwLock<()>,
 }
 
-/// The column families with which to open the database in `folder`.
-pub(super) fn to_open(kind: EngineKind, folder: &Path) -> impl Iterator<Item = Cf> + use<> {
+/// The column families with which to open the database in `dir`.
+pub(super) fn to_open(kind: EngineKind, dir: &Path) -> impl Iterator<Item = Cf> + use<> {
     // If they cannot be listed, the database is new, or opening it reports why.
     let existing = match kind {
-        EngineKind::Kv => Database::list_cf(&Options::default(), folder).unwrap_or_default(),
+        EngineKind::Kv => Database::list_cf(&Options::default(), dir).unwrap_or_default(),
         EngineKind::Raft => Vec::new(),
     };
     let all = kind.column_families().iter().copied();

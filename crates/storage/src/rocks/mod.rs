@@ -26,7 +26,7 @@ mod tombstones;
 pub use engine::RocksEngine;
 pub(crate) use engine::{BATCH_NUMBER_KEY, Inner, OpenWith, Purpose};
 pub use opening::OpenError;
-pub(crate) use opening::{check_current, check_raft_folder};
+pub(crate) use opening::{check_current, check_raft_dir};
 pub use options::{EngineOptions, OptionsError, RaftEngineKind};
 pub use reader::RocksReader;
 pub use snapshot::RocksSnapshot;

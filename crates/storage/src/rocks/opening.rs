@@ -30,12 +30,12 @@ pub enum OpenError {
         damage: WalDamage,
     },
     /// A write-ahead log cannot be read.
-    #[error("{engine} engine: cannot read the write-ahead logs in {}: {detail}", folder.display())]
+    #[error("{engine} engine: cannot read the write-ahead logs in {}: {detail}", dir.display())]
     UnreadableWal {
         /// The engine.
         engine: EngineKind,
         /// The engine's folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// What the system reported.
         detail: String,
     },
@@ -43,10 +43,10 @@ pub enum OpenError {
     #[error("raft engine: damaged log: {damage}; {advice}", damage = .0, advice = .0.advice())]
     DamagedRaftLog(LogDamage),
     /// The raft log cannot be read.
-    #[error("raft engine: cannot open the log in {}: {detail}; {advice}", folder.display())]
+    #[error("raft engine: cannot open the log in {}: {detail}; {advice}", dir.display())]
     UnreadableRaftLog {
         /// The engine's folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// What the system reported.
         detail: String,
         /// What to do.
@@ -57,10 +57,10 @@ pub enum OpenError {
     RaftLogMissing(PathBuf),
     /// The logs of a raft engine in RocksDB end before what was synced.
     #[error("raft engine: the logs in {} end with batch {last}, but batch {synced} was synced: a file is \
-             missing or truncated; restore the directory, or treat the node as lost (docs/operating.md)", folder.display())]
+             missing or truncated; restore the directory, or treat the node as lost (docs/operating.md)", dir.display())]
     RaftLogEnds {
         /// The engine's folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// Last batch that is there.
         last: u64,
         /// Last batch that must be there.
@@ -78,22 +78,22 @@ pub enum OpenError {
     ForeignRaftEngine(PathBuf),
     /// There are data files but no `CURRENT`. To open this as a new database would delete them.
     #[error("{engine} engine: {} contains {data} but no file CURRENT; restore the directory, or treat the \
-             node as lost (docs/operating.md)", folder.display())]
+             node as lost (docs/operating.md)", dir.display())]
     CurrentMissing {
         /// The engine.
         engine: EngineKind,
         /// The engine's folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The first file of data that was found.
         data: String,
     },
     /// RocksDB refused.
-    #[error("{engine} engine: cannot open {}: {detail}", folder.display())]
+    #[error("{engine} engine: cannot open {}: {detail}", dir.display())]
     Refused {
         /// The engine.
         engine: EngineKind,
         /// The engine's folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// What RocksDB reported.
         detail: String,
     },
@@ -110,30 +110,30 @@ impl OpenError {
             .to_owned()
     }
 
-    /// The raft engine in `folder`, a RocksDB, is not as its logs say, or RocksDB refuses.
-    pub(crate) fn refused(folder: &Path, detail: String) -> Self {
+    /// The raft engine in `dir`, a RocksDB, is not as its logs say, or RocksDB refuses.
+    pub(crate) fn refused(dir: &Path, detail: String) -> Self {
         Self::Refused {
             engine: EngineKind::Raft,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             detail: advised(detail),
         }
     }
 
-    /// The logs of the raft engine in `folder`, a RocksDB, cannot be read or cut.
-    pub(crate) fn unreadable_logs(folder: &Path, error: &std::io::Error) -> Self {
+    /// The logs of the raft engine in `dir`, a RocksDB, cannot be read or cut.
+    pub(crate) fn unreadable_logs(dir: &Path, error: &std::io::Error) -> Self {
         Self::UnreadableWal {
             engine: EngineKind::Raft,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             detail: error.to_string(),
         }
     }
 
-    /// Why the raft log in `folder` could not be opened.
-    pub(crate) fn of_raft_log(folder: &Path, error: RecoveryError) -> Self {
+    /// Why the raft log in `dir` could not be opened.
+    pub(crate) fn of_raft_log(dir: &Path, error: RecoveryError) -> Self {
         match error {
             RecoveryError::Damage(damage) => Self::DamagedRaftLog(damage),
             RecoveryError::System(error) => Self::UnreadableRaftLog {
-                folder: folder.to_owned(),
+                dir: dir.to_owned(),
                 detail: error.to_string(),
                 advice: match error.kind() {
                     ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
@@ -148,33 +148,33 @@ impl OpenError {
 
 /// Refuses a folder for the raft log that holds a database, whose files have similar names, and one
 /// without a log unless `create` is set.
-pub(crate) fn check_raft_folder(folder: &Path, create: bool) -> Result<(), OpenError> {
-    if folder.join("CURRENT").exists() {
-        return Err(OpenError::ForeignRaftEngine(folder.to_owned()));
+pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> {
+    if dir.join("CURRENT").exists() {
+        return Err(OpenError::ForeignRaftEngine(dir.to_owned()));
     }
     // A folder that cannot be listed is refused when it is opened.
-    if create || raft_log::has_files(folder).unwrap_or(true) {
+    if create || raft_log::has_files(dir).unwrap_or(true) {
         return Ok(());
     }
-    Err(OpenError::RaftLogMissing(folder.to_owned()))
+    Err(OpenError::RaftLogMissing(dir.to_owned()))
 }
 
 /// Refuses a folder without `CURRENT` that holds logs or tables. A database whose creation was
 /// interrupted has neither, and is completed. RocksDB would make a new database in either case, and
 /// remove the files that do not belong to it.
-pub(crate) fn check_current(kind: EngineKind, folder: &Path) -> Result<(), OpenError> {
-    if let Some(name) = find_pipe(folder) {
+pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenError> {
+    if let Some(name) = find_pipe(dir) {
         return Err(OpenError::Refused {
             engine: kind,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             detail: advised(format!("{name} is not a regular file")),
         });
     }
-    if folder.join("CURRENT").exists() {
+    if dir.join("CURRENT").exists() {
         return Ok(());
     }
     // A folder that cannot be listed is refused with its logs.
-    let mut names: Vec<_> = std::fs::read_dir(folder)
+    let mut names: Vec<_> = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
         .flatten()
@@ -186,15 +186,15 @@ pub(crate) fn check_current(kind: EngineKind, folder: &Path) -> Result<(), OpenE
         None => Ok(()),
         Some(data) => Err(OpenError::CurrentMissing {
             engine: kind,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             data,
         }),
     }
 }
 
 /// Finds a pipe, socket or device in an engine's folder: RocksDB would wait for the writer of a pipe.
-fn find_pipe(folder: &Path) -> Option<String> {
-    let entries = std::fs::read_dir(folder).ok()?.flatten();
+fn find_pipe(dir: &Path) -> Option<String> {
+    let entries = std::fs::read_dir(dir).ok()?.flatten();
     let odd = |entry: &std::fs::DirEntry| {
         let kind = entry.file_type();
         kind.is_ok_and(|kind| !kind.is_file() && !kind.is_dir() && !kind.is_symlink())
@@ -206,8 +206,8 @@ fn find_pipe(folder: &Path) -> Option<String> {
 }
 
 /// Scans the logs of the kv engine; [`raft_db`](crate::raft_db) scans those of the raft engine.
-pub(super) fn check_logs(folder: &Path) -> Result<(), OpenError> {
-    match wal::check_folder(folder) {
+pub(super) fn check_logs(dir: &Path) -> Result<(), OpenError> {
+    match wal::check_dir(dir) {
         Ok(Ok(())) => Ok(()),
         Ok(Err(damage)) => Err(OpenError::DamagedWal {
             engine: EngineKind::Kv,
@@ -215,7 +215,7 @@ pub(super) fn check_logs(folder: &Path) -> Result<(), OpenError> {
         }),
         Err(error) => Err(OpenError::UnreadableWal {
             engine: EngineKind::Kv,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             detail: error.to_string(),
         }),
     }

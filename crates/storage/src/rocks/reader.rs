@@ -20,16 +20,16 @@ pub struct RocksReader {
 }
 
 impl RocksReader {
-    /// Opens the kv engine in `folder`. The caller holds the lock of the data folder.
+    /// Opens the kv engine in `dir`. The caller holds the lock of the data folder.
     ///
     /// # Errors
     /// If the settings, the logs or RocksDB refuse.
     pub(crate) fn open(
-        folder: &Path,
+        dir: &Path,
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
-        let inner = Inner::open_read_only(EngineKind::Kv, folder, None, options, with)?;
+        let inner = Inner::open_read_only(EngineKind::Kv, dir, None, options, with)?;
         Ok(Self::new(inner))
     }
 

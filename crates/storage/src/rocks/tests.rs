@@ -31,8 +31,8 @@ pub(super) fn options() -> EngineOptions {
     }
 }
 
-pub(super) fn open(folder: &Path) -> Result<RocksEngine, OpenError> {
-    RocksEngine::open(folder, &options())
+pub(super) fn open(dir: &Path) -> Result<RocksEngine, OpenError> {
+    RocksEngine::open(dir, &options())
 }
 
 pub(super) fn put(engine: &RocksEngine, cf: Cf, key: &str, value: &str, durability: Durability) {
@@ -43,8 +43,8 @@ pub(super) fn put(engine: &RocksEngine, cf: Cf, key: &str, value: &str, durabili
 
 #[test]
 fn what_is_read_once_takes_no_place_in_the_cache() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
     let value = "v".repeat(4096);
     for number in 0..64 {
         let key = format!("key{number:03}");
@@ -78,8 +78,8 @@ fn what_is_read_once_takes_no_place_in_the_cache() {
 
 #[test]
 fn a_write_at_once_does_not_wait_for_compactions() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
     let written = |key: &'static str| {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, key, "value");
@@ -104,8 +104,8 @@ fn a_write_at_once_does_not_wait_for_compactions() {
 /// A search through deleted keys takes a bounded time.
 #[test]
 fn search_for_a_key_gives_up_behind_too_many_deleted_ones() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
     let mut batch = WriteBatch::new();
     for number in 0..200 {
         let key = format!("key{number:03}");

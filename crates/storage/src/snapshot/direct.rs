@@ -86,8 +86,8 @@ mod tests {
 
     #[test]
     fn any_range_is_read_as_it_is_in_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         let all = pattern(5 * BLOCK_BYTES + 77);
         std::fs::write(&path, &all).unwrap();
         let passes_by = open(OpenOptions::new().read(true), &path).is_ok();
@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_absent_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("none");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("none");
         let kind = |error: io::Error| error.kind();
         assert_eq!(
             read(&path, 0, 9).map_err(kind),

@@ -28,7 +28,7 @@ const SUM_BYTES: usize = 128 << 10;
 /// A folder of snapshot files. Clones are handles of the same folder.
 #[derive(Clone, Debug)]
 pub struct DiskFiles {
-    folder: Arc<Path>,
+    dir: Arc<Path>,
 }
 
 impl DiskFiles {
@@ -36,16 +36,14 @@ impl DiskFiles {
     ///
     /// # Errors
     /// `File`, `DiskFull`, `SyncFailed`.
-    pub fn open(folder: &Path) -> Result<Self, SnapshotError> {
-        let files = Self {
-            folder: folder.into(),
-        };
-        if !folder.is_dir() {
-            fs::create_dir_all(folder).map_err(|e| files.error("", "create the directory", &e))?;
+    pub fn open(dir: &Path) -> Result<Self, SnapshotError> {
+        let files = Self { dir: dir.into() };
+        if !dir.is_dir() {
+            fs::create_dir_all(dir).map_err(|e| files.error("", "create the directory", &e))?;
         }
         // Also where it is there already: the process that made it may have ended before
         // its name was synced.
-        let parent = folder.parent().filter(|p| *p != Path::new(""));
+        let parent = dir.parent().filter(|p| *p != Path::new(""));
         sync_path(parent.unwrap_or(Path::new("."))).map_err(|e| files.sync_error("", &e))?;
         Ok(files)
     }
@@ -53,7 +51,7 @@ impl DiskFiles {
     /// The path of a file.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 
     fn error(&self, name: &str, action: &'static str, error: &io::Error) -> SnapshotError {
@@ -264,8 +262,8 @@ impl FileStore for DiskFiles {
         file.sync_all().map_err(|e| self.sync_error(name, &e))
     }
 
-    fn sync_folder(&self) -> Result<(), SnapshotError> {
-        sync_path(&self.folder).map_err(|e| self.sync_error("", &e))
+    fn sync_dir(&self) -> Result<(), SnapshotError> {
+        sync_path(&self.dir).map_err(|e| self.sync_error("", &e))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), SnapshotError> {
@@ -285,7 +283,7 @@ impl FileStore for DiskFiles {
     fn list(&self) -> Result<Vec<(String, u64)>, SnapshotError> {
         let failed = |error: io::Error| self.error("", "list", &error);
         let mut names = Vec::new();
-        for entry in fs::read_dir(&*self.folder).map_err(failed)? {
+        for entry in fs::read_dir(&*self.dir).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let found = entry.metadata().map_err(failed)?;
             // Names that are not text are none of ours.

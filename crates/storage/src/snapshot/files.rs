@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! * Bytes survive a power cut once [`FileStore::sync`] has returned for their file, and
-//!   names (new, renamed, removed) once [`FileStore::sync_folder`] has.
+//!   names (new, renamed, removed) once [`FileStore::sync_dir`] has.
 //! * A small record is replaced whole ([`write_record`]): a crash leaves the old one or
 //!   the new one.
 
@@ -126,7 +126,7 @@ pub trait FileStore: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// `SyncFailed`, which is fatal.
-    fn sync_folder(&self) -> Result<(), SnapshotError>;
+    fn sync_dir(&self) -> Result<(), SnapshotError>;
 
     /// Renames a file, in place of any other of that name.
     ///
@@ -161,7 +161,7 @@ pub(super) fn write_record<F: FileStore>(
     files.append(&new, 0, &record::encode(name.as_bytes(), message))?;
     files.sync(&new)?;
     files.rename(&new, name)?;
-    files.sync_folder()
+    files.sync_dir()
 }
 
 /// Reads a record; `None` if there is none.

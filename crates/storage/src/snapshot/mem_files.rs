@@ -327,7 +327,7 @@ impl FileStore for MemFiles {
         })
     }
 
-    fn sync_folder(&self) -> Result<(), SnapshotError> {
+    fn sync_dir(&self) -> Result<(), SnapshotError> {
         self.live(|state| {
             if state.take_fault(FileFault::Sync) {
                 return Err(sync_injected("folder"));

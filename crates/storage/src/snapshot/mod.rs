@@ -68,7 +68,7 @@ pub use table::{SnapshotEngine, TableWriter};
 pub(crate) use name::INGEST_ENDING;
 
 /// The directory of snapshot files in a data directory.
-pub const SNAPSHOT_FOLDER: &str = "snapshots";
+pub const SNAPSHOT_DIR: &str = "snapshots";
 
 pub use crate::rocks::SnapshotTable;
 

@@ -247,7 +247,7 @@ impl<F: FileStore> Receiver<F> {
             files.rename(&part.name, &key.name(Role::Table(content), F::ENDING))?;
         }
         // The names before the description: it says that all of them are there.
-        files.sync_folder()?;
+        files.sync_dir()?;
         write_record(files, &key.name(Role::Meta, F::ENDING), &*self.meta)?;
         for role in [Role::Offer, Role::Progress] {
             files.remove(&key.name(role, F::ENDING))?;

@@ -51,7 +51,7 @@ pub(super) fn scan<F: FileStore>(files: &F) -> Result<Found, SnapshotError> {
             _ => names.iter().try_for_each(|name| files.remove(name))?,
         }
     }
-    files.sync_folder()?;
+    files.sync_dir()?;
     Ok(found)
 }
 

@@ -25,9 +25,9 @@ const BATCH_BYTES: usize = 1 << 20;
 const SPACE: RawSpace = RawSpace::RawV1;
 
 /// A folder that is removed when this is dropped.
-struct Folder(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -56,14 +56,14 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
         )));
     }
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let folder = Folder(parent.join(format!("strata-bench-{}", std::process::id())));
-    std::fs::create_dir_all(&folder.0).map_err(|error| {
+    let dir = ScratchDir(parent.join(format!("strata-bench-{}", std::process::id())));
+    std::fs::create_dir_all(&dir.0).map_err(|error| {
         Failure::error(format!(
             "cannot create {}: {error}; choose another --dir",
-            folder.0.display()
+            dir.0.display()
         ))
     })?;
-    let engine = RocksEngine::open(&folder.0, &EngineOptions::default())
+    let engine = RocksEngine::open(&dir.0, &EngineOptions::default())
         .map_err(|error| Failure::error(error.to_string()))?;
     let plan = Plan::without_regions(args.keys, args.value_size);
     fill(&engine, &plan).map_err(|error| Failure::error(error.to_string()))?;
@@ -162,8 +162,8 @@ mod tests {
     use super::*;
     use std::cell::Cell;
 
-    fn open(folder: &std::path::Path) -> RocksEngine {
-        RocksEngine::open(folder, &EngineOptions::default()).unwrap()
+    fn open(dir: &std::path::Path) -> RocksEngine {
+        RocksEngine::open(dir, &EngineOptions::default()).unwrap()
     }
 
     fn times(count: u64) -> impl Fn() -> bool {
@@ -177,8 +177,8 @@ mod tests {
 
     #[test]
     fn each_scan_shows_what_was_written_and_a_missing_key_is_noticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
         let plan = Plan::without_regions(50, 16);
         fill(&engine, &plan).unwrap();
         let visited = iterate(&engine, &plan, 50, times(3)).unwrap();

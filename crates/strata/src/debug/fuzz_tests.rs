@@ -13,7 +13,7 @@ use strata_proto::stratapb::{
 };
 use strata_storage::bootstrap::ClusterSpec;
 use strata_storage::{
-    Cf, DataFolder, Direction, Durability, Engine, EngineOptions, Engines, MemEngine, ReadView,
+    Cf, DataDir, Direction, Durability, Engine, EngineOptions, Engines, MemEngine, ReadView,
     WriteBatch, keys, memcomparable, raw_value, write_apply_state, write_raft_state,
     write_region_state,
 };
@@ -250,10 +250,10 @@ fn fuzz_looks_at_damaged_engines() {
 #[test]
 fn fuzz_looks_at_damaged_folders() {
     run("looks at damaged folders", 8, |mutator| {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let options = EngineOptions::default();
-        let mut open = DataFolder::open(
-            folder.path(),
+        let mut open = DataDir::open(
+            dir.path(),
             &options,
             &strata_storage::ExpectedIdentity::default(),
         )
@@ -268,7 +268,7 @@ fn fuzz_looks_at_damaged_folders() {
         drop((open, engines));
         for words in LOOKS {
             let (global, mut args) = parse(words);
-            args.data_dir = Some(folder.path().to_owned());
+            args.data_dir = Some(dir.path().to_owned());
             check(super::run(&global, args), words);
         }
     });

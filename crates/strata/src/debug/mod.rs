@@ -4,7 +4,7 @@
 //! are printed as they are on disk, decoded.
 
 mod checksum;
-mod folder;
+mod data_dir;
 mod keys;
 mod log;
 mod records;
@@ -14,7 +14,7 @@ use crate::exit::{Failure, Outcome};
 use std::ops::ControlFlow;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RegionLocalState;
-use strata_storage::{Cf, Direction, EngineOptions, Engines, FolderReader, ReadView};
+use strata_storage::{Cf, DataDirReader, Direction, EngineOptions, Engines, ReadView};
 
 /// Runs one subcommand.
 pub fn run(global: &Global, args: DebugArgs) -> Outcome {
@@ -27,14 +27,14 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
     // low, opening the folder fails with a message.
     let _ = strata_server::raise_file_limit();
     if let DebugCommand::Convert { raft_engine } = args.command {
-        return folder::convert(global, &data_dir, raft_engine);
+        return data_dir::convert(global, &data_dir, raft_engine);
     }
     let options = EngineOptions::default();
-    let reader = FolderReader::open(&data_dir, &options)
+    let reader = DataDirReader::open(&data_dir, &options)
         .map_err(|error| Failure::error(error.to_string()))?;
     match args.command {
         DebugCommand::Records(command) => look(global, reader.engines(), command),
-        DebugCommand::Store | DebugCommand::Convert { .. } => folder::show(global, &reader),
+        DebugCommand::Store | DebugCommand::Convert { .. } => data_dir::show(global, &reader),
     }
 }
 

@@ -244,10 +244,10 @@ mod tests {
 
     #[test]
     fn a_file_gets_its_name_when_it_is_complete() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rows.tsv");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows.tsv");
         let name = path.to_str().unwrap();
-        let files = || std::fs::read_dir(folder.path()).unwrap().count();
+        let files = || std::fs::read_dir(dir.path()).unwrap().count();
         let mut cut = Target::open(name).unwrap();
         cut.write(b"a\t1\n").unwrap();
         assert!(!path.exists());
@@ -259,21 +259,21 @@ mod tests {
         assert!(whole.finish().unwrap());
         assert_eq!(std::fs::read(&path).unwrap(), b"a\t1\n");
         assert_eq!(files(), 1);
-        assert!(Target::open(folder.path().to_str().unwrap()).is_err());
+        assert!(Target::open(dir.path().to_str().unwrap()).is_err());
         assert_eq!(files(), 1);
     }
 
     /// Behind a link, so that a test that goes wrong replaces the link only.
     #[test]
     fn a_device_stays_a_device() {
-        let folder = tempfile::tempdir().unwrap();
-        let link = folder.path().join("null");
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("null");
         std::os::unix::fs::symlink("/dev/null", &link).unwrap();
         let mut target = Target::open(link.to_str().unwrap()).unwrap();
         target.write(b"a\t1\n").unwrap();
         assert!(target.finish().unwrap());
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]

@@ -35,26 +35,26 @@ impl Certificates {
 ///
 /// # Errors
 /// When they cannot be written.
-pub fn in_folder(root: &Path) -> Result<Option<Certificates>, Failure> {
+pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
     // The paths are printed for clients, which may run in other folders.
     let root = std::path::absolute(root)?;
-    let folder = root.join("tls");
-    if !folder.exists() {
-        make(&root, &folder).map_err(|error| {
+    let dir = root.join("tls");
+    if !dir.exists() {
+        make(&root, &dir).map_err(|error| {
             Failure::error(format!(
                 "cannot create certificates in {}: {error}",
-                folder.display()
+                dir.display()
             ))
         })?;
     }
     Ok(Some(Certificates {
-        nodes: CertificateFiles::in_folder(&folder.join("node")),
-        clients: CertificateFiles::in_folder(&folder.join("client")),
+        nodes: CertificateFiles::in_dir(&dir.join("node")),
+        clients: CertificateFiles::in_dir(&dir.join("client")),
     }))
 }
 
 /// Writes to a temporary folder and renames it, so that there are all certificates or none.
-fn make(root: &Path, folder: &Path) -> std::io::Result<()> {
+fn make(root: &Path, dir: &Path) -> std::io::Result<()> {
     let aside: PathBuf = root.join("tls.new");
     let authority = Authority::new("strata up").map_err(std::io::Error::other)?;
     for side in ["node", "client"] {
@@ -62,7 +62,7 @@ fn make(root: &Path, folder: &Path) -> std::io::Result<()> {
         let signed = signed.map_err(std::io::Error::other)?;
         signed.write(&authority, &aside.join(side))?;
     }
-    std::fs::rename(aside, folder)
+    std::fs::rename(aside, dir)
 }
 
 /// The flags that clients need, as a line of text.

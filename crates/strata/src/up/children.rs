@@ -3,7 +3,7 @@
 //! They end with this process, even if it is killed ([`end_with_parent`]). Therefore they are
 //! started on the main thread only.
 
-use super::folder::Folder;
+use super::data_dir::ClusterDir;
 use crate::exit::{Failure, Outcome};
 use crate::signals::end_with_parent;
 use nix::sys::signal::{Signal, kill};
@@ -42,14 +42,14 @@ impl Children {
     /// # Errors
     /// When a process or its log cannot be made; those already started are killed.
     pub fn start(
-        folder: &Folder,
+        dir: &ClusterDir,
         addresses: &[String],
         certificates: Option<&CertificateFiles>,
     ) -> Result<Self, Failure> {
         let mut children = Self { nodes: Vec::new() };
         let memory = memory_share(addresses.len() as u64);
         for (id, address) in (1..).zip(addresses) {
-            match start_node(folder, id, address, addresses, certificates, memory) {
+            match start_node(dir, id, address, addresses, certificates, memory) {
                 Ok(node) => children.nodes.push(node),
                 Err(error) => {
                     children.signal(Signal::SIGKILL);
@@ -155,7 +155,7 @@ fn memory_share(nodes: u64) -> Option<u64> {
 }
 
 fn start_node(
-    folder: &Folder,
+    dir: &ClusterDir,
     id: u64,
     address: &str,
     addresses: &[String],
@@ -167,7 +167,7 @@ fn start_node(
             "{error}: the strata binary was moved; run the command again"
         ))
     })?;
-    let log = folder.log(id);
+    let log = dir.log(id);
     let output = OpenOptions::new()
         .create(true)
         .append(true)
@@ -178,11 +178,11 @@ fn start_node(
                 log.display()
             ))
         })?;
-    let members: Vec<String> = (1..=folder.cluster.nodes)
+    let members: Vec<String> = (1..=dir.cluster.nodes)
         .zip(addresses)
         .map(|(id, address): (u64, _)| format!("{id}={address}"))
         .collect();
-    let (flag, others) = match id <= folder.cluster.nodes {
+    let (flag, others) = match id <= dir.cluster.nodes {
         true => ("--initial-cluster", &members[..]),
         false => ("--join", addresses),
     };
@@ -190,11 +190,11 @@ fn start_node(
     command
         .args(["node", "--id", &id.to_string(), "--addr", address])
         .arg("--data-dir")
-        .arg(folder.node(id))
+        .arg(dir.node(id))
         .args([flag, &others.join(",")])
-        .args(["--cluster-token", &folder.cluster.token])
-        .args(["--regions", &folder.cluster.regions.to_string()])
-        .args(["--replicas", &folder.cluster.replicas.to_string()])
+        .args(["--cluster-token", &dir.cluster.token])
+        .args(["--regions", &dir.cluster.regions.to_string()])
+        .args(["--replicas", &dir.cluster.replicas.to_string()])
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
         .stderr(output)

@@ -15,12 +15,12 @@ async fn a_copied_cluster_hands_out_only_its_own_addresses() {
     let mut copy = Cluster::prepare(ClusterOptions::default());
     for id in original.ids() {
         original.stop(id, Signal::SIGTERM).await;
-        let directory = &original.spec(id).folder;
+        let directory = &original.spec(id).dir;
         assert_eq!(
             directory.metadata().unwrap().permissions().mode() & 0o777,
             0o700
         );
-        copy_directory(directory, &copy.spec(id).folder);
+        copy_directory(directory, &copy.spec(id).dir);
     }
     original.start_all();
     original.wait_ready().await;

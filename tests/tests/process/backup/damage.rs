@@ -166,7 +166,7 @@ fn cases(directory: &Path) -> Vec<(PathBuf, Damage)> {
 async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
     let (cluster, states) = written().await;
     let (flushed, latest) = (&states[1], &states[2]);
-    let (original, healthy) = (&cluster.spec(id).folder, &cluster.spec(3).folder);
+    let (original, healthy) = (&cluster.spec(id).dir, &cluster.spec(3).dir);
     assert!(original.join(raft_directory).exists());
     let (mut inner_gaps, mut partial_logs) = (BTreeSet::new(), 0);
     for (file, damage) in cases(original) {

@@ -65,7 +65,7 @@ async fn no_summary_mixes_with_data() {
     cluster.kill(1);
     let data = format!(
         "backup salvage --data-dir {} --scratch-dir .",
-        text(&cluster.spec(1).folder)
+        text(&cluster.spec(1).dir)
     );
     for to in &REDIRECTIONS[..2] {
         write(&data, *to);

@@ -65,12 +65,12 @@ async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
     source.assert_replicas_equal().await;
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("rescued.strata");
-    assert_fails(salvage(&file, &[&source.spec(1).folder]), "in use");
+    assert_fails(salvage(&file, &[&source.spec(1).dir]), "in use");
     source.kill_all();
 
     // One of each Raft engine.
     for id in [1, 2] {
-        let survivor = &source.spec(id).folder;
+        let survivor = &source.spec(id).dir;
         let before = files(survivor);
         assert!(
             salvage(&file, &[survivor])
@@ -113,7 +113,7 @@ async fn bad_input_salvage_of_different_clusters_or_of_too_few_replicas() {
         Cluster::start_with(options).await,
     ];
     clusters.iter_mut().for_each(Cluster::kill_all);
-    let of = |cluster: usize, id| clusters[cluster].spec(id).folder.as_path();
+    let of = |cluster: usize, id| clusters[cluster].spec(id).dir.as_path();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("rescued.strata");
     assert_fails(salvage(&file, &[of(0, 1), of(1, 2)]), "different clusters");

@@ -102,8 +102,8 @@ async fn bad_input_wiped_sole_bootstrap_node_stops_and_stays_down() {
     client.put(b"key", "value").await.unwrap();
     cluster.join().await;
     cluster.kill_all();
-    let original = cluster.spec(1).folder.clone();
-    cluster.spec_mut(1).folder.set_extension("unmounted");
+    let original = cluster.spec(1).dir.clone();
+    cluster.spec_mut(1).dir.set_extension("unmounted");
     // After a power cut it comes up first, and the other node is told to join it.
     cluster.start_node(1);
     wait_repaired(&cluster).await;
@@ -111,7 +111,7 @@ async fn bad_input_wiped_sole_bootstrap_node_stops_and_stays_down() {
     assert_eq!(cluster.ended(1).await.code(), Some(3));
     cluster.kill(2);
     assert_refused(&mut cluster, 1, 3, "another data directory").await;
-    cluster.spec_mut(1).folder = original;
+    cluster.spec_mut(1).dir = original;
     cluster.start_all();
     cluster.wait_ready().await;
     assert_eq!(client.get(b"key").await.unwrap().unwrap(), "value");

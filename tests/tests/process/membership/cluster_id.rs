@@ -62,7 +62,7 @@ async fn every_node_shows_one_id_from_the_bootstrap_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_of_an_earlier_release_keeps_the_hashed_id() {
     let mut cluster = Cluster::prepare(one_node());
-    let directory = &cluster.spec(1).folder;
+    let directory = &cluster.spec(1).dir;
     std::fs::create_dir(directory).unwrap();
     let tar = Command::new("tar")
         .args(["-xzf", "fixtures/a383571.tar.gz", "-C"])
@@ -106,7 +106,7 @@ async fn clients_of_a_cluster_that_is_recreated_with_the_same_flags_fail() {
     transaction.get(b"first").await.unwrap();
 
     cluster.kill(1);
-    cluster.spec_mut(1).folder.set_extension("recreated");
+    cluster.spec_mut(1).dir.set_extension("recreated");
     cluster.start_node(1);
     cluster.wait_ready().await;
     let new = cluster.client().await;

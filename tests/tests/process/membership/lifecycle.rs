@@ -46,7 +46,7 @@ async fn a_join_that_is_killed_before_any_of_its_syncs_can_be_repeated() {
     let mut cluster = Cluster::start_with(one_node().stable()).await;
     wait_repaired(&cluster).await;
     let id = cluster.prepare_join();
-    let log = cluster.spec(id).folder.with_extension("syncs");
+    let log = cluster.spec(id).dir.with_extension("syncs");
     (cluster.spec_mut(id).environment).extend(SyncShim::build().environment(&log));
     for sync in 1.. {
         assert!(sync < 200, "the join does not end");
@@ -81,7 +81,7 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
     let admin = cluster.client().await.admin();
     let id = cluster.prepare_join();
     let usual = cluster.spec(id).clone();
-    let log = usual.folder.with_extension("syncs");
+    let log = usual.dir.with_extension("syncs");
     (cluster.spec_mut(id).environment).extend(SyncShim::build().environment(&log));
     // The node dies at its first sync after the join, which holds the store in that state.
     for sync in 1.. {
@@ -145,8 +145,8 @@ async fn a_stopping_node_gives_no_leader_to_a_full_disk() {
     let mut cluster = Cluster::start_with(options.with("STRATA_SERVER_SHUTDOWN_TIME", "1m")).await;
     cluster.stop(2, Signal::SIGTERM).await;
     let spec = cluster.spec_mut(2);
-    let disk = SmallDisk::mount(&spec.folder, 512 * MIB);
-    disk.copy_from(&spec.folder);
+    let disk = SmallDisk::mount(&spec.dir, 512 * MIB);
+    disk.copy_from(&spec.dir);
     spec.enter = disk.enter();
     (spec.environment).push(("STRATA_STORE_RESERVE_SPACE".into(), "1GiB".into()));
     cluster.start_node(2);

@@ -109,7 +109,7 @@ async fn a_silent_store_is_repaired_and_returns_to_a_cluster_of_strangers() {
     wait_repaired(&cluster).await;
     cluster.assert_replicas_equal().await;
     cluster.stop(3, Signal::SIGTERM).await;
-    let tables = cluster.spec(3).folder.clone();
+    let tables = cluster.spec(3).dir.clone();
     assert!(crate::real_data::table_bytes(&tables) > 8 * MIB);
     cluster.join().await;
     wait_for(&cluster, "store show 4", |store| store["regions"] == 6).await;

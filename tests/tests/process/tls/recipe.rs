@@ -41,11 +41,11 @@ impl Recipe {
     }
 
     pub fn files(&self, name: &str) -> CertificateFiles {
-        let folder = self.0.path();
+        let dir = self.0.path();
         CertificateFiles {
-            ca: folder.join("ca.pem"),
-            certificate: folder.join(format!("{name}.pem")),
-            key: folder.join(format!("{name}.key")),
+            ca: dir.join("ca.pem"),
+            certificate: dir.join(format!("{name}.pem")),
+            key: dir.join(format!("{name}.key")),
         }
     }
 

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use strata_tests::{Cluster, ClusterOptions, eventually_sync, strata_binary};
 
-/// Compiles the resolver in `folder`, and returns the variables that preload it.
-fn slow_resolver(folder: &Path, seconds: u32) -> Vec<(String, String)> {
-    std::fs::write(folder.join("resolver.c"), include_str!("slow_resolver.c")).unwrap();
+/// Compiles the resolver in `dir`, and returns the variables that preload it.
+fn slow_resolver(dir: &Path, seconds: u32) -> Vec<(String, String)> {
+    std::fs::write(dir.join("resolver.c"), include_str!("slow_resolver.c")).unwrap();
     let arguments = [
         "-shared",
         "-fPIC",
@@ -16,15 +16,12 @@ fn slow_resolver(folder: &Path, seconds: u32) -> Vec<(String, String)> {
         "resolver.c",
         "-ldl",
     ];
-    let compiled = Command::new("cc")
-        .args(arguments)
-        .current_dir(folder)
-        .status();
+    let compiled = Command::new("cc").args(arguments).current_dir(dir).status();
     assert!(compiled.unwrap().success());
     vec![
         (
             "LD_PRELOAD".into(),
-            folder.join("resolver.so").display().to_string(),
+            dir.join("resolver.so").display().to_string(),
         ),
         ("RESOLVER_SECONDS".into(), seconds.to_string()),
     ]
@@ -32,8 +29,8 @@ fn slow_resolver(folder: &Path, seconds: u32) -> Vec<(String, String)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_forms_and_serves_the_command_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let environment = slow_resolver(folder.path(), 5);
+    let dir = tempfile::tempdir().unwrap();
+    let environment = slow_resolver(dir.path(), 5);
     let mut cluster = Cluster::prepare(ClusterOptions {
         tls: true,
         environment: environment.clone(),
@@ -71,11 +68,11 @@ async fn cluster_forms_and_serves_the_command_line() {
 
 #[test]
 fn command_line_names_a_resolver_that_exceeds_the_timeout() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let port = strata_tests::ReservedPort::any().unwrap();
     let endpoint = port.address().replace("127.0.0.1", "localhost");
     let output = Command::new(strata_binary())
-        .envs(slow_resolver(folder.path(), 60))
+        .envs(slow_resolver(dir.path(), 60))
         .args([
             "--timeout",
             "0.1",

@@ -453,11 +453,11 @@ async fn batch_gives_up_what_waits_when_its_stream_ends() {
         addresses.insert(id, socket.local_addr().unwrap().to_string());
         socket
     });
-    let folder = new_folder(&[1, 2, 3], 1, 7);
+    let dir = new_dir(&[1, 2, 3], 1, 7);
     // Within the time that the test waits, only a cancellation can drop a request.
     let mut config = stable_connections();
     config.server.park_time = PATIENCE;
-    let served = Served::start_configured(1, listener, addresses, folder, config).await;
+    let served = Served::start_configured(1, listener, addresses, dir, config).await;
     let wait_for = async |counter: &str, count: u64| {
         let line = format!("\nstrata_store_requests_{counter} {count}\n");
         page_holds(&served, "/metrics", &line).await;

@@ -145,16 +145,15 @@ async fn node_among(lie: Lie) -> (Served, Vec<JoinHandle<()>>) {
     }
     let (listener, address) = port().await;
     addresses.insert(4, address);
-    let folder = new_folder(&[1, 2, 3, 4], 4, 14);
+    let dir = new_dir(&[1, 2, 3, 4], 4, 14);
     let has_peer = |region: &Region| region.peers.iter().any(|peer| peer.store_id == 4);
     assert!(
-        !folder
-            .layout
+        !dir.layout
             .iter()
             .any(|region| region.id == 1 && has_peer(region))
     );
     (
-        Served::start_configured(4, listener, addresses, folder, long_timeouts()).await,
+        Served::start_configured(4, listener, addresses, dir, long_timeouts()).await,
         liars,
     )
 }

@@ -58,8 +58,8 @@ async fn a_store_that_takes_no_part_yet_does_not_serve() {
     // Nobody listens at the others.
     let nowhere = "127.0.0.1:1".to_owned();
     let addresses = BTreeMap::from([(1, address), (2, nowhere.clone()), (3, nowhere)]);
-    let folder = new_folder(&ids, 1, 11);
-    let served = Served::start_store(1, listener, addresses, folder).await;
+    let dir = new_dir(&ids, 1, 11);
+    let served = Served::start_store(1, listener, addresses, dir).await;
     page_holds(&served, "/healthz", "[2, 3]").await;
     let mut client = HealthClient::new(served.channel().await);
     let answer = client.check(of("")).await.unwrap().into_inner();

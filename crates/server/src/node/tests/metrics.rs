@@ -27,8 +27,8 @@ async fn assert_all_are_there(served: &Served) {
     let page = served.get_page("/metrics").await;
     let mut named = std::collections::BTreeSet::new();
     for file in ["alerts.yml", "grafana.json"] {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/");
-        let text = std::fs::read_to_string(format!("{folder}{file}")).unwrap();
+        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/");
+        let text = std::fs::read_to_string(format!("{dir}{file}")).unwrap();
         let words = text.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
         let words =
             words.filter(|word| word.starts_with("strata_") || word.starts_with("process_"));

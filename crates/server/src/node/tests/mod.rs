@@ -99,7 +99,7 @@ async fn port() -> (TcpListener, String) {
 }
 
 /// The folder of a store of the cluster that has these ids, as its first start leaves it.
-fn new_folder(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
+fn new_dir(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
     let replicas = if stores.len() < 3 { 1 } else { 3 };
     let spec = ClusterSpec::new(stores, "test", 6, replicas).unwrap();
     let mut ident = spec.ident(id, incarnation);
@@ -128,8 +128,8 @@ impl Served {
     async fn start_with(config: Config) -> Served {
         let (listener, address) = port().await;
         let addresses = BTreeMap::from([(1, address)]);
-        let folder = new_folder(&[1], 1, 7);
-        Served::start_configured(1, listener, addresses, folder, config).await
+        let dir = new_dir(&[1], 1, 7);
+        Served::start_configured(1, listener, addresses, dir, config).await
     }
 
     async fn start_store(
@@ -200,8 +200,8 @@ impl Served {
             .collect();
         let mut nodes = Vec::new();
         for (id, (listener, _)) in (1..).zip(ports) {
-            let folder = new_folder(&ids, id, id + 10);
-            nodes.push(Served::start_store(id, listener, addresses.clone(), folder).await);
+            let dir = new_dir(&ids, id, id + 10);
+            nodes.push(Served::start_store(id, listener, addresses.clone(), dir).await);
         }
         for node in &nodes {
             page_holds(node, "/healthz", "ok").await;

@@ -274,13 +274,13 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
     let third = TcpListener::from_std(reserved.try_clone().unwrap()).unwrap();
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
-        let folder = new_folder(&ids, id, id + 10);
-        nodes.push(Served::start_store(id, listener, addresses.clone(), folder).await);
+        let dir = new_dir(&ids, id, id + 10);
+        nodes.push(Served::start_store(id, listener, addresses.clone(), dir).await);
     }
     // Two of three stores would be a quorum; a new cluster waits for all of them.
     page_holds(&nodes[0], "/healthz", "[3]").await;
-    let folder = new_folder(&ids, 3, 13);
-    nodes.push(Served::start_store(3, third, addresses.clone(), folder).await);
+    let dir = new_dir(&ids, 3, 13);
+    nodes.push(Served::start_store(3, third, addresses.clone(), dir).await);
     for node in &nodes {
         page_holds(node, "/healthz", "ok").await;
     }
@@ -311,7 +311,7 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
     // Store 3 comes back with an empty folder, so with another incarnation.
     nodes.pop().unwrap().stop().await;
     let third = TcpListener::from_std(reserved).unwrap();
-    let wiped = new_folder(&ids, 3, 99);
+    let wiped = new_dir(&ids, 3, 99);
     nodes.push(Served::start_store(3, third, addresses.clone(), wiped).await);
     let wiped_waits = "waiting for stores [1, 2]";
     page_holds(&nodes[2], "/healthz", wiped_waits).await;

@@ -184,10 +184,10 @@ async fn fuzz_streams_of_snapshots_to_a_node() {
     let (listener, address) = port().await;
     let nobody = "127.0.0.1:1".to_owned();
     let addresses = BTreeMap::from([(1, address), (2, nobody.clone()), (3, nobody)]);
-    let mut folder = new_folder(&[1, 2, 3], 1, 21);
-    folder.ident.admitted = true;
-    let layout = folder.layout.clone();
-    let served = Served::start_store(1, listener, addresses, folder).await;
+    let mut dir = new_dir(&[1, 2, 3], 1, 21);
+    dir.ident.admitted = true;
+    let layout = dir.layout.clone();
+    let served = Served::start_store(1, listener, addresses, dir).await;
     let of_region = |id: u64| frames(&snapshot(layout.iter().find(|one| one.id == id).unwrap()));
     let (right, other) = (of_region(2), of_region(3));
     assert!(right.len() > 4, "{} frames", right.len());

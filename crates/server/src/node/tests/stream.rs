@@ -50,12 +50,12 @@ async fn with_other_store() -> (Served, TcpListener) {
     let (listener, address) = port().await;
     let (other, other_address) = port().await;
     let addresses = BTreeMap::from([(1, address), (2, other_address)]);
-    let folder = new_folder(&[1, 2], 1, 7);
+    let dir = new_dir(&[1, 2], 1, 7);
     let mut config = stable_connections();
     // Short enough to wait for pings, long enough to answer one after a stall.
     config.transport.keepalive = Duration::from_secs(3);
     (
-        Served::start_configured(1, listener, addresses, folder, config).await,
+        Served::start_configured(1, listener, addresses, dir, config).await,
         other,
     )
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::mem_folder::MemFolder;
+use super::mem_dir::MemDir;
 use super::{
     Content, all, change, delete_entries, get, open_with, put_entry, put_record, write,
     write_synced,
@@ -43,7 +43,7 @@ fn idle_regions() -> Vec<crate::batch::WriteBatch> {
 
 /// Writes entries of `length` bytes to a region, whose log keeps the last `kept`.
 fn write_on(
-    log: &Log<MemFolder>,
+    log: &Log<MemDir>,
     content: &mut Content,
     (first, count): (u64, u64),
     (length, kept): (usize, u64),
@@ -62,8 +62,8 @@ fn write_on(
 #[test]
 fn files_stay_within_the_bound_however_much_is_written() {
     for length in [40, 1_000, 30_000, 60_000, 120_000] {
-        let folder = MemFolder::default();
-        let log = open_with(&folder, FILE_BYTES);
+        let dir = MemDir::default();
+        let log = open_with(&dir, FILE_BYTES);
         let mut content = Content::new();
         for batch in idle_regions() {
             write(&log, &batch);
@@ -72,11 +72,11 @@ fn files_stay_within_the_bound_however_much_is_written() {
         let count = (4_000_000 / length as u64).min(20_000);
         write_on(&log, &mut content, (0, count), (length, 5));
         assert_eq!(all(&log), content);
-        let files = folder.numbers().len() as u64;
+        let files = dir.numbers().len() as u64;
         let live = log.used_bytes().div_ceil(FILE_BYTES);
         let most = live + SPARE_MAX as u64 + 2;
         assert!(files <= most, "{files} files, {live} in use");
-        let log = open_with(&folder, FILE_BYTES);
+        let log = open_with(&dir, FILE_BYTES);
         assert_eq!(all(&log), content);
     }
 }
@@ -87,8 +87,8 @@ fn files_stay_within_the_bound_however_much_is_written() {
 fn files_stay_within_the_bound_when_batches_are_large() {
     let file_bytes = 1 << 20;
     for length in [100_000, 900_000] {
-        let folder = MemFolder::default();
-        let log = open_with(&folder, file_bytes);
+        let dir = MemDir::default();
+        let log = open_with(&dir, file_bytes);
         let mut content = Content::new();
         for index in 0..40_000 {
             let batch = match index % 50 {
@@ -114,8 +114,8 @@ fn files_stay_within_the_bound_when_batches_are_large() {
 
 #[test]
 fn walking_reads_and_writes_little_beside_what_is_written() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, 4 << 20);
+    let dir = MemDir::default();
+    let log = open_with(&dir, 4 << 20);
     let mut content = Content::new();
     for batch in idle_regions() {
         write(&log, &batch);
@@ -133,7 +133,7 @@ fn walking_reads_and_writes_little_beside_what_is_written() {
         given += batch.approximate_bytes() as u64;
         write(&log, &batch);
     }
-    let counts = folder.counts();
+    let counts = dir.counts();
     assert!(counts.bytes < 2 * given, "{given} bytes given: {counts:?}");
     let most = 4 * counts.bytes;
     assert!(counts.bytes_read <= most, "{most} at most: {counts:?}");
@@ -142,20 +142,20 @@ fn walking_reads_and_writes_little_beside_what_is_written() {
 
 #[test]
 fn record_of_an_idle_region_lives_as_long_as_the_log() {
-    let folder = MemFolder::default();
+    let dir = MemDir::default();
     let mut content = Content::new();
     let idle = put_record(keys::raft_state(77), b"voted for 3 in term 9");
-    let log = open_with(&folder, FILE_BYTES);
+    let log = open_with(&dir, FILE_BYTES);
     write(&log, &idle);
     change(&mut content, &idle);
     drop(log);
     for round in 0..6 {
-        let log = open_with(&folder, FILE_BYTES);
+        let log = open_with(&dir, FILE_BYTES);
         write_on(&log, &mut content, (1_000 * round, 1_000), (900, 10));
         let found = get(&log, &keys::raft_state(77)).unwrap();
         assert_eq!(found.as_deref(), Some(&b"voted for 3 in term 9"[..]));
     }
-    let counts = folder.counts();
+    let counts = dir.counts();
     assert!(
         counts.generations > 40,
         "few rounds of collection: {counts:?}"
@@ -167,11 +167,11 @@ fn record_of_an_idle_region_lives_as_long_as_the_log() {
 #[test]
 fn many_starts_with_little_written_leave_few_files() {
     for file_bytes in [16 << 10, FILE_BYTES, 8 << 20] {
-        let folder = MemFolder::default();
+        let dir = MemDir::default();
         let mut content = Content::new();
         let mut most = 0;
         for start in 0..300 {
-            let log = open_with(&folder, file_bytes);
+            let log = open_with(&dir, file_bytes);
             assert_eq!(all(&log), content, "start {start}");
             let batch = match start % 10 {
                 0 => put_record(keys::raft_state(1_000 + start), b"voted once"),
@@ -179,7 +179,7 @@ fn many_starts_with_little_written_leave_few_files() {
             };
             write(&log, &batch);
             change(&mut content, &batch);
-            most = most.max(folder.numbers().len());
+            most = most.max(dir.numbers().len());
         }
         assert!(most <= 12, "{most} files of {file_bytes} bytes");
     }
@@ -187,12 +187,12 @@ fn many_starts_with_little_written_leave_few_files() {
 
 #[test]
 fn few_spare_files_are_kept() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, FILE_BYTES);
+    let dir = MemDir::default();
+    let log = open_with(&dir, FILE_BYTES);
     for index in 0..100 {
         write(&log, &put_entry(1, index, &[1; 50_000]));
     }
-    let before = folder.numbers().len();
+    let before = dir.numbers().len();
     assert!(before >= 50, "{before} files");
     write(&log, &delete_entries(1, 0, 100));
     // Each begins a generation, and removes a few.
@@ -200,11 +200,11 @@ fn few_spare_files_are_kept() {
         write(&log, &put_entry(1, index, &[1; 50_000]));
         write(&log, &delete_entries(1, 0, index));
     }
-    let after = folder.numbers().len();
+    let after = dir.numbers().len();
     assert!(after <= SPARE_MAX + 4, "{after} files of {before}");
 }
 
-fn reclaim_all(log: &Log<MemFolder>) {
+fn reclaim_all(log: &Log<MemDir>) {
     while log.reclaim().unwrap() {}
 }
 
@@ -212,8 +212,8 @@ fn reclaim_all(log: &Log<MemFolder>) {
 /// more than twice the live bytes.
 #[test]
 fn reclaiming_ends_where_nothing_can_be_gained() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, 64 << 10);
+    let dir = MemDir::default();
+    let log = open_with(&dir, 64 << 10);
     let mut content = Content::new();
     for index in 0..60 {
         let batch = put_entry(1, index, &[1; 31_000]);
@@ -233,40 +233,40 @@ fn reclaiming_ends_where_nothing_can_be_gained() {
 /// On a full disk a new file would end the node, which only meant to free space.
 #[test]
 fn reclaiming_makes_no_file_on_a_full_disk() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, FILE_BYTES);
+    let dir = MemDir::default();
+    let log = open_with(&dir, FILE_BYTES);
     write(&log, &put_record(keys::raft_state(77), b"idle"));
     for index in 0..50 {
         write(&log, &put_entry(1, index, &[1; 120_000]));
     }
     write(&log, &delete_entries(1, 0, 50));
-    let before = (folder.counts().generations, folder.numbers());
-    folder.tell_free_bytes(FILE_BYTES);
+    let before = (dir.counts().generations, dir.numbers());
+    dir.tell_free_bytes(FILE_BYTES);
     reclaim_all(&log);
-    let after = (folder.counts().generations, folder.numbers());
+    let after = (dir.counts().generations, dir.numbers());
     assert_eq!(
         after, before,
         "the live values of the oldest file have no room"
     );
-    folder.tell_free_bytes(100 * FILE_BYTES);
+    dir.tell_free_bytes(100 * FILE_BYTES);
     reclaim_all(&log);
-    assert!(folder.numbers().len() <= SPARE_MAX + 5);
+    assert!(dir.numbers().len() <= SPARE_MAX + 5);
 }
 
 /// Files without live values need no room to go.
 #[test]
 fn reclaiming_on_a_full_disk_gives_back_what_needs_no_room() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, FILE_BYTES);
+    let dir = MemDir::default();
+    let log = open_with(&dir, FILE_BYTES);
     for index in 0..50 {
         write(&log, &put_entry(1, index, &[1; 100_000]));
     }
     write(&log, &delete_entries(1, 0, 50));
-    folder.tell_free_bytes(FILE_BYTES);
-    let before = folder.counts();
+    dir.tell_free_bytes(FILE_BYTES);
+    let before = dir.counts();
     reclaim_all(&log);
-    assert_eq!(folder.counts().created, before.created);
-    let files = folder.numbers().len();
+    assert_eq!(dir.counts().created, before.created);
+    let files = dir.numbers().len();
     assert!(files <= SPARE_MAX + 5, "{files} files");
 }
 
@@ -274,8 +274,8 @@ fn reclaiming_on_a_full_disk_gives_back_what_needs_no_room() {
 #[test]
 fn reclaiming_beside_readers_takes_no_file_from_them() {
     const SEEN: u64 = 200;
-    let folder = MemFolder::default();
-    let log = open_with(&folder, FILE_BYTES);
+    let dir = MemDir::default();
+    let log = open_with(&dir, FILE_BYTES);
     let value = |index: u64| vec![index as u8; 5_000];
     for index in 0..SEEN {
         write(&log, &put_entry(1, index, &value(index)));
@@ -311,7 +311,7 @@ fn reclaiming_beside_readers_takes_no_file_from_them() {
         reclaimer.join().unwrap();
     });
     reclaim_all(&log);
-    let before = folder.counts().bytes_read;
+    let before = dir.counts().bytes_read;
     let mut seen = 0;
     let visit = &mut |key: &[u8], found: &[u8]| {
         seen += 1;
@@ -320,10 +320,10 @@ fn reclaiming_beside_readers_takes_no_file_from_them() {
     view.scan(Cf::RaftLog, (b"", None), Direction::Forward, visit)
         .unwrap();
     assert_eq!(seen, SEEN);
-    assert!(folder.counts().bytes_read >= before + SEEN * 5_000);
+    assert!(dir.counts().bytes_read >= before + SEEN * 5_000);
     drop(view);
     assert!(log.used_bytes() <= 16 * FILE_BYTES);
-    assert_eq!(all(&open_with(&folder, FILE_BYTES)), all(&log));
+    assert_eq!(all(&open_with(&dir, FILE_BYTES)), all(&log));
 }
 
 /// Space of deleted entries returns to the disk without further writes, and what is live stays,
@@ -331,8 +331,8 @@ fn reclaiming_beside_readers_takes_no_file_from_them() {
 #[test]
 fn reclaiming_gives_files_back_and_loses_nothing_wherever_it_is_stopped() {
     let filled = || {
-        let folder = MemFolder::default();
-        let log = open_with(&folder, FILE_BYTES);
+        let dir = MemDir::default();
+        let log = open_with(&dir, FILE_BYTES);
         let mut content = Content::new();
         for batch in idle_regions() {
             write(&log, &batch);
@@ -349,37 +349,37 @@ fn reclaiming_gives_files_back_and_loses_nothing_wherever_it_is_stopped() {
         let gone = delete_entries(1, 0, 90);
         write_synced(&log, &gone);
         change(&mut content, &gone);
-        (folder, log, content)
+        (dir, log, content)
     };
-    let (folder, log, content) = filled();
-    let before = folder.numbers().len();
+    let (dir, log, content) = filled();
+    let before = dir.numbers().len();
     assert!(before >= 30, "{before} files");
     reclaim_all(&log);
     assert_eq!(all(&log), content);
-    let after = folder.numbers().len();
+    let after = dir.numbers().len();
     assert!(after <= SPARE_MAX + 5, "{after} files of {before}");
     assert!(log.used_bytes() <= bound(&content, FILE_BYTES));
-    let counts = folder.counts();
+    let counts = dir.counts();
     assert_eq!(log.reclaim(), Ok(false));
-    assert_eq!(folder.counts(), counts, "there is nothing left to do");
-    assert_eq!(all(&open_with(&folder, FILE_BYTES)), content);
+    assert_eq!(dir.counts(), counts, "there is nothing left to do");
+    assert_eq!(all(&open_with(&dir, FILE_BYTES)), content);
 
     let changes = counts.changes;
     for stop in 0..changes {
-        let (folder, log, content) = filled();
-        if folder.counts().changes + stop > changes {
+        let (dir, log, content) = filled();
+        if dir.counts().changes + stop > changes {
             return assert!(stop > 30, "{stop} changes were stopped");
         }
-        folder.stop_after(stop);
+        dir.stop_after(stop);
         while log.reclaim() == Ok(true) {}
-        folder.go_on();
+        dir.go_on();
         for seed in 0..3 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
-            let log = open_with(&folder.crash(&mut rng), FILE_BYTES);
+            let log = open_with(&dir.crash(&mut rng), FILE_BYTES);
             assert_eq!(all(&log), content, "stopped after {stop}, seed {seed}");
         }
         assert_eq!(
-            all(&open_with(&folder, FILE_BYTES)),
+            all(&open_with(&dir, FILE_BYTES)),
             content,
             "killed after {stop}"
         );
@@ -390,8 +390,8 @@ fn reclaiming_gives_files_back_and_loses_nothing_wherever_it_is_stopped() {
 #[test]
 fn reclaiming_beside_writers_loses_nothing() {
     for seed in 0..20 {
-        let folder = MemFolder::default();
-        let log = open_with(&folder, FILE_BYTES);
+        let dir = MemDir::default();
+        let log = open_with(&dir, FILE_BYTES);
         let mut content = Content::new();
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for index in 0..400 {
@@ -408,7 +408,7 @@ fn reclaiming_beside_writers_loses_nothing() {
                     write_synced(&log, &more);
                     change(&mut content, &more);
                 });
-                let left = folder.crash(&mut rng);
+                let left = dir.crash(&mut rng);
                 assert_eq!(all(&open_with(&left, FILE_BYTES)), content, "seed {seed}");
             }
         }
@@ -418,8 +418,8 @@ fn reclaiming_beside_writers_loses_nothing() {
 /// A file that one record has made long does not stay so.
 #[test]
 fn file_that_was_long_is_cut_when_it_is_used_again() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, FILE_BYTES);
+    let dir = MemDir::default();
+    let log = open_with(&dir, FILE_BYTES);
     for round in 0..20 {
         write(&log, &put_entry(1, round, &vec![1; 600_000]));
         write(&log, &delete_entries(1, 0, round + 1));
@@ -427,8 +427,8 @@ fn file_that_was_long_is_cut_when_it_is_used_again() {
             write(&log, &put_record(keys::raft_state(1), &[1; 50_000]));
         }
     }
-    let long = folder.numbers().into_iter();
-    let long = long.filter(|number| folder.bytes(*number).len() as u64 > FILE_BYTES);
+    let long = dir.numbers().into_iter();
+    let long = long.filter(|number| dir.bytes(*number).len() as u64 > FILE_BYTES);
     assert!(long.count() <= 3);
     let used = log.used_bytes();
     assert!(used < 600_000 + 8 * FILE_BYTES, "{used} bytes");

@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::maker::Maker;
-use super::mem_folder::MemFolder;
+use super::mem_dir::MemDir;
 use super::{Content, FILE_BYTES, all, change, open_with, put_entry, put_record, write};
 use crate::batch::WriteBatch;
 use crate::engine::Durability;
@@ -15,9 +15,9 @@ use crate::keys;
 use crate::raft_log::log::Log;
 
 struct Run {
-    folder: MemFolder,
+    dir: MemDir,
     file_bytes: u64,
-    log: Log<MemFolder>,
+    log: Log<MemDir>,
     /// The state after the last synced batch, and after each one that followed.
     states: Vec<Content>,
     maker: Maker,
@@ -27,11 +27,11 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let folder = MemFolder::default();
+        let dir = MemDir::default();
         let file_bytes = [6 << 10, FILE_BYTES][rng.random_range(0..2)];
         Self {
-            log: open_with(&folder, file_bytes),
-            folder,
+            log: open_with(&dir, file_bytes),
+            dir,
             file_bytes,
             states: vec![Content::new()],
             maker: Maker::new(rng.random_bool(0.5)),
@@ -64,12 +64,12 @@ impl Run {
         let batches = self.rng.random_range(0..60);
         if self.rng.random_bool(0.7) {
             let changes = self.rng.random_range(0..2 * batches + 6);
-            self.folder.stop_after(changes);
+            self.dir.stop_after(changes);
         }
         let has_stopped = (0..batches).any(|_| !self.write());
-        self.folder.go_on();
+        self.dir.go_on();
         if self.rng.random_bool(0.8) {
-            self.folder = self.folder.crash(&mut self.rng);
+            self.dir = self.dir.crash(&mut self.rng);
             self.reopen();
             // What a crash left is on disk.
             self.states.drain(..self.states.len() - 1);
@@ -82,7 +82,7 @@ impl Run {
     }
 
     fn reopen(&mut self) {
-        self.log = open_with(&self.folder, self.file_bytes);
+        self.log = open_with(&self.dir, self.file_bytes);
         let found = all(&self.log);
         // The newest of equal states: what follows goes on from there.
         let place = self.states.iter().rposition(|state| *state == found);
@@ -112,16 +112,16 @@ fn crash_leaves_a_prefix_of_the_batches_with_all_that_were_synced() {
 #[test]
 fn crash_between_any_two_changes_of_the_files_loses_nothing_that_was_synced() {
     for has_long_file in [false, true] {
-        let whole = MemFolder::default();
+        let whole = MemDir::default();
         history(&whole, has_long_file, None);
         let counts = whole.counts();
         assert!(counts.generations > counts.created, "{counts:?}");
         for stop in 0..counts.changes {
-            let folder = MemFolder::default();
-            let stopped = history(&folder, has_long_file, Some(stop));
+            let dir = MemDir::default();
+            let stopped = history(&dir, has_long_file, Some(stop));
             for seed in 0..6 {
                 let mut rng = ChaCha8Rng::seed_from_u64(seed);
-                let left = folder.crash(&mut rng);
+                let left = dir.crash(&mut rng);
                 let log = open_with(&left, FILE_BYTES);
                 let found = all(&log);
                 let is_state = found == stopped.before || found == stopped.after;
@@ -144,13 +144,13 @@ struct History {
 }
 
 /// Synced batches that overwrite each other, up to the change at which the node stops.
-fn history(folder: &MemFolder, has_long_file: bool, stop: Option<usize>) -> History {
+fn history(dir: &MemDir, has_long_file: bool, stop: Option<usize>) -> History {
     if let Some(stop) = stop {
-        folder.stop_after(stop);
+        dir.stop_after(stop);
     }
     let mut before = Content::new();
     // A node may stop before it has a log.
-    let Ok(log) = super::try_open(folder, FILE_BYTES) else {
+    let Ok(log) = super::try_open(dir, FILE_BYTES) else {
         let after = before.clone();
         return History { before, after };
     };
@@ -187,12 +187,12 @@ fn history_batch(round: u64, has_long_file: bool) -> WriteBatch {
 
 #[test]
 fn process_that_is_killed_loses_nothing_though_nothing_was_synced() {
-    let folder = MemFolder::default();
+    let dir = MemDir::default();
     let mut expected = Content::new();
     let mut rng = ChaCha8Rng::seed_from_u64(3);
     let mut maker = Maker::new(false);
     for _ in 0..40 {
-        let log = open_with(&folder, FILE_BYTES);
+        let log = open_with(&dir, FILE_BYTES);
         assert_eq!(all(&log), expected);
         for _ in 0..rng.random_range(0..20) {
             let batch = maker.batch(&mut rng);
@@ -208,15 +208,15 @@ fn process_that_is_killed_loses_nothing_though_nothing_was_synced() {
 fn what_a_start_shows_is_on_disk() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let folder = MemFolder::default();
-        let log = open_with(&folder, FILE_BYTES);
+        let dir = MemDir::default();
+        let log = open_with(&dir, FILE_BYTES);
         for index in 0..=seed {
             write(&log, &put_entry(1, index, &[1; 700]));
         }
         drop(log);
-        let shown = all(&open_with(&folder, FILE_BYTES));
+        let shown = all(&open_with(&dir, FILE_BYTES));
         assert_eq!(shown.len() as u64, seed + 1);
-        let left = folder.crash(&mut rng);
+        let left = dir.crash(&mut rng);
         assert_eq!(all(&open_with(&left, FILE_BYTES)), shown, "seed {seed}");
     }
 }
@@ -226,8 +226,8 @@ fn what_a_start_shows_is_on_disk() {
 #[test]
 fn marker_never_speaks_of_what_a_new_life_has_not_synced() {
     for seed in 0..40 {
-        let folder = MemFolder::default();
-        let log = open_with(&folder, FILE_BYTES);
+        let dir = MemDir::default();
+        let log = open_with(&dir, FILE_BYTES);
         let first = put_entry(1, 1, &vec![1; FILE_BYTES as usize * 2 / 3]);
         write(&log, &first);
         write(
@@ -235,7 +235,7 @@ fn marker_never_speaks_of_what_a_new_life_has_not_synced() {
             &put_entry(1, 2, &vec![2; FILE_BYTES as usize * 2 / 3]),
         );
         log.sync_to(1).unwrap();
-        let left = folder.crash(&mut ChaCha8Rng::seed_from_u64(seed));
+        let left = dir.crash(&mut ChaCha8Rng::seed_from_u64(seed));
         let found = all(&open_with(&left, FILE_BYTES));
         let mut expected = Content::new();
         change(&mut expected, &first);
@@ -250,19 +250,19 @@ fn marker_never_speaks_of_what_a_new_life_has_not_synced() {
 fn synced_write_after_a_kill_makes_durable_what_the_killed_process_wrote() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let folder = MemFolder::default();
-        let log = open_with(&folder, FILE_BYTES);
+        let dir = MemDir::default();
+        let log = open_with(&dir, FILE_BYTES);
         for index in 0..seed {
             write(&log, &put_entry(1, index, &[1; 700]));
         }
         drop(log);
-        let log = open_with(&folder, FILE_BYTES);
+        let log = open_with(&dir, FILE_BYTES);
         match seed % 2 {
             0 => log.make_durable().unwrap(),
             _ => super::write_synced(&log, &put_entry(2, 1, b"next")),
         }
         let expected = all(&log);
-        let left = folder.crash(&mut rng);
+        let left = dir.crash(&mut rng);
         assert_eq!(all(&open_with(&left, FILE_BYTES)), expected, "seed {seed}");
     }
 }
@@ -274,10 +274,10 @@ fn record_behind_a_torn_one_never_comes_back() {
     let mut gaps = 0;
     for seed in 0..60 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut folder = MemFolder::default();
+        let mut dir = MemDir::default();
         let mut expected = Content::new();
         for generation in 0..20 {
-            let log = open_with(&folder, FILE_BYTES);
+            let log = open_with(&dir, FILE_BYTES);
             assert_eq!(all(&log), expected, "seed {seed}, generation {generation}");
             let mut states = vec![expected];
             let count = rng.random_range(1..8);
@@ -288,8 +288,8 @@ fn record_behind_a_torn_one_never_comes_back() {
                 states.push(state);
                 write(&log, &batch);
             }
-            folder = folder.crash(&mut rng);
-            let log = open_with(&folder, FILE_BYTES);
+            dir = dir.crash(&mut rng);
+            let log = open_with(&dir, FILE_BYTES);
             expected = all(&log);
             let kept = states.iter().position(|state| *state == expected);
             gaps += usize::from(kept.unwrap() + 1 < states.len());
@@ -297,7 +297,7 @@ fn record_behind_a_torn_one_never_comes_back() {
             let batch = put_entry(2, u64::from(generation), &[generation; 900]);
             super::write_synced(&log, &batch);
             change(&mut expected, &batch);
-            folder = folder.crash(&mut rng);
+            dir = dir.crash(&mut rng);
         }
     }
     assert!(gaps > 200, "{gaps} crashes tore a record");

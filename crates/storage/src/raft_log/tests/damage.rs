@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::maker::Maker;
-use super::mem_folder::{MARKER, MemFolder};
+use super::mem_dir::{MARKER, MemDir};
 use super::{
     Content, FILE_BYTES, all, change, delete_entries, open, open_with, put_entry, refusal,
     try_open, write, write_synced,
@@ -30,11 +30,11 @@ struct Counting {
 }
 
 /// A log in several files, and its states after each batch.
-fn log(seed: u64) -> (MemFolder, Vec<Content>) {
+fn log(seed: u64) -> (MemDir, Vec<Content>) {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut maker = Maker::new(false);
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     let mut states = vec![Content::new()];
     while states.len() < 150 {
         let batch = maker.batch(&mut rng);
@@ -45,14 +45,14 @@ fn log(seed: u64) -> (MemFolder, Vec<Content>) {
             states.push(state);
         }
     }
-    (folder.copy(), states)
+    (dir.copy(), states)
 }
 
 /// The files that count, by generation.
-fn counting(folder: &MemFolder) -> Vec<Counting> {
+fn counting(dir: &MemDir) -> Vec<Counting> {
     let mut found = Vec::new();
-    for number in folder.numbers() {
-        let bytes = folder.bytes(number);
+    for number in dir.numbers() {
+        let bytes = dir.bytes(number);
         if let Some(header) = FileHeader::decode(&bytes) {
             found.push((header, number, bytes));
         }
@@ -83,8 +83,8 @@ fn records(mark: u64, bytes: &[u8]) -> Vec<(u64, usize)> {
 }
 
 /// The log is refused, or opened with one of `states`.
-fn check_taken_or_refused(folder: &MemFolder, states: &[Content]) -> bool {
-    match try_open(folder, FILE_BYTES) {
+fn check_taken_or_refused(dir: &MemDir, states: &[Content]) -> bool {
+    match try_open(dir, FILE_BYTES) {
         Ok(log) => {
             let found = all(&log);
             assert!(states.contains(&found), "{} keys", found.len());
@@ -97,12 +97,12 @@ fn check_taken_or_refused(folder: &MemFolder, states: &[Content]) -> bool {
 
 #[test]
 fn any_flipped_bit_in_the_header_of_a_file_that_counts_is_refused() {
-    let (folder, _) = log(1);
-    let files = counting(&folder);
+    let (dir, _) = log(1);
+    let files = counting(&dir);
     assert!(files.len() > 2, "{} files", files.len());
     for file in files {
         for bit in 0..HEADER_BYTES * 8 {
-            let damaged = folder.copy();
+            let damaged = dir.copy();
             damaged.flip_bit(file.number, bit);
             assert_eq!(refusal(&damaged), (file.number, LogFault::Header));
         }
@@ -112,9 +112,9 @@ fn any_flipped_bit_in_the_header_of_a_file_that_counts_is_refused() {
 #[test]
 fn flipped_bit_in_a_record_is_refused_and_in_the_very_last_one_without_marker_taken_for_torn() {
     for seed in 0..3 {
-        let (folder, states) = log(seed);
+        let (dir, states) = log(seed);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let files = counting(&folder);
+        let files = counting(&dir);
         let last = *files.last().unwrap().records.last().unwrap();
         for file in &files {
             for (at, length) in &file.records {
@@ -123,7 +123,7 @@ fn flipped_bit_in_a_record_is_refused_and_in_the_very_last_one_without_marker_ta
                     let anywhere = rng.random_range(0..*length);
                     let byte = if is_of_header { place } else { anywhere };
                     let bit = (*at as usize + byte) * 8 + rng.random_range(0..8);
-                    let damaged = folder.copy();
+                    let damaged = dir.copy();
                     damaged.flip_bit(file.number, bit);
                     let expected = (file.number, LogFault::Record(*at));
                     assert_eq!(refusal(&damaged), expected, "byte {byte}");
@@ -143,55 +143,55 @@ fn flipped_bit_in_a_record_is_refused_and_in_the_very_last_one_without_marker_ta
 /// Unsynced records may be lost: the marker never covers more than the last sync.
 #[test]
 fn records_that_were_not_synced_may_be_torn_beside_the_marker() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"synced"));
     let kept = all(&log);
     write(&log, &put_entry(1, 2, b"written"));
     write(&log, &put_entry(1, 3, b"written"));
-    let file = &counting(&folder)[0];
+    let file = &counting(&dir)[0];
     let (at, _) = file.records[1];
-    let torn = folder.copy();
+    let torn = dir.copy();
     torn.flip_bit(file.number, (at as usize + 40) * 8);
     assert_eq!(all(&open(&torn)), kept);
     // Made durable by a start, they are promised.
     drop(log);
-    assert_eq!(all(&open(&folder)).len(), 3);
-    folder.flip_bit(file.number, (at as usize + 40) * 8);
-    assert_eq!(refusal(&folder), (file.number, LogFault::Record(at)));
+    assert_eq!(all(&open(&dir)).len(), 3);
+    dir.flip_bit(file.number, (at as usize + 40) * 8);
+    assert_eq!(refusal(&dir), (file.number, LogFault::Record(at)));
 }
 
 #[test]
 fn any_flipped_bit_in_the_marker_is_refused_and_without_it_the_log_is_whole() {
-    let (folder, states) = log(9);
-    let length = folder.bytes(MARKER).len();
+    let (dir, states) = log(9);
+    let length = dir.bytes(MARKER).len();
     for bit in 0..length * 8 {
-        let damaged = folder.copy();
+        let damaged = dir.copy();
         damaged.flip_bit(MARKER, bit);
         assert_eq!(refusal(&damaged), (MARKER, LogFault::SyncedMarker));
     }
-    let cut = folder.copy();
-    cut.replace(MARKER, folder.bytes(MARKER)[..length - 1].to_vec());
+    let cut = dir.copy();
+    cut.replace(MARKER, dir.bytes(MARKER)[..length - 1].to_vec());
     assert_eq!(refusal(&cut), (MARKER, LogFault::SyncedMarker));
     cut.lose(MARKER);
     assert_eq!(all(&open(&cut)), states[states.len() - 1]);
-    assert_eq!(cut.bytes(MARKER), folder.bytes(MARKER), "it is made anew");
+    assert_eq!(cut.bytes(MARKER), dir.bytes(MARKER), "it is made anew");
 }
 
 /// A log whose end was cut off at any place, after a kill.
 #[test]
 fn log_that_ends_before_what_was_synced_is_refused_wherever_it_was_cut() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, 1 << 20);
+    let dir = MemDir::default();
+    let log = open_with(&dir, 1 << 20);
     for index in 0..20 {
         write_synced(&log, &put_entry(1, index, &[1; 100]));
     }
     drop(log);
-    let file = &counting(&folder)[0];
-    let bytes = folder.bytes(file.number);
+    let file = &counting(&dir)[0];
+    let bytes = dir.bytes(file.number);
     for (place, (at, length)) in file.records.iter().enumerate() {
         for left in [*at as usize, *at as usize + length - 1] {
-            let cut = folder.copy();
+            let cut = dir.copy();
             cut.replace(file.number, bytes[..left].to_vec());
             assert_eq!(refusal(&cut), (file.number, LogFault::Record(*at)));
             cut.lose(MARKER);
@@ -202,21 +202,21 @@ fn log_that_ends_before_what_was_synced_is_refused_wherever_it_was_cut() {
 
 #[test]
 fn damaged_last_record_of_a_file_is_refused_once_another_life_has_begun() {
-    let folder = MemFolder::default();
-    write_synced(&open(&folder), &put_entry(1, 1, b"first"));
-    write_synced(&open(&folder), &put_entry(1, 2, b"second"));
-    let files = counting(&folder);
+    let dir = MemDir::default();
+    write_synced(&open(&dir), &put_entry(1, 1, b"first"));
+    write_synced(&open(&dir), &put_entry(1, 2, b"second"));
+    let files = counting(&dir);
     let (at, _) = files[0].records[0];
-    folder.flip_bit(files[0].number, (at as usize + 40) * 8);
-    assert_eq!(refusal(&folder), (files[0].number, LogFault::Record(at)));
+    dir.flip_bit(files[0].number, (at as usize + 40) * 8);
+    assert_eq!(refusal(&dir), (files[0].number, LogFault::Record(at)));
 }
 
 #[test]
 fn missing_file_is_refused() {
-    let (folder, states) = log(2);
-    let files = counting(&folder);
+    let (dir, states) = log(2);
+    let files = counting(&dir);
     for (place, lost) in files.iter().enumerate() {
-        let damaged = folder.copy();
+        let damaged = dir.copy();
         damaged.lose(lost.number);
         match files.get(place + 1) {
             Some(next) => {
@@ -239,9 +239,9 @@ fn missing_file_is_refused() {
 
 #[test]
 fn two_files_of_the_same_life_are_refused() {
-    let (folder, _) = log(3);
-    for file in counting(&folder) {
-        let damaged = folder.copy();
+    let (dir, _) = log(3);
+    for file in counting(&dir) {
+        let damaged = dir.copy();
         damaged.replace(900, damaged.bytes(file.number));
         assert_eq!(refusal(&damaged), (900, LogFault::Twin(file.generation)));
     }
@@ -249,9 +249,9 @@ fn two_files_of_the_same_life_are_refused() {
 
 #[test]
 fn file_whose_header_was_blanked_is_refused() {
-    let (folder, _) = log(4);
-    for file in counting(&folder) {
-        let damaged = folder.copy();
+    let (dir, _) = log(4);
+    for file in counting(&dir) {
+        let damaged = dir.copy();
         let mut bytes = damaged.bytes(file.number);
         bytes[..FILE_HEADER_BYTES as usize].fill(0);
         damaged.replace(file.number, bytes);
@@ -262,17 +262,17 @@ fn file_whose_header_was_blanked_is_refused() {
 
 #[test]
 fn file_that_was_cut_short_is_refused_unless_it_is_the_newest_without_marker() {
-    let (folder, states) = log(5);
+    let (dir, states) = log(5);
     let mut rng = ChaCha8Rng::seed_from_u64(5);
-    let files = counting(&folder);
+    let files = counting(&dir);
     let newest = files.last().unwrap().number;
     for file in &files {
-        let bytes = folder.bytes(file.number);
+        let bytes = dir.bytes(file.number);
         let (at, length) = *file.records.last().unwrap();
         let end = at as usize + length;
         let anywhere = (0..200).map(|_| rng.random_range(0..end));
         for left in (0..HEADER_BYTES + 4).chain(anywhere).chain([end - 1]) {
-            let damaged = folder.copy();
+            let damaged = dir.copy();
             damaged.replace(file.number, bytes[..left].to_vec());
             assert!(
                 !check_taken_or_refused(&damaged, &states),
@@ -282,7 +282,7 @@ fn file_that_was_cut_short_is_refused_unless_it_is_the_newest_without_marker() {
             let is_taken = check_taken_or_refused(&damaged, &states);
             assert!(!is_taken || file.number == newest, "{left} bytes left");
         }
-        let whole = folder.copy();
+        let whole = dir.copy();
         whole.replace(file.number, bytes[..end].to_vec());
         assert_eq!(all(&open(&whole)), states[states.len() - 1]);
     }
@@ -290,52 +290,52 @@ fn file_that_was_cut_short_is_refused_unless_it_is_the_newest_without_marker() {
 
 #[test]
 fn record_that_checks_and_does_not_parse_is_refused() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
     write_synced(&log, &put_entry(1, 2, b"second"));
     drop(log);
-    let file = &counting(&folder)[0];
+    let file = &counting(&dir)[0];
     let (at, length) = file.records[1];
-    let mut bytes = folder.bytes(file.number);
+    let mut bytes = dir.bytes(file.number);
     let record = &mut bytes[at as usize..at as usize + length];
     // A kind of change that there is not.
     record[RECORD_HEADER_BYTES] = 77;
     let sum = crc32fast::hash(&record[4..]).to_le_bytes();
     record[..4].copy_from_slice(&sum);
-    folder.replace(file.number, bytes);
-    assert_eq!(refusal(&folder), (file.number, LogFault::Form(at)));
+    dir.replace(file.number, bytes);
+    assert_eq!(refusal(&dir), (file.number, LogFault::Form(at)));
 }
 
 /// A file that is used again holds records of an earlier generation behind those of this one.
 #[test]
 fn record_with_the_mark_of_another_life_ends_the_log() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write(&log, &put_entry(1, 1, b"first"));
     let kept = all(&log);
     write(&log, &put_entry(1, 2, b"second"));
     drop(log);
-    let file = &counting(&folder)[0];
+    let file = &counting(&dir)[0];
     let (at, length) = file.records[1];
-    let mut bytes = folder.bytes(file.number);
+    let mut bytes = dir.bytes(file.number);
     let record = &mut bytes[at as usize..at as usize + length];
     // The mark; all else fits.
     record[8] ^= 1;
     let sum = crc32fast::hash(&record[4..]).to_le_bytes();
     record[..4].copy_from_slice(&sum);
-    folder.replace(file.number, bytes);
-    assert_eq!(all(&open(&folder)), kept);
+    dir.replace(file.number, bytes);
+    assert_eq!(all(&open(&dir)), kept);
 }
 
 #[test]
 fn overwritten_bytes_are_refused_or_end_the_log_and_never_change_it() {
     let mut taken = 0;
-    let (folder, states) = log(6);
-    folder.lose(MARKER);
+    let (dir, states) = log(6);
+    dir.lose(MARKER);
     for seed in 0..600 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let damaged = folder.copy();
+        let damaged = dir.copy();
         let numbers = damaged.numbers();
         let number = numbers[rng.random_range(0..numbers.len())];
         let mut bytes = damaged.bytes(number);
@@ -354,17 +354,17 @@ fn overwritten_bytes_are_refused_or_end_the_log_and_never_change_it() {
 
 #[test]
 fn file_that_begins_with_no_header_is_refused() {
-    let (folder, _) = log(7);
+    let (dir, _) = log(7);
     let mut rng = ChaCha8Rng::seed_from_u64(7);
     for length in [1, 43, 44, 45, 100, 4095, 4096, 4097, 20_000] {
         let mut noise = vec![0; length];
         rng.fill(&mut noise[..]);
         noise[0] |= 1;
-        let damaged = folder.copy();
+        let damaged = dir.copy();
         damaged.replace(800, noise);
         assert_eq!(refusal(&damaged), (800, LogFault::Header));
         // A file gets its name with its header in it.
-        let blank = folder.copy();
+        let blank = dir.copy();
         blank.replace(800, vec![0; length]);
         assert_eq!(refusal(&blank), (800, LogFault::Header));
     }
@@ -387,9 +387,9 @@ fn like_records(generation: u64) -> Vec<u8> {
 #[test]
 fn values_that_look_like_records_are_none() {
     let mut rng = ChaCha8Rng::seed_from_u64(8);
-    let mut folder = MemFolder::default();
+    let mut dir = MemDir::default();
     for start in 0..60 {
-        let log = open(&folder);
+        let log = open(&dir);
         assert_eq!(super::get(&log, &crate::keys::raft_log(9, 9)), Ok(None));
         for index in 0..if start % 3 == 0 { 20 } else { 1 } {
             write_synced(&log, &put_entry(1, index, &like_records(start + 1)));
@@ -397,7 +397,7 @@ fn values_that_look_like_records_are_none() {
         }
         drop(log);
         if start % 2 == 0 {
-            folder = folder.crash(&mut rng);
+            dir = dir.crash(&mut rng);
         }
     }
 }
@@ -405,15 +405,15 @@ fn values_that_look_like_records_are_none() {
 /// A change of a value on disk is found when it is read, also without opening the log anew.
 #[test]
 fn value_that_was_changed_on_disk_is_not_returned() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, &[5; 2_000]));
-    let other = folder.copy();
-    let file = &counting(&folder)[0];
+    let other = dir.copy();
+    let file = &counting(&dir)[0];
     other.flip_bit(file.number, (file.records[0].0 as usize + 1_000) * 8);
     let at = file.records[0].0;
     assert_eq!(refusal(&other), (file.number, LogFault::Record(at)));
-    folder.damage_in_use(file.number, file.records[0].0 as usize + 1_000);
+    dir.damage_in_use(file.number, file.records[0].0 as usize + 1_000);
     let found = super::get(&log, &crate::keys::raft_log(1, 1));
     assert!(
         matches!(found, Err(crate::engine::EngineError::Corruption { .. })),

@@ -9,8 +9,8 @@ use crate::raft_log::{RaftLogEngine, RecoveryError};
 
 const FILE_BYTES: u64 = 64 << 10;
 
-fn open(folder: &std::path::Path) -> RaftLogEngine {
-    RaftLogEngine::open(folder, FILE_BYTES, None).unwrap()
+fn open(dir: &std::path::Path) -> RaftLogEngine {
+    RaftLogEngine::open(dir, FILE_BYTES, None).unwrap()
 }
 
 fn indexes(view: &impl ReadView, region_id: u64, direction: Direction) -> Vec<u64> {
@@ -24,8 +24,8 @@ fn indexes(view: &impl ReadView, region_id: u64, direction: Direction) -> Vec<u6
     found
 }
 
-fn names(folder: &std::path::Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).unwrap();
+fn names(dir: &std::path::Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
     let name = |entry: std::io::Result<std::fs::DirEntry>| entry.unwrap().file_name();
     let mut names: Vec<_> = entries
         .map(|entry| name(entry).into_string().unwrap())
@@ -37,9 +37,9 @@ fn names(folder: &std::path::Path) -> Vec<String> {
 #[test]
 fn log_on_disk_is_found_again_and_its_files_are_used_again() {
     let parent = tempfile::tempdir().unwrap();
-    let folder = parent.path().join("raft");
+    let dir = parent.path().join("raft");
     for start in 0..5 {
-        let engine = open(&folder);
+        let engine = open(&dir);
         assert_eq!(engine.kind(), EngineKind::Raft);
         for index in 200 * start..200 * (start + 1) {
             let mut batch = put_entry(1, index, &[index as u8; 1_000]);
@@ -52,10 +52,10 @@ fn log_on_disk_is_found_again_and_its_files_are_used_again() {
         assert_eq!(indexes(&engine, 1, Direction::Forward), expected);
         assert!(engine.used_bytes() <= 8 * FILE_BYTES);
     }
-    let engine = open(&folder);
+    let engine = open(&dir);
     let found = engine.get(Cf::RaftLog, &keys::raft_log(1, 999)).unwrap();
     assert_eq!(found.as_deref(), Some(&[231; 1_000][..]));
-    let files = names(&folder);
+    let files = names(&dir);
     assert!(files.len() < 12, "{files:?}");
     let is_known = |name: &String| name.ends_with(".log") || name == "synced";
     assert!(files.iter().all(is_known), "{files:?}");
@@ -63,8 +63,8 @@ fn log_on_disk_is_found_again_and_its_files_are_used_again() {
 
 #[test]
 fn snapshot_outlives_the_engine() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
     for index in 0..5 {
         let batch = put_entry(1, index, b"value");
         engine.write(&batch, Durability::Unsynced).unwrap();
@@ -77,28 +77,28 @@ fn snapshot_outlives_the_engine() {
     assert_eq!(backward, [4, 3, 2, 1, 0]);
     let found = snapshot.get(Cf::RaftLog, &keys::raft_log(1, 3)).unwrap();
     assert_eq!(found.as_deref(), Some(&b"value"[..]));
-    assert!(indexes(&open(folder.path()), 1, Direction::Forward).is_empty());
+    assert!(indexes(&open(dir.path()), 1, Direction::Forward).is_empty());
 }
 
 #[test]
 fn log_that_is_only_looked_at_stays_as_it_is() {
     let parent = tempfile::tempdir().unwrap();
-    let folder = parent.path().join("raft");
-    let none = RaftLogEngine::open_read_only(&folder, None).unwrap();
+    let dir = parent.path().join("raft");
+    let none = RaftLogEngine::open_read_only(&dir, None).unwrap();
     assert_eq!(none.used_bytes(), 0);
-    assert!(!folder.exists());
-    let engine = open(&folder);
+    assert!(!dir.exists());
+    let engine = open(&dir);
     let batch = put_record(keys::raft_state(1), b"state");
     engine.write(&batch, Durability::Synced).unwrap();
     drop(engine);
     let contents = || {
-        let names = names(&folder).into_iter();
-        let read = names.map(|name| (std::fs::read(folder.join(&name)).unwrap(), name));
+        let names = names(&dir).into_iter();
+        let read = names.map(|name| (std::fs::read(dir.join(&name)).unwrap(), name));
         read.collect::<Vec<_>>()
     };
     let before = contents();
-    assert_eq!(names(&folder), ["000001.log", "synced"]);
-    let reader = RaftLogEngine::open_read_only(&folder, None).unwrap();
+    assert_eq!(names(&dir), ["000001.log", "synced"]);
+    let reader = RaftLogEngine::open_read_only(&dir, None).unwrap();
     let found = reader.get(Cf::RaftLog, &keys::raft_state(1)).unwrap();
     assert_eq!(found.as_deref(), Some(&b"state"[..]));
     assert!(contents() == before, "a reader wrote");
@@ -108,18 +108,18 @@ fn log_that_is_only_looked_at_stays_as_it_is() {
 #[test]
 fn log_that_lost_its_end_or_its_newest_file_is_refused_with_what_to_do() {
     let parent = tempfile::tempdir().unwrap();
-    let folder = parent.path().join("raft");
-    let engine = open(&folder);
+    let dir = parent.path().join("raft");
+    let engine = open(&dir);
     for index in 0..100 {
         let batch = put_entry(1, index, &[1; 1_000]);
         engine.write(&batch, Durability::Synced).unwrap();
     }
     drop(engine);
-    let refusal = || match RaftLogEngine::open(&folder, FILE_BYTES, None) {
+    let refusal = || match RaftLogEngine::open(&dir, FILE_BYTES, None) {
         Err(RecoveryError::Damage(damage)) => format!("{damage}; {}", damage.advice()),
         other => panic!("{other:?}"),
     };
-    let newest = folder.join("000002.log");
+    let newest = dir.join("000002.log");
     let whole = std::fs::read(&newest).unwrap();
     // Nothing but the last record.
     let filled = whole.iter().rposition(|byte| *byte != 0).unwrap();
@@ -136,19 +136,19 @@ fn log_that_lost_its_end_or_its_newest_file_is_refused_with_what_to_do() {
         "{line}"
     );
     std::fs::write(&newest, &whole).unwrap();
-    let marker = folder.join("synced");
+    let marker = dir.join("synced");
     let kept = std::fs::read(&marker).unwrap();
     std::fs::write(&marker, &kept[..20]).unwrap();
     let line = refusal();
     assert!(line.contains("remove it to start without"), "{line}");
     std::fs::remove_file(&marker).unwrap();
-    assert_eq!(indexes(&open(&folder), 1, Direction::Forward).len(), 100);
+    assert_eq!(indexes(&open(&dir), 1, Direction::Forward).len(), 100);
     assert_eq!(std::fs::read(&marker).unwrap(), kept, "it is made anew");
 }
 
 #[test]
 fn other_files_in_the_folder_are_left_alone_and_what_is_no_file_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let others = [
         "1.log",
         "0000001.log",
@@ -158,14 +158,14 @@ fn other_files_in_the_folder_are_left_alone_and_what_is_no_file_is_refused() {
         "+00001.log",
     ];
     for name in others {
-        std::fs::write(folder.path().join(name), b"other").unwrap();
+        std::fs::write(dir.path().join(name), b"other").unwrap();
     }
-    let engine = open(folder.path());
+    let engine = open(dir.path());
     let batch = put_record("a", b"1");
     engine.write(&batch, Durability::Synced).unwrap();
     drop(engine);
-    assert_eq!(names(folder.path()).len(), others.len() + 2);
-    std::fs::create_dir(folder.path().join("000007.log")).unwrap();
-    let refused = RaftLogEngine::open(folder.path(), FILE_BYTES, None);
+    assert_eq!(names(dir.path()).len(), others.len() + 2);
+    std::fs::create_dir(dir.path().join("000007.log")).unwrap();
+    let refused = RaftLogEngine::open(dir.path(), FILE_BYTES, None);
     assert!(matches!(refused, Err(RecoveryError::System(_))));
 }

@@ -3,13 +3,13 @@
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use super::mem_folder::{Fault, MemFolder};
+use super::mem_dir::{Fault, MemDir};
 use super::{FILE_BYTES, all, delete_entries, get, open, put_entry, write, write_synced};
 use crate::engine::{Cf, Durability, EngineError, EngineKind};
 use crate::keys;
 use crate::raft_log::log::Log;
 
-fn check_poisoned(log: &Log<MemFolder>, first: &str) {
+fn check_poisoned(log: &Log<MemDir>, first: &str) {
     let poisoned = EngineError::Poisoned {
         engine: EngineKind::Raft,
         first: first.to_owned(),
@@ -27,12 +27,12 @@ fn failed_write_refuses_all_that_follow_and_reads_go_on() {
         (Fault::Write, "injected failure"),
         (Fault::NoRoom, "free up space on this disk"),
     ] {
-        let folder = MemFolder::default();
-        let log = open(&folder);
+        let dir = MemDir::default();
+        let log = open(&dir);
         write_synced(&log, &put_entry(1, 1, b"first"));
         let before = all(&log);
         let view = log.view();
-        folder.fail_next(fault);
+        dir.fail_next(fault);
         let failed = log.write(&put_entry(1, 2, b"second"), Durability::Unsynced);
         let Err(EngineError::WriteFailed { detail: first, .. }) = failed else {
             panic!("{failed:?}");
@@ -42,17 +42,17 @@ fn failed_write_refuses_all_that_follow_and_reads_go_on() {
         assert_eq!(all(&log), before);
         let found = view.get(Cf::RaftLog, &keys::raft_log(1, 1)).unwrap();
         assert_eq!(found.as_deref(), Some(&b"first"[..]));
-        assert_eq!(all(&open(&folder)), before);
+        assert_eq!(all(&open(&dir)), before);
     }
 }
 
 #[test]
 fn failed_sync_refuses_all_that_follow_and_reads_go_on() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
     let before = all(&log);
-    folder.fail_next(Fault::Sync);
+    dir.fail_next(Fault::Sync);
     let failed = log.write(&put_entry(1, 2, b"second"), Durability::Synced);
     let Err(EngineError::WriteFailed { detail: first, .. }) = failed else {
         panic!("{failed:?}");
@@ -63,7 +63,7 @@ fn failed_sync_refuses_all_that_follow_and_reads_go_on() {
     super::change(&mut after, &put_entry(1, 2, b"second"));
     assert_eq!(all(&log), after);
     for seed in 0..20 {
-        let left = folder.crash(&mut ChaCha8Rng::seed_from_u64(seed));
+        let left = dir.crash(&mut ChaCha8Rng::seed_from_u64(seed));
         let found = all(&open(&left));
         assert!(found == before || found == after, "seed {seed}");
     }
@@ -75,23 +75,23 @@ fn failed_sync_refuses_all_that_follow_and_reads_go_on() {
 fn what_a_failed_sync_left_in_memory_is_written_once_more_by_the_next_process() {
     for seed in 0..40 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let folder = MemFolder::default();
-        let log = open(&folder);
+        let dir = MemDir::default();
+        let log = open(&dir);
         write_synced(&log, &put_entry(1, 1, b"first"));
         for index in 2..2 + seed {
             write(&log, &put_entry(1, index, &[7; 500]));
         }
-        folder.fail_next(Fault::Sync);
+        dir.fail_next(Fault::Sync);
         let failed = log.write(&put_entry(2, 1, b"second"), Durability::Synced);
         assert!(matches!(failed, Err(EngineError::WriteFailed { .. })));
         drop(log);
-        let log = open(&folder);
+        let log = open(&dir);
         match seed % 2 {
             0 => log.make_durable().unwrap(),
             _ => write_synced(&log, &put_entry(3, 1, b"third")),
         }
         let expected = all(&log);
-        let left = folder.crash(&mut rng);
+        let left = dir.crash(&mut rng);
         assert_eq!(all(&open(&left)), expected, "seed {seed}");
     }
 }
@@ -100,9 +100,9 @@ fn what_a_failed_sync_left_in_memory_is_written_once_more_by_the_next_process() 
 #[test]
 fn failure_at_any_change_loses_nothing_that_was_synced() {
     for stop in 0..200 {
-        let folder = MemFolder::default();
-        let log = open(&folder);
-        folder.stop_after(stop);
+        let dir = MemDir::default();
+        let log = open(&dir);
+        dir.stop_after(stop);
         let mut states = vec![all(&log)];
         let mut first = None;
         for index in 0..60 {
@@ -124,17 +124,17 @@ fn failure_at_any_change_loses_nothing_that_was_synced() {
         // The last batch is there or not, to those who read on and to those who come later.
         let last_two = &states[states.len() - 2..];
         assert!(last_two.contains(&all(&log)), "stopped at {stop}");
-        folder.go_on();
-        assert!(last_two.contains(&all(&open(&folder))), "stopped at {stop}");
+        dir.go_on();
+        assert!(last_two.contains(&all(&open(&dir))), "stopped at {stop}");
     }
 }
 
 #[test]
 fn failed_read_changes_nothing() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
-    folder.fail_next(Fault::Read);
+    dir.fail_next(Fault::Read);
     let failed = get(&log, &keys::raft_log(1, 1));
     assert!(
         matches!(failed, Err(EngineError::ReadFailed { .. })),
@@ -148,10 +148,10 @@ fn failed_read_changes_nothing() {
 /// The live values of the oldest file cannot be copied: to go on would lose them.
 #[test]
 fn damage_that_is_found_while_files_are_walked_refuses_all_that_follows() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write(&log, &put_entry(9, 1, &[1; 1_000]));
-    folder.damage_in_use(folder.numbers()[0], 4_096 + 500);
+    dir.damage_in_use(dir.numbers()[0], 4_096 + 500);
     let mut failure = None;
     for index in 0..400 {
         let mut batch = put_entry(1, index, &[2; 2_000]);

@@ -6,7 +6,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::maker::{self, Maker};
-use super::mem_folder::MemFolder;
+use super::mem_dir::MemDir;
 use super::{FILE_BYTES, open_with};
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView};
 use crate::mem::{MemEngine, MemSnapshot};
@@ -22,7 +22,7 @@ trait Answers {
     fn visit(&self, range: Range<'_>, direction: Direction, visit: Visitor<'_>);
 }
 
-impl Answers for Log<MemFolder> {
+impl Answers for Log<MemDir> {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.get(Cf::RaftLog, key)
             .unwrap()
@@ -34,7 +34,7 @@ impl Answers for Log<MemFolder> {
     }
 }
 
-impl Answers for LogView<MemFolder> {
+impl Answers for LogView<MemDir> {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.get(Cf::RaftLog, key)
             .unwrap()
@@ -86,11 +86,11 @@ fn compare(answers: &impl Answers, model: &impl ReadView, rng: &mut ChaCha8Rng) 
 }
 
 struct Run {
-    folder: MemFolder,
+    dir: MemDir,
     file_bytes: u64,
-    log: Log<MemFolder>,
+    log: Log<MemDir>,
     model: MemEngine,
-    views: Vec<(LogView<MemFolder>, MemSnapshot)>,
+    views: Vec<(LogView<MemDir>, MemSnapshot)>,
     maker: Maker,
     rng: ChaCha8Rng,
 }
@@ -98,11 +98,11 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let folder = MemFolder::default();
+        let dir = MemDir::default();
         let file_bytes = [8 << 10, FILE_BYTES, 300 << 10][rng.random_range(0..3)];
         Self {
-            log: open_with(&folder, file_bytes),
-            folder,
+            log: open_with(&dir, file_bytes),
+            dir,
             file_bytes,
             model: MemEngine::new(EngineKind::Raft),
             views: Vec::new(),
@@ -122,7 +122,7 @@ impl Run {
             }
             2 => {
                 // The system has everything: another process finds it.
-                self.log = open_with(&self.folder, self.file_bytes);
+                self.log = open_with(&self.dir, self.file_bytes);
                 // A reader that was opened before would not see that files are recycled.
                 self.views.clear();
             }
@@ -153,10 +153,10 @@ fn log_gives_the_answers_of_the_engine_in_memory() {
             compare(&view, &model, &mut run.rng);
         }
         compare(&run.log, &run.model, &mut run.rng);
-        run.log = open_with(&run.folder, run.file_bytes);
+        run.log = open_with(&run.dir, run.file_bytes);
         compare(&run.log, &run.model, &mut run.rng);
-        let counts = run.folder.counts();
-        let files = run.folder.numbers().len();
+        let counts = run.dir.counts();
+        let files = run.dir.numbers().len();
         // Each generation writes a header.
         reused += usize::from(counts.generations > 2 * counts.created);
         removed += usize::from(counts.created > files);
@@ -166,8 +166,8 @@ fn log_gives_the_answers_of_the_engine_in_memory() {
 
 #[test]
 fn log_without_anything_in_it_gives_no_answers() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, FILE_BYTES);
+    let dir = MemDir::default();
+    let log = open_with(&dir, FILE_BYTES);
     let model = MemEngine::new(EngineKind::Raft);
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     compare(&log, &model, &mut rng);
@@ -175,14 +175,14 @@ fn log_without_anything_in_it_gives_no_answers() {
     log.make_durable().unwrap();
     log.write(&Default::default(), Durability::Synced).unwrap();
     // Nothing is written before the first batch.
-    assert!(folder.numbers().is_empty());
+    assert!(dir.numbers().is_empty());
     assert_eq!(log.used_bytes(), 0);
 }
 
 #[test]
 fn log_has_no_other_column_family_and_writes_nothing_of_a_batch_with_one() {
-    let folder = MemFolder::default();
-    let log = open_with(&folder, FILE_BYTES);
+    let dir = MemDir::default();
+    let log = open_with(&dir, FILE_BYTES);
     let foreign = EngineError::ForeignColumnFamily {
         engine: EngineKind::Raft,
         cf: Cf::Lock,

@@ -6,7 +6,7 @@ use std::thread;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::mem_folder::{MARKER, MemFolder};
+use super::mem_dir::{MARKER, MemDir};
 use super::{FILE_BYTES, all, delete_entries, get, open, put_entry, refusal, write, write_synced};
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Durability};
@@ -20,46 +20,46 @@ const THREADS: u64 = 8;
 /// marker says so.
 #[test]
 fn what_another_has_synced_is_promised_with_the_marker() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
-    let before = folder.bytes(MARKER);
+    let before = dir.bytes(MARKER);
     write(&log, &put_entry(1, 2, b"second"));
     // Too large for the file: a generation begins, and syncs the one before.
     write(&log, &put_entry(1, 3, &[7; FILE_BYTES as usize]));
-    assert_eq!(folder.bytes(MARKER), before);
-    let syncs = folder.counts().syncs;
+    assert_eq!(dir.bytes(MARKER), before);
+    let syncs = dir.counts().syncs;
     log.sync_to(2).unwrap();
-    assert_eq!(folder.counts().syncs, syncs, "it is on disk");
-    assert_ne!(folder.bytes(MARKER), before);
+    assert_eq!(dir.counts().syncs, syncs, "it is on disk");
+    assert_ne!(dir.bytes(MARKER), before);
     log.make_durable().unwrap();
-    let newest = *folder.numbers().last().unwrap();
-    folder.lose(newest);
-    assert_eq!(refusal(&folder), (MARKER, LogFault::NewestMissing(2)));
+    let newest = *dir.numbers().last().unwrap();
+    dir.lose(newest);
+    assert_eq!(refusal(&dir), (MARKER, LogFault::NewestMissing(2)));
 }
 
 #[test]
 fn records_that_come_during_a_sync_share_the_next_one() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(0, 1, b"begins the first file"));
-    let before = folder.counts();
-    folder.shut_gate();
+    let before = dir.counts();
+    dir.shut_gate();
     thread::scope(|scope| {
         for region in 0..THREADS {
             let log = &log;
             scope.spawn(move || write_synced(log, &put_entry(region, 5, b"value")));
         }
         // The first one holds the sync up until all have written.
-        folder.wait_until(|counts| {
+        dir.wait_until(|counts| {
             let written = counts.writes - before.writes;
             written as u64 == THREADS && counts.syncs > before.syncs
         });
-        folder.open_gate();
+        dir.open_gate();
     });
-    let counts = folder.counts();
+    let counts = dir.counts();
     assert!(counts.syncs - before.syncs <= 2, "{counts:?}");
-    let left = folder.crash(&mut ChaCha8Rng::seed_from_u64(1));
+    let left = dir.crash(&mut ChaCha8Rng::seed_from_u64(1));
     assert_eq!(all(&open(&left)), all(&log));
 }
 
@@ -67,20 +67,20 @@ fn records_that_come_during_a_sync_share_the_next_one() {
 /// taken for more than it is.
 #[test]
 fn write_into_a_new_life_is_synced_though_an_older_sync_ends_later() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(0, 1, b"begins the first file"));
-    let before = folder.counts();
+    let before = dir.counts();
     let crashed = AtomicU64::new(0);
     for round in 0..50 {
         thread::scope(|scope| {
             for region in 0..4 {
-                let (log, folder, crashed) = (&log, &folder, &crashed);
+                let (log, dir, crashed) = (&log, &dir, &crashed);
                 scope.spawn(move || {
                     let key = keys::raft_log(region, round);
                     write_synced(log, &put_entry(region, round, &[1; 6_000]));
                     let mut rng = ChaCha8Rng::seed_from_u64(round);
-                    let left = folder.crash(&mut rng);
+                    let left = dir.crash(&mut rng);
                     assert!(get(&open(&left), &key).unwrap().is_some());
                     crashed.fetch_add(1, Ordering::Relaxed);
                 });
@@ -89,7 +89,7 @@ fn write_into_a_new_life_is_synced_though_an_older_sync_ends_later() {
         write(&log, &delete_entries(round % 4, 0, round));
     }
     assert_eq!(crashed.into_inner(), 200);
-    assert!(folder.counts().generations > before.generations + 20);
+    assert!(dir.counts().generations > before.generations + 20);
 }
 
 fn batch_of(region: u64, index: u64, rng: &mut ChaCha8Rng) -> WriteBatch {
@@ -102,7 +102,7 @@ fn batch_of(region: u64, index: u64, rng: &mut ChaCha8Rng) -> WriteBatch {
 }
 
 /// Writes entries, and after each of the synced ones asks what a crash would leave.
-fn write_entries(log: &Log<MemFolder>, folder: &MemFolder, region: u64) {
+fn write_entries(log: &Log<MemDir>, dir: &MemDir, region: u64) {
     let mut rng = ChaCha8Rng::seed_from_u64(region);
     for index in 1..=200 {
         let durability = match index % 3 {
@@ -112,7 +112,7 @@ fn write_entries(log: &Log<MemFolder>, folder: &MemFolder, region: u64) {
         let batch = batch_of(region, index, &mut rng);
         log.write(&batch, durability).unwrap();
         if index % 30 == 0 {
-            let left = open(&folder.crash(&mut rng));
+            let left = open(&dir.crash(&mut rng));
             let found = get(&left, &keys::raft_log(region, index)).unwrap();
             let found = found.unwrap_or_else(|| panic!("region {region} lost {index}"));
             assert_eq!(found[..8], index.to_le_bytes());
@@ -121,7 +121,7 @@ fn write_entries(log: &Log<MemFolder>, folder: &MemFolder, region: u64) {
 }
 
 /// Entries of a region that a view finds: no hole, each with its own value.
-fn check_view(log: &Log<MemFolder>, region: u64, rng: &mut ChaCha8Rng) {
+fn check_view(log: &Log<MemDir>, region: u64, rng: &mut ChaCha8Rng) {
     let view = log.view();
     let (start, end) = keys::raft_log_range(region);
     let mut last = None;
@@ -148,14 +148,14 @@ fn check_view(log: &Log<MemFolder>, region: u64, rng: &mut ChaCha8Rng) {
 
 #[test]
 fn acknowledged_writes_of_all_threads_survive_and_readers_see_whole_logs() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let writers: Vec<_> = (0..THREADS)
             .map(|region| {
-                let (log, folder) = (&log, &folder);
-                scope.spawn(move || write_entries(log, folder, region))
+                let (log, dir) = (&log, &dir);
+                scope.spawn(move || write_entries(log, dir, region))
             })
             .collect();
         for seed in 0..2 {
@@ -172,28 +172,28 @@ fn acknowledged_writes_of_all_threads_survive_and_readers_see_whole_logs() {
         ends.into_iter().for_each(|end| end.unwrap());
     });
     log.make_durable().unwrap();
-    let counts = folder.counts();
+    let counts = dir.counts();
     assert!(counts.generations > counts.created, "{counts:?}");
-    let left = folder.crash(&mut ChaCha8Rng::seed_from_u64(9));
+    let left = dir.crash(&mut ChaCha8Rng::seed_from_u64(9));
     assert_eq!(all(&open(&left)), all(&log));
 }
 
 /// A view reads what it has seen, while all files of then are collected and used again.
 #[test]
 fn view_keeps_its_files_from_being_used_again() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     for index in 0..30 {
         write(&log, &put_entry(1, index, &[index as u8; 1_500]));
     }
     let view = log.view();
     write(&log, &delete_entries(1, 0, 30));
-    let before = folder.counts();
+    let before = dir.counts();
     for index in 0..300 {
         write(&log, &put_entry(2, index, &[0xee; 1_500]));
         write(&log, &delete_entries(2, 0, index));
     }
-    let counts = folder.counts();
+    let counts = dir.counts();
     assert!(counts.generations > before.generations + 20, "{counts:?}");
     for index in 0..30 {
         let found = view.get(Cf::RaftLog, &keys::raft_log(1, index)).unwrap();
@@ -201,22 +201,22 @@ fn view_keeps_its_files_from_being_used_again() {
     }
     drop(view);
     // Then they are.
-    let before = folder.counts();
+    let before = dir.counts();
     for index in 300..400 {
         write(&log, &put_entry(2, index, &[0xee; 1_500]));
         write(&log, &delete_entries(2, 0, index));
     }
-    assert_eq!(folder.counts().created, before.created);
+    assert_eq!(dir.counts().created, before.created);
     assert!(log.used_bytes() < 8 * FILE_BYTES);
 }
 
 /// A writer whose sync fails takes the others along: none of them is told that it was synced.
 #[test]
 fn failed_sync_fails_all_that_wait_for_it() {
-    let folder = MemFolder::default();
-    let log = open(&folder);
+    let dir = MemDir::default();
+    let log = open(&dir);
     write_synced(&log, &put_entry(0, 1, b"begins the first file"));
-    folder.fail_next(super::mem_folder::Fault::Sync);
+    dir.fail_next(super::mem_dir::Fault::Sync);
     let results: Vec<_> = thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS)
             .map(|region| {

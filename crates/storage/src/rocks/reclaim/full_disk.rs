@@ -192,8 +192,8 @@ mod tests {
 
     #[test]
     fn room_of_deleted_values_comes_back_where_the_rest_fits() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::open(folder.path(), &EngineOptions::default()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();
         const VALUE: usize = 100_000;
         let mut noise = 1_u64;
         for number in 0..100_u8 {

@@ -28,17 +28,17 @@ use crate::raft_log::LogFault;
 use crate::region_records::{write_apply_state, write_region_state};
 use crate::rocks::{EngineOptions, OpenError, OptionsError, RocksEngine};
 use crate::wal::WalFault;
-use crate::{DataFolder, FolderError, keys};
+use crate::{DataDir, DataDirError, keys};
 
 const BLOCK: u64 = 32 * 1024;
 
-fn open_raft(folder: &Path) -> Result<DiskEngine, OpenError> {
-    DiskEngine::open(EngineKind::Raft, folder, &options())
+fn open_raft(dir: &Path) -> Result<DiskEngine, OpenError> {
+    DiskEngine::open(EngineKind::Raft, dir, &options())
 }
 
 /// The newest log in a folder.
-fn log_file(folder: &Path) -> PathBuf {
-    let mut logs: Vec<_> = fs::read_dir(folder)
+fn log_file(dir: &Path) -> PathBuf {
+    let mut logs: Vec<_> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "log"))
@@ -70,14 +70,14 @@ const KEYS: usize = 1000;
 
 /// A crashed raft engine with 1,000 synced keys, each a batch.
 fn thousand_keys() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open_raft(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_raft(dir.path()).unwrap();
     for n in 0..KEYS {
         let mut batch = WriteBatch::new();
         batch.put(Cf::RaftLog, format!("{n:04}"), vec![n as u8; 200]);
         engine.write(&batch, Durability::Synced).unwrap();
     }
-    copy(folder.path())
+    copy(dir.path())
 }
 
 /// Bytes of the records of `thousand_keys`.
@@ -106,41 +106,41 @@ fn count(engine: &DiskEngine) -> usize {
 #[test]
 fn crash_rule_raft_wal_recovery() {
     // Synced records survive.
-    let folder = thousand_keys();
-    assert_eq!(count(&open_raft(folder.path()).unwrap()), KEYS);
+    let dir = thousand_keys();
+    assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS);
 
     // A tail that was synced and is cut is refused. Where a power cut has left no marker of that
     // sync it looks like a torn write: the record that it hits is lost, no other.
-    let folder = thousand_keys();
+    let dir = thousand_keys();
     let end = FIRST_RECORD + KEYS as u64 * RECORD;
-    cut(&log_file(folder.path()), end - 10);
-    let line = open_raft(folder.path()).unwrap_err().to_string();
+    cut(&log_file(dir.path()), end - 10);
+    let line = open_raft(dir.path()).unwrap_err().to_string();
     let place = format!("at offset {}", end - RECORD);
     assert!(line.contains(&place), "{place}: {line}");
-    std::fs::remove_file(folder.path().join("synced")).unwrap();
-    assert_eq!(count(&open_raft(folder.path()).unwrap()), KEYS - 1);
+    std::fs::remove_file(dir.path().join("synced")).unwrap();
+    assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS - 1);
 
     // A flipped bit before the last record never drops a synced record in silence: it is
     // refused, with file and offset.
     let original = thousand_keys();
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     for _ in 0..30 {
-        let folder = copy(original.path());
-        let log = log_file(folder.path());
+        let dir = copy(original.path());
+        let log = log_file(dir.path());
         let byte = rng.random_range(FIRST_RECORD..end - RECORD);
         flip(&log, byte, 1 << rng.random_range(0..8));
         let record = byte - (byte - FIRST_RECORD) % RECORD;
-        assert_eq!(damage(folder.path()), (log, LogFault::Record(record)));
+        assert_eq!(damage(dir.path()), (log, LogFault::Record(record)));
     }
-    let folder = copy(original.path());
-    let log = log_file(folder.path());
+    let dir = copy(original.path());
+    let log = log_file(dir.path());
     flip(&log, 20, 1);
-    assert_eq!(damage(folder.path()), (log, LogFault::Header));
+    assert_eq!(damage(dir.path()), (log, LogFault::Header));
 }
 
 /// Why the raft engine in a folder is refused.
-fn damage(folder: &Path) -> (PathBuf, LogFault) {
-    match open_raft(folder).unwrap_err() {
+fn damage(dir: &Path) -> (PathBuf, LogFault) {
+    match open_raft(dir).unwrap_err() {
         OpenError::DamagedRaftLog(damage) => (damage.file, damage.fault),
         other => panic!("expected damage, got {other}"),
     }
@@ -149,12 +149,12 @@ fn damage(folder: &Path) -> (PathBuf, LogFault) {
 /// RocksDB would loop for ever on a recycled type where nothing is recycled.
 #[test]
 fn crash_rule_kv_wal_recovery_refuses_recycled_type_before_open() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raw, "key", "value");
     engine.write(&batch, Durability::Synced).unwrap();
-    let crashed = copy(folder.path());
+    let crashed = copy(dir.path());
     let log = log_file(crashed.path());
     // Bit 2 of the first record's type; it lies in the last block as well.
     flip(&log, 6, 4);
@@ -171,10 +171,10 @@ fn crash_rule_kv_wal_recovery_refuses_recycled_type_before_open() {
 /// Versions before format 2 had the raft engine in RocksDB, with logs of the same names.
 #[test]
 fn raft_engine_of_an_earlier_version_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(open(folder.path()).unwrap());
-    let error = open_raft(folder.path()).unwrap_err();
-    let foreign = OpenError::ForeignRaftEngine(folder.path().to_owned());
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    let error = open_raft(dir.path()).unwrap_err();
+    let foreign = OpenError::ForeignRaftEngine(dir.path().to_owned());
     assert_eq!(error, foreign);
 }
 
@@ -190,10 +190,10 @@ fn crash_rule_kv_wal_off_refused() {
     assert_eq!(settings.validate(), Err(refused));
     let opened = RocksEngine::open(&path, &settings);
     assert_eq!(opened.unwrap_err(), OpenError::Options(refused));
-    let opened = DataFolder::open(&path, &settings, &Default::default());
+    let opened = DataDir::open(&path, &settings, &Default::default());
     assert_eq!(
         opened.unwrap_err(),
-        FolderError::Engine(OpenError::Options(refused))
+        DataDirError::Engine(OpenError::Options(refused))
     );
     assert!(!path.exists(), "nothing is touched");
 }
@@ -211,9 +211,9 @@ fn without_wal(kv_memtable_bytes: usize) -> EngineOptions {
 /// With atomic flush the log may be off: a crash leaves the state of one moment.
 #[test]
 fn crash_rule_kv_wal_off_with_atomic_flush() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let settings = without_wal(options().kv_memtable_bytes);
-    let engine = RocksEngine::open(folder.path(), &settings).unwrap();
+    let engine = RocksEngine::open(dir.path(), &settings).unwrap();
     let write = |n: u32, durability| {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, "z", n.to_string());
@@ -223,7 +223,7 @@ fn crash_rule_kv_wal_off_with_atomic_flush() {
     write(1, Durability::Unsynced);
     write(2, Durability::Synced);
     write(3, Durability::Unsynced);
-    let crashed = copy(folder.path());
+    let crashed = copy(dir.path());
     let after = RocksEngine::open(crashed.path(), &settings).unwrap();
     for (cf, key) in [(Cf::Raw, "z"), (Cf::Raft, "applied")] {
         let found = after.get(cf, key.as_bytes()).unwrap();
@@ -235,16 +235,16 @@ fn crash_rule_kv_wal_off_with_atomic_flush() {
 /// batch: an applied index behind the data has entries applied twice, one ahead of them not at all.
 #[test]
 fn crash_rule_kv_wal_off_flushes_all_families_at_one_moment() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let settings = without_wal(256 << 10);
-    let engine = RocksEngine::open(folder.path(), &settings).unwrap();
+    let engine = RocksEngine::open(dir.path(), &settings).unwrap();
     for n in 0..2_000_u32 {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, format!("z{n:06}"), vec![7; 1 << 10]);
         batch.put(Cf::Raft, "applied", n.to_string());
         engine.write(&batch, Durability::Unsynced).unwrap();
     }
-    let crashed = copy(folder.path());
+    let crashed = copy(dir.path());
     drop(engine);
     let after = RocksEngine::open(crashed.path(), &settings).unwrap();
     let applied = after.get(Cf::Raft, b"applied").unwrap();
@@ -263,8 +263,8 @@ fn crash_rule_kv_wal_off_flushes_all_families_at_one_moment() {
 /// alone does not promise that: it waits for the memtable of one column family by the number of another's.
 #[test]
 fn crash_rule_synced_write_is_durable_beside_other_flushes() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = RocksEngine::open(folder.path(), &without_wal(64 << 10)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &without_wal(64 << 10)).unwrap();
     std::thread::scope(|scope| {
         for writer in 0..4_u32 {
             let engine = &engine;
@@ -290,8 +290,8 @@ fn crash_rule_synced_write_is_durable_beside_other_flushes() {
 /// column families at once; with a log it is unknown.
 #[test]
 fn what_was_flushed_is_known_to_be_durable() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = RocksEngine::open(folder.path(), &without_wal(256 << 10)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &without_wal(256 << 10)).unwrap();
     assert!(engine.is_durable_by_flush());
     let applied = || engine.get_durable(Cf::Raft, b"applied").unwrap();
     let write = |n: u32| {
@@ -312,7 +312,7 @@ fn what_was_flushed_is_known_to_be_durable() {
         next += 1;
     }
     let said = applied();
-    let crashed = copy(folder.path());
+    let crashed = copy(dir.path());
     let after = RocksEngine::open(crashed.path(), &without_wal(256 << 10)).unwrap();
     let number = |found: Option<Bytes>| {
         let text = String::from_utf8(found.unwrap().to_vec()).unwrap();
@@ -332,8 +332,8 @@ fn what_was_flushed_is_known_to_be_durable() {
         assert_eq!(found.is_some(), n <= left, "key {n}, applied {left}");
     }
 
-    let folder = tempfile::tempdir().unwrap();
-    let engine = RocksEngine::open(folder.path(), &options()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &options()).unwrap();
     assert!(!engine.is_durable_by_flush());
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raft, "applied", "1");
@@ -348,15 +348,15 @@ const CHILD: &str = "STRATA_TEST_FAILED_SYNC_FOLDER";
 /// refuses everything, also when the system would write again.
 #[test]
 fn crash_rule_failed_sync_on_real_files() {
-    if let Some(folder) = std::env::var_os(CHILD) {
-        return fail_a_real_write(Path::new(&folder));
+    if let Some(dir) = std::env::var_os(CHILD) {
+        return fail_a_real_write(Path::new(&dir));
     }
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // The limit holds for a whole process, so the test runs itself as a child.
     let output = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "--nocapture"])
         .arg("rocks::tests::crash::crash_rule_failed_sync_on_real_files")
-        .env(CHILD, folder.path())
+        .env(CHILD, dir.path())
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
@@ -368,14 +368,14 @@ fn crash_rule_failed_sync_on_real_files() {
         .unwrap_or_else(|| panic!("the child did not report: {text}"));
     assert!(acknowledged > 0);
     // What was acknowledged is there after the process has ended.
-    let engine = open_raft(folder.path()).unwrap();
+    let engine = open_raft(dir.path()).unwrap();
     assert!(count(&engine) >= acknowledged);
 }
 
-fn fail_a_real_write(folder: &Path) {
+fn fail_a_real_write(dir: &Path) {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     use nix::sys::signal::{SigHandler, Signal, signal};
-    let engine = open_raft(folder).unwrap();
+    let engine = open_raft(dir).unwrap();
     // SAFETY: ignoring a signal installs no handler.
     unsafe { signal(Signal::SIGXFSZ, SigHandler::SigIgn) }.unwrap();
     let (_, hard) = getrlimit(Resource::RLIMIT_FSIZE).unwrap();
@@ -415,8 +415,8 @@ fn apply_state(applied: u64, truncated: u64) -> RaftApplyState {
 /// A node that has appended (synced) and applied (unsynced) entries up to `LAST` of one
 /// region, and was killed. The folders of its kv and raft engine.
 fn killed_node() -> (TempDir, TempDir) {
-    let folders = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let engines = open_both(&folders).unwrap();
+    let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let engines = open_both(&dirs).unwrap();
     let mut kv = WriteBatch::new();
     let region = Region {
         id: REGION,
@@ -468,12 +468,12 @@ fn killed_node() -> (TempDir, TempDir) {
         engines.kv.write(&kv, Durability::Unsynced).unwrap();
         storage.set_apply_state(apply_state(index, 5));
     }
-    (copy(folders.0.path()), copy(folders.1.path()))
+    (copy(dirs.0.path()), copy(dirs.1.path()))
 }
 
-fn open_both(folders: &(TempDir, TempDir)) -> Result<Engines<DiskEngine>, OpenError> {
-    let raft = open_raft(folders.1.path())?;
-    let kv = DiskEngine::open(EngineKind::Kv, folders.0.path(), &options())?;
+fn open_both(dirs: &(TempDir, TempDir)) -> Result<Engines<DiskEngine>, OpenError> {
+    let raft = open_raft(dirs.1.path())?;
+    let kv = DiskEngine::open(EngineKind::Kv, dirs.0.path(), &options())?;
     Ok(Engines::new(kv, raft))
 }
 
@@ -493,13 +493,13 @@ fn bad_input_cut_raft_wal() {
     );
 
     // Cut back by many records.
-    let folders = killed_node();
-    cut(&log_file(folders.1.path()), FIRST_RECORD + 2 * BLOCK);
-    let line = open_both(&folders).unwrap_err().to_string();
+    let dirs = killed_node();
+    cut(&log_file(dirs.1.path()), FIRST_RECORD + 2 * BLOCK);
+    let line = open_both(&dirs).unwrap_err().to_string();
     assert!(line.contains("damaged record at offset "), "{line}");
     // Without a marker it may be a torn write, but the start check knows better.
-    std::fs::remove_file(folders.1.path().join("synced")).unwrap();
-    let engines = open_both(&folders).unwrap();
+    std::fs::remove_file(dirs.1.path().join("synced")).unwrap();
+    let engines = open_both(&dirs).unwrap();
     let error = load(&engines).unwrap_err();
     let Error::StartCheck { region_id, fault } = &error else {
         panic!("expected a start fault, got {error}");
@@ -515,10 +515,10 @@ fn bad_input_cut_raft_wal() {
 
 #[test]
 fn bad_input_flipped_bit_raft_wal() {
-    let folders = killed_node();
-    let log = log_file(folders.1.path());
+    let dirs = killed_node();
+    let log = log_file(dirs.1.path());
     flip(&log, 3 * BLOCK + 1234, 0x20);
-    let error = open_both(&folders).unwrap_err();
+    let error = open_both(&dirs).unwrap_err();
     let line = error.to_string();
     assert!(
         !line.contains('\n') && line.contains("raft engine: damaged log"),
@@ -537,10 +537,10 @@ fn bad_input_flipped_bit_raft_wal() {
 #[test]
 fn bad_input_flipped_bit_kv_wal() {
     // What the kv engine lost is replayed from the raft log.
-    let folders = killed_node();
-    let log = log_file(folders.0.path());
+    let dirs = killed_node();
+    let log = log_file(dirs.0.path());
     flip(&log, BLOCK + 4321, 0x10);
-    let engines = open_both(&folders).unwrap();
+    let engines = open_both(&dirs).unwrap();
     let storage = load(&engines).unwrap();
     let applied = storage.applied_index();
     assert!(applied < LAST, "the tail was dropped");
@@ -566,8 +566,8 @@ fn bad_input_flipped_bit_kv_wal() {
     // Where the raft log was compacted beyond what kv holds, the start check refuses.
     let (kv, raft) = killed_node();
     flip(&log_file(kv.path()), BLOCK + 4321, 0x10);
-    let folders = (kv, raft);
-    let engines = open_both(&folders).unwrap();
+    let dirs = (kv, raft);
+    let engines = open_both(&dirs).unwrap();
     let mut compact = WriteBatch::new();
     let (first, kept) = (keys::raft_log(REGION, 0), keys::raft_log(REGION, LAST - 10));
     compact.delete_range(Cf::RaftLog, first, kept);
@@ -587,9 +587,9 @@ fn bad_input_flipped_bit_kv_wal() {
     );
 
     // A type that is not ours is refused before RocksDB sees it.
-    let folders = killed_node();
-    flip(&log_file(folders.0.path()), 6, 4);
-    let error = open_both(&folders).unwrap_err();
+    let dirs = killed_node();
+    flip(&log_file(dirs.0.path()), 6, 4);
+    let error = open_both(&dirs).unwrap_err();
     assert!(matches!(
         error,
         OpenError::DamagedWal {

@@ -25,8 +25,8 @@ fn present(view: &impl ReadView, cf: Cf, key: &str) -> bool {
 
 #[test]
 fn ttl_filter_drops_expired_values_of_live_regions() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
     for cf in [Cf::Raw, Cf::Raw2] {
         // An older value that never expires lies in a deeper file.
         write(&engine, cf, "za", None);
@@ -54,8 +54,8 @@ fn ttl_filter_drops_expired_values_of_live_regions() {
 
 #[test]
 fn ttl_filter_spares_what_an_open_snapshot_sees() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
     write(&engine, Cf::Raw, "za", Some(100));
     let snapshot = engine.snapshot();
     engine.publish_expiry_clocks(clocks(200));

@@ -36,13 +36,13 @@ pub(crate) fn copy(from: &Path) -> TempDir {
 }
 
 /// Each file of a folder with its length and when it was written last, by name.
-fn listing(folder: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
+fn listing(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let of = |path: PathBuf| match fs::metadata(&path) {
         Ok(found) => Some((path, found.len(), found.modified().unwrap())),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => panic!("{}: {error}", path.display()),
     };
-    let paths = fs::read_dir(folder).unwrap();
+    let paths = fs::read_dir(dir).unwrap();
     let mut files: Vec<_> = paths
         .filter_map(|entry| of(entry.unwrap().path()))
         .collect();

@@ -113,9 +113,9 @@ fn compare(left: &impl ReadView, right: &impl ReadView) -> Result<(), TestCaseEr
 }
 
 fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let memory = MemEngine::new(EngineKind::Kv);
-    let mut disk = open(folder.path()).unwrap();
+    let mut disk = open(dir.path()).unwrap();
     let mut snapshots = Vec::new();
     for step in steps {
         match step {
@@ -142,7 +142,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                     compare(&left, &right)?;
                 }
                 drop(disk);
-                disk = RocksEngine::open(folder.path(), &options()).unwrap();
+                disk = RocksEngine::open(dir.path(), &options()).unwrap();
             }
         }
     }
@@ -163,8 +163,8 @@ proptest! {
 
 #[test]
 fn rocks_snapshot_outlives_every_handle() {
-    let folder = tempfile::tempdir().unwrap();
-    let engine = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
     super::put(&engine, Cf::Raw, "a", "1", Durability::Unsynced);
     let snapshot = engine.snapshot();
     super::put(&engine, Cf::Raw, "a", "2", Durability::Unsynced);
@@ -174,7 +174,7 @@ fn rocks_snapshot_outlives_every_handle() {
         Some(&b"1"[..])
     );
     drop(snapshot);
-    let engine = open(folder.path()).unwrap();
+    let engine = open(dir.path()).unwrap();
     assert_eq!(
         engine.get(Cf::Raw, b"a").unwrap().as_deref(),
         Some(&b"2"[..])
@@ -183,13 +183,13 @@ fn rocks_snapshot_outlives_every_handle() {
 
 #[test]
 fn engines_refuse_foreign_column_families() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (kind, own, other) in [
         (EngineKind::Raft, Cf::RaftLog, Cf::Lock),
         (EngineKind::Kv, Cf::Lock, Cf::RaftLog),
     ] {
-        let folder = folder.path().join(kind.to_string());
-        let engine = DiskEngine::open(kind, &folder, &options()).unwrap();
+        let dir = dir.path().join(kind.to_string());
+        let engine = DiskEngine::open(kind, &dir, &options()).unwrap();
         let foreign = EngineError::ForeignColumnFamily {
             engine: kind,
             cf: other,

@@ -367,7 +367,7 @@ fn memory_files_lose_what_was_not_synced() {
     files.create("kept").unwrap();
     files.append("kept", 0, b"synced").unwrap();
     files.sync("kept").unwrap();
-    files.sync_folder().unwrap();
+    files.sync_dir().unwrap();
     files.append("kept", 6, b" and not").unwrap();
     files.create("unnamed").unwrap();
     files.append("unnamed", 0, b"content").unwrap();
@@ -415,8 +415,8 @@ impl FileStore for Watched {
     fn sync(&self, name: &str) -> Result<(), SnapshotError> {
         self.files.sync(name)
     }
-    fn sync_folder(&self) -> Result<(), SnapshotError> {
-        self.files.sync_folder()
+    fn sync_dir(&self) -> Result<(), SnapshotError> {
+        self.files.sync_dir()
     }
     fn rename(&self, from: &str, to: &str) -> Result<(), SnapshotError> {
         self.files.rename(from, to)

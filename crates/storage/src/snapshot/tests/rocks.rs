@@ -21,27 +21,27 @@ fn options(wal: bool) -> EngineOptions {
 struct Node {
     engines: Engines<DiskEngine>,
     files: DiskFiles,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
-fn node(folder: &Path, wal: bool) -> Node {
+fn node(dir: &Path, wal: bool) -> Node {
     use crate::engine::EngineKind::{Kv, Raft};
     let open = |kind: crate::EngineKind| {
-        DiskEngine::open(kind, &folder.join(kind.to_string()), &options(wal)).unwrap()
+        DiskEngine::open(kind, &dir.join(kind.to_string()), &options(wal)).unwrap()
     };
     Node {
         engines: Engines::new(open(Kv), open(Raft)),
-        files: DiskFiles::open(&folder.join("snapshots")).unwrap(),
-        folder: folder.to_owned(),
+        files: DiskFiles::open(&dir.join("snapshots")).unwrap(),
+        dir: dir.to_owned(),
     }
 }
 
 impl Node {
     /// The process ends and starts again.
     fn reopen(self, wal: bool) -> Self {
-        let folder = self.folder.clone();
+        let dir = self.dir.clone();
         drop(self);
-        node(&folder, wal)
+        node(&dir, wal)
     }
 }
 
@@ -63,8 +63,8 @@ fn path_of(files: &DiskFiles, ending: &str) -> PathBuf {
 
 /// A node with values of more than some chunks, of bytes that do not compress, and the beginning of
 /// its region's snapshot.
-fn large(folder: &Path) -> (Node, SnapshotManager<DiskFiles>, Generator<DiskEngine>) {
-    let from = node(&folder.join("from"), true);
+fn large(dir: &Path) -> (Node, SnapshotManager<DiskFiles>, Generator<DiskEngine>) {
+    let from = node(&dir.join("from"), true);
     fill(&from.engines.kv);
     let mut rng = rng(1);
     for number in 0..1200 {
@@ -81,8 +81,8 @@ fn large(folder: &Path) -> (Node, SnapshotManager<DiskFiles>, Generator<DiskEngi
 
 #[test]
 fn generator_of_real_files_that_is_dropped_leaves_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let (from, manager, mut generator) = large(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (from, manager, mut generator) = large(dir.path());
     let mut most = 0;
     while most < 2 * CHUNK_BYTES as u64 {
         let worked = generator.step(64 << 10).unwrap();
@@ -98,8 +98,8 @@ fn generator_of_real_files_that_is_dropped_leaves_nothing() {
 
 #[test]
 fn snapshot_of_real_files_installs_and_keeps_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let (from, _, mut generator) = large(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (from, _, mut generator) = large(dir.path());
     let mut steps = 0;
     let snapshot = loop {
         steps += 1;
@@ -109,7 +109,7 @@ fn snapshot_of_real_files_installs_and_keeps_them() {
     };
     assert!(steps > 30, "{steps} steps: not in bounded pieces");
     assert!(snapshot.meta().files[3].length > 4 * CHUNK_BYTES as u64);
-    let to = node(&folder.path().join("to"), true);
+    let to = node(&dir.path().join("to"), true);
     for cf in DATA {
         put(&to.engines.kv, cf, "zd", "old");
         put(&to.engines.kv, cf, "zy", "mine");
@@ -146,13 +146,13 @@ fn snapshot_of_real_files_installs_and_keeps_them() {
 
 #[test]
 fn crash_rule_snapshot_install_over_real_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = node(&folder.path().join("from"), true);
+    let dir = tempfile::tempdir().unwrap();
+    let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
     let snapshot = generate(&open(&from.files), &from.engines.kv, REGION);
     for wal in [true, false] {
         for stop in [1, 2, 10, 11, 14, 17, 18] {
-            let place = folder.path().join(format!("to-{wal}-{stop}"));
+            let place = dir.path().join(format!("to-{wal}-{stop}"));
             let to = node(&place, wal);
             for cf in DATA {
                 put(&to.engines.kv, cf, "zd", "old");
@@ -199,11 +199,11 @@ fn crash_rule_snapshot_install_over_real_files() {
 
 #[test]
 fn bad_input_flipped_bit_sst() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = node(&folder.path().join("from"), true);
+    let dir = tempfile::tempdir().unwrap();
+    let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
     let snapshot = generate(&open(&from.files), &from.engines.kv, REGION);
-    let to = node(&folder.path().join("to"), true);
+    let to = node(&dir.path().join("to"), true);
     put(&to.engines.kv, Cf::Raw, "zd", "old");
     let received = transfer(&snapshot, &open(&to.files));
     for file in 0..received.meta().files.len() as u32 {
@@ -236,11 +236,11 @@ fn bad_input_flipped_bit_sst() {
 
 #[test]
 fn disk_files_resume_after_restart_where_they_were_synced() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = node(&folder.path().join("from"), true);
+    let dir = tempfile::tempdir().unwrap();
+    let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
     let snapshot = generate(&open(&from.files), &from.engines.kv, REGION);
-    let files = DiskFiles::open(&folder.path().join("to")).unwrap();
+    let files = DiskFiles::open(&dir.path().join("to")).unwrap();
     let mut before = receiver(&open(&files), snapshot.meta());
     before.accept(&snapshot.read_chunk(0, 0).unwrap()).unwrap();
     before.accept(&snapshot.read_chunk(4, 0).unwrap()).unwrap();
@@ -269,8 +269,8 @@ fn disk_files_resume_after_restart_where_they_were_synced() {
 
 #[test]
 fn disk_files_answer_with_typed_errors() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = DiskFiles::open(&folder.path().join("deep/er")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let files = DiskFiles::open(&dir.path().join("deep/er")).unwrap();
     files.create("a").unwrap();
     files.append("a", 0, b"hello").unwrap();
     let wrong = files.append("a", 3, b"x").unwrap_err();
@@ -302,15 +302,15 @@ fn disk_files_answer_with_typed_errors() {
     files.rename("a", "b").unwrap();
     files.remove("a").unwrap();
     files.sync("b").unwrap();
-    files.sync_folder().unwrap();
+    files.sync_dir().unwrap();
     assert_eq!(files.list().unwrap(), [("b".to_owned(), 2)]);
 }
 
 #[test]
 fn bad_input_disk_full_snapshot_receive_on_a_full_device() {
     // A device that is always full stands in for the file.
-    let folder = tempfile::tempdir().unwrap();
-    let files = DiskFiles::open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let files = DiskFiles::open(dir.path()).unwrap();
     std::os::unix::fs::symlink("/dev/full", files.path("part")).unwrap();
     let error = files.append("part", 0, b"x").unwrap_err();
     assert!(matches!(error, SnapshotError::DiskFull { .. }), "{error}");
@@ -319,11 +319,11 @@ fn bad_input_disk_full_snapshot_receive_on_a_full_device() {
 
 #[test]
 fn a_file_that_was_read_back_is_read_again_after_a_write_or_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = node(&folder.path().join("from"), true);
+    let dir = tempfile::tempdir().unwrap();
+    let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
     let snapshot = generate(&open(&from.files), &from.engines.kv, REGION);
-    let to = node(&folder.path().join("to"), true);
+    let to = node(&dir.path().join("to"), true);
     let received = transfer(&snapshot, &open(&to.files));
     let place = |name| received.meta().files.iter().position(|f| f.name == name);
     let raw = place("raw").unwrap() as u32;
@@ -346,13 +346,13 @@ fn a_file_that_was_read_back_is_read_again_after_a_write_or_a_restart() {
 
 #[test]
 fn snapshot_creates_only_the_column_families_of_which_it_carries_keys() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (from, to) = (
-        node(&folder.path().join("from"), false),
-        node(&folder.path().join("to"), false),
+        node(&dir.path().join("from"), false),
+        node(&dir.path().join("to"), false),
     );
     let (sent, received, region) = (open(&from.files), open(&to.files), region(REGION));
-    let created = || crate::rocks::created_on_demand(&folder.path().join("to/kv"));
+    let created = || crate::rocks::created_on_demand(&dir.path().join("to/kv"));
     let checksum = |kv| crate::region_checksum(kv, &region, CLOCK_MS).unwrap();
     write_states(&from.engines.kv, &region, INDEX);
     put(&from.engines.kv, Cf::Write, "zc", "v");
@@ -378,14 +378,14 @@ fn snapshot_creates_only_the_column_families_of_which_it_carries_keys() {
         put(&from.engines.kv, cf, key, "v");
     }
     assert_ne!(checksum(&from.engines.kv), checksum(&to.engines.kv));
-    let to = node(&folder.path().join("later"), false);
+    let to = node(&dir.path().join("later"), false);
     install(
         &to.engines,
         transfer(&generate(&sent, &from.engines.kv, REGION), &open(&to.files)),
     );
     let to = to.reopen(false);
     assert_eq!(
-        crate::rocks::created_on_demand(&folder.path().join("later/kv")),
+        crate::rocks::created_on_demand(&dir.path().join("later/kv")),
         [Cf::Default2, Cf::Write2]
     );
     assert_eq!(

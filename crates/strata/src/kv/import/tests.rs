@@ -282,8 +282,8 @@ fn bad_input_import_says_what_is_wrong() {
 
 #[test]
 fn noted_rows_are_skipped_only_if_they_are_the_same() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rows.tsv");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rows.tsv");
     let name = path.to_str().unwrap();
     let content = b"a\t1\r\n\nb\t2";
     let rows = rows_of(name, content, &[], &Position::default())

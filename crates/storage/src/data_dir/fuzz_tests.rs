@@ -40,16 +40,15 @@ fn key() -> Vec<u8> {
 
 /// A folder of store 1 with one key, half of it in tables and half in logs.
 fn store() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let mut open =
-        DataFolder::open(folder.path(), &options(), &ExpectedIdentity::default()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut open = DataDir::open(dir.path(), &options(), &ExpectedIdentity::default()).unwrap();
     let spec = ClusterSpec::new(&[1, 2, 3], "strata", 6, 3).unwrap();
     open.bootstrap(&spec.ident(1, 42), &spec.layout()).unwrap();
     open.engines().kv.as_kv().unwrap().flush().unwrap();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raw2, key(), "v");
     open.engines().kv.write(&batch, Durability::Synced).unwrap();
-    folder
+    dir
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -100,15 +99,15 @@ fn damage(mutator: &mut Mutator, file: &Path) {
 }
 
 /// One line that names the folder, or the engine in it.
-fn check_line(folder: &Path, error: &FolderError) {
+fn check_line(dir: &Path, error: &DataDirError) {
     let line = error.to_string();
     assert!(!line.chars().any(char::is_control), "{line:?}");
     assert!(line.len() < 1_000, "{} bytes", line.len());
-    assert!(line.contains(folder.to_str().unwrap()), "{line}");
+    assert!(line.contains(dir.to_str().unwrap()), "{line}");
     assert!(line.contains(';'), "what is to be done? {line}");
 }
 
-fn check_whole(open: &DataFolder) {
+fn check_whole(open: &DataDir) {
     assert_eq!(open.ident().unwrap().incarnation, 42);
     let found = open.engines().kv.get(Cf::Raw2, &key()).unwrap();
     assert_eq!(found.as_deref(), Some(&b"v"[..]));
@@ -130,10 +129,10 @@ fn fuzz_small_files_of_a_folder() {
         for file in &damaged {
             damage(mutator, file);
         }
-        if let Err(error) = FolderReader::open(&path, &options()) {
+        if let Err(error) = DataDirReader::open(&path, &options()) {
             check_line(&path, &error);
         }
-        match DataFolder::open(&path, &options(), &ExpectedIdentity::default()) {
+        match DataDir::open(&path, &options(), &ExpectedIdentity::default()) {
             Ok(open) => {
                 started += 1;
                 check_whole(&open);
@@ -147,7 +146,7 @@ fn fuzz_small_files_of_a_folder() {
                     let _ = fs::copy(original.path().join(name), file);
                 }
                 check_whole(
-                    &DataFolder::open(&path, &options(), &ExpectedIdentity::default()).unwrap(),
+                    &DataDir::open(&path, &options(), &ExpectedIdentity::default()).unwrap(),
                 );
             }
         }
@@ -164,27 +163,25 @@ fn fuzz_small_files_of_a_folder() {
 #[test]
 fn bad_input_engine_without_current_is_refused_not_made_anew() {
     for (engine, ident) in [("kv", true), ("kv", false)] {
-        let folder = store();
-        let current = folder.path().join(engine).join("CURRENT");
+        let dir = store();
+        let current = dir.path().join(engine).join("CURRENT");
         let kept = fs::read(&current).unwrap();
         fs::remove_file(&current).unwrap();
         if !ident {
-            fs::write(folder.path().join("IDENT"), "damaged").unwrap();
+            fs::write(dir.path().join("IDENT"), "damaged").unwrap();
         }
         // Twice: a first start that made CURRENT would let the second one remove the tables.
         for _ in 0..2 {
-            let error = DataFolder::open(folder.path(), &options(), &ExpectedIdentity::default());
+            let error = DataDir::open(dir.path(), &options(), &ExpectedIdentity::default());
             let error = error.expect_err("the folder must be refused");
             let missing = matches!(
                 error,
-                FolderError::Engine(crate::OpenError::CurrentMissing { .. })
+                DataDirError::Engine(crate::OpenError::CurrentMissing { .. })
             );
             assert!(missing, "{error}");
-            check_line(folder.path(), &error);
+            check_line(dir.path(), &error);
         }
         fs::write(&current, kept).unwrap();
-        check_whole(
-            &DataFolder::open(folder.path(), &options(), &ExpectedIdentity::default()).unwrap(),
-        );
+        check_whole(&DataDir::open(dir.path(), &options(), &ExpectedIdentity::default()).unwrap());
     }
 }

@@ -7,12 +7,12 @@ use crate::rocks::OpenError;
 
 /// Why a data folder was refused. The folder was not touched unless the variant says so.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FolderError {
+pub enum DataDirError {
     /// A newer version of the program made it.
-    #[error("{}: data format {found} is newer than {known}, which this version supports; use a newer version", folder.display())]
+    #[error("{}: data format {found} is newer than {known}, which this version supports; use a newer version", dir.display())]
     NewerFormat {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// Its version.
         found: u32,
         /// The version of this program.
@@ -21,65 +21,65 @@ pub enum FolderError {
     /// An earlier version of the program made it.
     #[error("{}: data format {found} is from an earlier version, and this one supports {known}; export \
              the data with that version (strata kv export) and import it into a new directory with this \
-             one (strata kv import)", folder.display())]
+             one (strata kv import)", dir.display())]
     OlderFormat {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// Its version.
         found: u32,
         /// The version of this program.
         known: u32,
     },
     /// `FORMAT` holds something else than a version.
-    #[error("{}: the file FORMAT contains {found:?}, not a version; is this a data directory?", folder.display())]
+    #[error("{}: the file FORMAT contains {found:?}, not a version; is this a data directory?", dir.display())]
     UnknownFormat {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The beginning of what the file holds.
         found: String,
     },
     /// There are engines, but no `FORMAT`.
-    #[error("{}: contains {name} but no file FORMAT; is this a data directory?", folder.display())]
+    #[error("{}: contains {name} but no file FORMAT; is this a data directory?", dir.display())]
     FormatMissing {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// What was found.
         name: String,
     },
     /// Another process has it open.
-    #[error("{}: in use by another process{}; stop it or choose another directory", folder.display(), process_id.map(|id| format!(" (pid {id})")).unwrap_or_default())]
+    #[error("{}: in use by another process{}; stop it or choose another directory", dir.display(), process_id.map(|id| format!(" (pid {id})")).unwrap_or_default())]
     InUse {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The other process, if it left its id.
         process_id: Option<u32>,
     },
     /// It cannot be written.
-    #[error("{}: read-only ({reason}); make the data directory writable, or choose another", folder.display())]
+    #[error("{}: read-only ({reason}); make the data directory writable, or choose another", dir.display())]
     ReadOnly {
         /// The folder, or the first part of it that forbids writing.
-        folder: PathBuf,
+        dir: PathBuf,
         /// What forbids it.
         reason: String,
     },
     /// The path is not a folder.
-    #[error("{}: not a directory; choose another path", folder.display())]
-    NotAFolder {
+    #[error("{}: not a directory; choose another path", dir.display())]
+    NotADirectory {
         /// The path.
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// There is no store's data, and the folder was to be read only.
-    #[error("{}: contains no store data; specify the --data-dir of a node that has run before", folder.display())]
+    #[error("{}: contains no store data; specify the --data-dir of a node that has run before", dir.display())]
     NoStore {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// The folder belongs to another store than the command line names.
     #[error("{}: belongs to store {found}, not to store {asked}; use the data directory of store {asked}, \
-             or the ID {found}", folder.display())]
+             or the ID {found}", dir.display())]
     ForeignStore {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// Store of the folder.
         found: u64,
         /// Store of the command line.
@@ -87,29 +87,29 @@ pub enum FolderError {
     },
     /// The folder belongs to a cluster with another token.
     #[error("{}: belongs to cluster {cluster_id}, which has a different cluster token; use that token, or \
-             choose another directory", folder.display())]
+             choose another directory", dir.display())]
     ForeignCluster {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// Its cluster.
         cluster_id: u64,
     },
     /// The folder belongs to a cluster of other initial stores.
     #[error("{}: belongs to a cluster with the initial stores {found:?}, not {asked:?}; specify those, or \
-             choose another directory", folder.display())]
+             choose another directory", dir.display())]
     ForeignStores {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
         /// Initial stores of the folder.
         found: Vec<u64>,
         /// Initial stores of the command line.
         asked: Vec<u64>,
     },
     /// The folder was initialised, but its engines are empty. New files were made in it.
-    #[error("{}: its engines have lost the store's identity; treat the node as lost (docs/operating.md)", folder.display())]
+    #[error("{}: its engines have lost the store's identity; treat the node as lost (docs/operating.md)", dir.display())]
     EnginesLost {
         /// The folder.
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// The disk is full. What was made of a new folder is completed by the next start.
     #[error("{}: cannot {action}: {detail}; free up space on this disk and restart the node", path.display())]

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use serde_json::json;
-use strata_storage::{EngineOptions, FolderReader, RaftEngineKind, change_raft_engine};
+use strata_storage::{DataDirReader, EngineOptions, RaftEngineKind, change_raft_engine};
 
 use crate::args::{Global, RaftEngine};
 use crate::exit::{Failure, Outcome};
 use crate::output;
 
 /// Prints the store's identity and its raft engine.
-pub fn show(global: &Global, reader: &FolderReader) -> Outcome {
+pub fn show(global: &Global, reader: &DataDirReader) -> Outcome {
     let (ident, raft_engine) = (reader.ident(), reader.raft_engine().to_string());
     let json = json!({
         "store_id": ident.store_id,

@@ -24,8 +24,8 @@ fn options() -> EngineOptions {
     }
 }
 
-fn open(path: &Path, expected: &ExpectedIdentity) -> Result<DataFolder, FolderError> {
-    DataFolder::open(path, &options(), expected)
+fn open(path: &Path, expected: &ExpectedIdentity) -> Result<DataDir, DataDirError> {
+    DataDir::open(path, &options(), expected)
 }
 
 fn expected() -> ExpectedIdentity {
@@ -38,20 +38,20 @@ fn expected() -> ExpectedIdentity {
 
 /// A folder of store 1 that was bootstrapped and closed.
 fn initialised() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let mut open = open(folder.path(), &expected()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut open = open(dir.path(), &expected()).unwrap();
     assert_eq!(open.ident(), None);
     let spec = ClusterSpec::new(&[1, 2, 3], "strata", 6, 3).unwrap();
     open.bootstrap(&spec.ident(1, 42), &spec.layout()).unwrap();
-    folder
+    dir
 }
 
 type Listing = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
 /// Every file below a folder with its time of change and its bytes.
-fn listing(folder: &Path) -> Listing {
+fn listing(dir: &Path) -> Listing {
     let mut found = Listing::new();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let changed = fs::metadata(&path).unwrap().modified().unwrap();
         if path.is_dir() {
@@ -67,12 +67,12 @@ fn listing(folder: &Path) -> Listing {
 
 /// The folder's own files, without those below its engines: engines that are open write to
 /// theirs whenever their threads get to it (their log, files that are no longer needed).
-fn listing_beside_engines(folder: &Path) -> Listing {
+fn listing_beside_engines(dir: &Path) -> Listing {
     let mut found = Listing::new();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        let is_folder = path.is_dir();
-        let (changed, bytes) = if is_folder {
+        let is_directory = path.is_dir();
+        let (changed, bytes) = if is_directory {
             (SystemTime::UNIX_EPOCH, Vec::new())
         } else {
             let changed = fs::metadata(&path).unwrap().modified().unwrap();
@@ -84,12 +84,12 @@ fn listing_beside_engines(folder: &Path) -> Listing {
 }
 
 /// Opens, expects a refusal in one line and an untouched folder.
-fn refused(path: &Path, expected: &ExpectedIdentity) -> FolderError {
+fn refused(path: &Path, expected: &ExpectedIdentity) -> DataDirError {
     refused_as(path, expected, listing)
 }
 
 /// As [`refused`], of a folder whose engines are open.
-fn refused_beside_engines(path: &Path, expected: &ExpectedIdentity) -> FolderError {
+fn refused_beside_engines(path: &Path, expected: &ExpectedIdentity) -> DataDirError {
     refused_as(path, expected, listing_beside_engines)
 }
 
@@ -97,7 +97,7 @@ fn refused_as(
     path: &Path,
     expected: &ExpectedIdentity,
     listing: fn(&Path) -> Listing,
-) -> FolderError {
+) -> DataDirError {
     let before = listing(path);
     let error = open(path, expected).expect_err("the folder must be refused");
     assert!(before == listing(path), "the folder was touched");
@@ -109,15 +109,15 @@ fn refused_as(
 
 #[test]
 fn folder_opens_again_with_everything() {
-    let folder = initialised();
-    fs::write(folder.path().join("notes.txt"), "left alone").unwrap();
-    let mut first = open(folder.path(), &expected()).unwrap();
+    let dir = initialised();
+    fs::write(dir.path().join("notes.txt"), "left alone").unwrap();
+    let mut first = open(dir.path(), &expected()).unwrap();
     assert_eq!(first.ident().unwrap().incarnation, 42);
     first.mark_admitted().unwrap();
     drop(first);
-    let again = open(folder.path(), &ExpectedIdentity::default()).unwrap();
+    let again = open(dir.path(), &ExpectedIdentity::default()).unwrap();
     assert!(again.ident().unwrap().admitted);
-    assert_eq!(again.path(), folder.path());
+    assert_eq!(again.path(), dir.path());
     let layout = bootstrap::layout_of_ident(again.ident().unwrap()).unwrap();
     let storage = PeerStorage::load(
         again.engines(),
@@ -126,7 +126,7 @@ fn folder_opens_again_with_everything() {
         &PeerStorageOptions::default(),
     );
     assert_eq!(storage.unwrap().unwrap().region(), &layout[1]);
-    let notes = fs::read_to_string(folder.path().join("notes.txt")).unwrap();
+    let notes = fs::read_to_string(dir.path().join("notes.txt")).unwrap();
     assert_eq!(notes, "left alone");
 }
 
@@ -143,101 +143,101 @@ fn folder_is_made_with_its_parents() {
 
 #[test]
 fn folder_interrupted_before_its_identity_is_new() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(open(folder.path(), &expected()).unwrap());
-    assert_eq!(open(folder.path(), &expected()).unwrap().ident(), None);
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path(), &expected()).unwrap());
+    assert_eq!(open(dir.path(), &expected()).unwrap().ident(), None);
 }
 
 #[test]
 fn bad_input_newer_format_folder() {
-    let folder = initialised();
-    fs::write(folder.path().join("FORMAT"), "strata 9\n").unwrap();
-    let error = refused(folder.path(), &expected());
+    let dir = initialised();
+    fs::write(dir.path().join("FORMAT"), "strata 9\n").unwrap();
+    let error = refused(dir.path(), &expected());
     assert!(matches!(
         error,
-        FolderError::NewerFormat {
+        DataDirError::NewerFormat {
             found: 9,
             known: 8,
             ..
         }
     ));
-    fs::write(folder.path().join("FORMAT"), "strata 1\n").unwrap();
-    let error = refused(folder.path(), &expected());
+    fs::write(dir.path().join("FORMAT"), "strata 1\n").unwrap();
+    let error = refused(dir.path(), &expected());
     assert!(matches!(
         error,
-        FolderError::OlderFormat {
+        DataDirError::OlderFormat {
             found: 1,
             known: 2,
             ..
         }
     ));
     // A format that only the identity tells.
-    fs::write(folder.path().join("FORMAT"), "strata 2\n").unwrap();
-    let mut ident = files::read_ident(folder.path()).unwrap().unwrap();
+    fs::write(dir.path().join("FORMAT"), "strata 2\n").unwrap();
+    let mut ident = files::read_ident(dir.path()).unwrap().unwrap();
     ident.format_version = 3;
-    files::write_ident(folder.path(), &ident).unwrap();
-    let error = refused(folder.path(), &expected());
-    assert!(matches!(error, FolderError::NewerFormat { found: 3, .. }));
+    files::write_ident(dir.path(), &ident).unwrap();
+    let error = refused(dir.path(), &expected());
+    assert!(matches!(error, DataDirError::NewerFormat { found: 3, .. }));
     for damage in ["strata", "strata 0\n", "other 1\n", "", "\u{fffd}"] {
-        fs::write(folder.path().join("FORMAT"), damage).unwrap();
-        let error = refused(folder.path(), &expected());
+        fs::write(dir.path().join("FORMAT"), damage).unwrap();
+        let error = refused(dir.path(), &expected());
         assert!(
-            matches!(error, FolderError::UnknownFormat { .. }),
+            matches!(error, DataDirError::UnknownFormat { .. }),
             "{error}"
         );
     }
-    fs::remove_file(folder.path().join("FORMAT")).unwrap();
-    let error = refused(folder.path(), &expected());
+    fs::remove_file(dir.path().join("FORMAT")).unwrap();
+    let error = refused(dir.path(), &expected());
     assert!(
-        matches!(error, FolderError::FormatMissing { .. }),
+        matches!(error, DataDirError::FormatMissing { .. }),
         "{error}"
     );
 }
 
 #[test]
 fn bad_input_folder_in_use() {
-    let folder = initialised();
-    let first = open(folder.path(), &expected()).unwrap();
+    let dir = initialised();
+    let first = open(dir.path(), &expected()).unwrap();
     let engines = first.engines().clone();
     drop(first);
     // The engines alone hold the folder.
-    let error = refused_beside_engines(folder.path(), &expected());
+    let error = refused_beside_engines(dir.path(), &expected());
     let process_id = Some(std::process::id());
     assert_eq!(
         error,
-        FolderError::InUse {
-            folder: folder.path().to_owned(),
+        DataDirError::InUse {
+            dir: dir.path().to_owned(),
             process_id
         }
     );
     drop(engines);
-    open(folder.path(), &expected()).unwrap();
+    open(dir.path(), &expected()).unwrap();
 }
 
 #[test]
 fn bad_input_read_only_folder() {
-    let folder = initialised();
+    let dir = initialised();
     let mode = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     };
     // The mode counts for the superuser, too, although the system would let root write.
     for part in ["", "kv", "raft"] {
-        let part = folder.path().join(part);
+        let part = dir.path().join(part);
         mode(&part, 0o555);
-        let error = refused(folder.path(), &expected());
+        let error = refused(dir.path(), &expected());
         assert!(
-            matches!(&error, FolderError::ReadOnly { folder, .. } if *folder == part),
+            matches!(&error, DataDirError::ReadOnly { dir, .. } if *dir == part),
             "{error}"
         );
         mode(&part, 0o755);
     }
-    open(folder.path(), &expected()).unwrap();
+    open(dir.path(), &expected()).unwrap();
 
     // A new folder below one that forbids it.
     let parent = tempfile::tempdir().unwrap();
     mode(parent.path(), 0o555);
     let error = open(&parent.path().join("data"), &expected()).unwrap_err();
-    assert!(matches!(error, FolderError::ReadOnly { .. }), "{error}");
+    assert!(matches!(error, DataDirError::ReadOnly { .. }), "{error}");
     assert!(listing(parent.path()).is_empty());
     mode(parent.path(), 0o755);
 }
@@ -249,33 +249,33 @@ fn bad_input_read_only_folder_by_its_file_system() {
     // What only the attempt to write shows.
     for errno in [nix::errno::Errno::EROFS, nix::errno::Errno::EACCES] {
         let error = files::file_error(Path::new("/data"), "open", &errno.into());
-        assert!(matches!(error, FolderError::ReadOnly { .. }), "{error}");
+        assert!(matches!(error, DataDirError::ReadOnly { .. }), "{error}");
     }
     let other = files::file_error(Path::new("/data"), "open", &nix::errno::Errno::EIO.into());
-    assert!(matches!(other, FolderError::File { .. }));
+    assert!(matches!(other, DataDirError::File { .. }));
 }
 
 #[test]
 fn bad_input_foreign_cluster_folder() {
-    let folder = initialised();
+    let dir = initialised();
     let other_token = ExpectedIdentity {
         cluster_token_hash: Some(token_hash("other")),
         ..expected()
     };
-    let error = refused(folder.path(), &other_token);
+    let error = refused(dir.path(), &other_token);
     assert!(
-        matches!(error, FolderError::ForeignCluster { .. }),
+        matches!(error, DataDirError::ForeignCluster { .. }),
         "{error}"
     );
     let other_store = ExpectedIdentity {
         store_id: Some(2),
         ..expected()
     };
-    let error = refused(folder.path(), &other_store);
+    let error = refused(dir.path(), &other_store);
     assert!(
         matches!(
             error,
-            FolderError::ForeignStore {
+            DataDirError::ForeignStore {
                 found: 1,
                 asked: 2,
                 ..
@@ -287,19 +287,19 @@ fn bad_input_foreign_cluster_folder() {
         initial_stores: Some(vec![1, 2, 4]),
         ..expected()
     };
-    let error = refused(folder.path(), &other_stores);
+    let error = refused(dir.path(), &other_stores);
     assert!(
-        matches!(error, FolderError::ForeignStores { .. }),
+        matches!(error, DataDirError::ForeignStores { .. }),
         "{error}"
     );
-    open(folder.path(), &expected()).unwrap();
+    open(dir.path(), &expected()).unwrap();
 }
 
 #[test]
 fn bad_input_foreign_cluster_folder_without_its_note() {
     // A damaged copy of the identity is no way around: the engines hold it.
-    let folder = initialised();
-    let noted = folder.path().join("IDENT");
+    let dir = initialised();
+    let noted = dir.path().join("IDENT");
     let mut bytes = fs::read(&noted).unwrap();
     bytes[3] ^= 4;
     fs::write(&noted, bytes).unwrap();
@@ -307,11 +307,14 @@ fn bad_input_foreign_cluster_folder_without_its_note() {
         store_id: Some(2),
         ..ExpectedIdentity::default()
     };
-    let error = open(folder.path(), &other).unwrap_err();
-    assert!(matches!(error, FolderError::ForeignStore { .. }), "{error}");
-    drop(open(folder.path(), &expected()).unwrap());
+    let error = open(dir.path(), &other).unwrap_err();
     assert!(
-        files::read_ident(folder.path()).unwrap().is_some(),
+        matches!(error, DataDirError::ForeignStore { .. }),
+        "{error}"
+    );
+    drop(open(dir.path(), &expected()).unwrap());
+    assert!(
+        files::read_ident(dir.path()).unwrap().is_some(),
         "made again"
     );
 }
@@ -333,11 +336,11 @@ fn bad_input_foreign_cluster_folder_of_mixed_engines() {
 #[test]
 fn folder_without_an_engine_is_refused_not_made_again() {
     for name in ["kv", "raft"] {
-        let folder = initialised();
-        fs::remove_dir_all(folder.path().join(name)).unwrap();
-        let error = open(folder.path(), &expected()).unwrap_err();
-        assert!(matches!(error, FolderError::Engine(_)), "{error}");
-        assert!(!folder.path().join(name).join("CURRENT").exists());
+        let dir = initialised();
+        fs::remove_dir_all(dir.path().join(name)).unwrap();
+        let error = open(dir.path(), &expected()).unwrap_err();
+        assert!(matches!(error, DataDirError::Engine(_)), "{error}");
+        assert!(!dir.path().join(name).join("CURRENT").exists());
     }
 }
 
@@ -347,13 +350,13 @@ fn folder_that_is_a_file_is_refused() {
     let path = parent.path().join("data");
     fs::write(&path, "").unwrap();
     let error = open(&path, &expected()).unwrap_err();
-    assert!(matches!(error, FolderError::NotAFolder { .. }));
+    assert!(matches!(error, DataDirError::NotADirectory { .. }));
 }
 
 #[test]
 fn folder_data_survive() {
-    let folder = initialised();
-    let opened = open(folder.path(), &expected()).unwrap();
+    let dir = initialised();
+    let opened = open(dir.path(), &expected()).unwrap();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raw2, keys::data_key(b"k"), "v");
     opened
@@ -362,58 +365,58 @@ fn folder_data_survive() {
         .write(&batch, Durability::Synced)
         .unwrap();
     drop(opened);
-    let opened = open(folder.path(), &expected()).unwrap();
+    let opened = open(dir.path(), &expected()).unwrap();
     let found = opened.engines().kv.get(Cf::Raw2, b"zk").unwrap();
     assert_eq!(found.as_deref(), Some(&b"v"[..]));
 }
 
 #[test]
 fn folder_reader_sees_what_was_written_and_writes_nothing() {
-    let folder = initialised();
-    let opened = open(folder.path(), &expected()).unwrap();
+    let dir = initialised();
+    let opened = open(dir.path(), &expected()).unwrap();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raw2, keys::data_key(b"k"), "v");
     let kv = &opened.engines().kv;
     kv.write(&batch, Durability::Synced).unwrap();
     drop(opened);
-    let before = listing(folder.path());
+    let before = listing(dir.path());
     {
-        let reader = FolderReader::open(folder.path(), &options()).unwrap();
+        let reader = DataDirReader::open(dir.path(), &options()).unwrap();
         assert_eq!(reader.ident().store_id, 1);
         let found = reader.engines().kv.get(Cf::Raw2, b"zk").unwrap();
         assert_eq!(found.as_deref(), Some(&b"v"[..]), "the log is replayed");
         // Beside other readers, not beside a node.
-        FolderReader::open(folder.path(), &options()).unwrap();
-        let error = refused(folder.path(), &expected());
-        assert!(matches!(error, FolderError::InUse { .. }), "{error}");
+        DataDirReader::open(dir.path(), &options()).unwrap();
+        let error = refused(dir.path(), &expected());
+        assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
     }
-    assert_eq!(listing(folder.path()), before);
-    open(folder.path(), &expected()).unwrap();
+    assert_eq!(listing(dir.path()), before);
+    open(dir.path(), &expected()).unwrap();
 }
 
 #[test]
 fn folder_reader_is_refused_beside_a_node() {
-    let folder = initialised();
-    let opened = open(folder.path(), &expected()).unwrap();
-    let before = listing_beside_engines(folder.path());
-    let error = FolderReader::open(folder.path(), &options()).unwrap_err();
+    let dir = initialised();
+    let opened = open(dir.path(), &expected()).unwrap();
+    let before = listing_beside_engines(dir.path());
+    let error = DataDirReader::open(dir.path(), &options()).unwrap_err();
     let pid = std::process::id();
     assert!(
-        matches!(&error, FolderError::InUse { process_id: Some(id), .. } if *id == pid),
+        matches!(&error, DataDirError::InUse { process_id: Some(id), .. } if *id == pid),
         "{error}"
     );
-    assert_eq!(listing_beside_engines(folder.path()), before);
+    assert_eq!(listing_beside_engines(dir.path()), before);
     drop(opened);
 }
 
 #[test]
 fn folder_reader_is_refused_where_no_store_is() {
-    let folder = tempfile::tempdir().unwrap();
-    for path in [folder.path().to_owned(), folder.path().join("absent")] {
-        let error = FolderReader::open(&path, &options()).unwrap_err();
-        assert!(matches!(error, FolderError::NoStore { .. }), "{error}");
+    let dir = tempfile::tempdir().unwrap();
+    for path in [dir.path().to_owned(), dir.path().join("absent")] {
+        let error = DataDirReader::open(&path, &options()).unwrap_err();
+        assert!(matches!(error, DataDirError::NoStore { .. }), "{error}");
     }
-    assert!(listing(folder.path()).is_empty(), "nothing was made");
+    assert!(listing(dir.path()).is_empty(), "nothing was made");
 }
 
 const KINDS: [RaftEngineKind; 2] = [RaftEngineKind::Log, RaftEngineKind::RocksDb];
@@ -426,9 +429,9 @@ fn options_of(raft_engine: RaftEngineKind) -> EngineOptions {
 }
 
 /// A store's folder with a raft engine of this kind, and a log of 3,000 entries that begins at 11.
-fn folder_of(kind: RaftEngineKind) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let mut open = DataFolder::open(folder.path(), &options_of(kind), &expected()).unwrap();
+fn dir_of(kind: RaftEngineKind) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let mut open = DataDir::open(dir.path(), &options_of(kind), &expected()).unwrap();
     let spec = ClusterSpec::new(&[1, 2, 3], "strata", 6, 3).unwrap();
     open.bootstrap(&spec.ident(1, 42), &spec.layout()).unwrap();
     for index in 11..=3010 {
@@ -441,12 +444,12 @@ fn folder_of(kind: RaftEngineKind) -> TempDir {
         let raft = &open.engines().raft;
         raft.write(&batch, Durability::Unsynced).unwrap();
     }
-    folder
+    dir
 }
 
 /// All that the raft engine of a folder holds, and what the engine is; read without a node.
-fn raft_content(folder: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
-    let reader = FolderReader::open(folder, &options()).unwrap();
+fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
+    let reader = DataDirReader::open(dir, &options()).unwrap();
     let mut found = BTreeMap::new();
     let raft = &reader.engines().raft;
     raft.scan_once(Cf::RaftLog, b"", None, &mut |key, value| {
@@ -466,9 +469,9 @@ fn folder_with_later_commands_has_a_format_that_earlier_releases_refuse() {
 }
 
 fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
-    let folder = folder_of(RaftEngineKind::Log);
-    let format = || fs::read_to_string(folder.path().join("FORMAT")).unwrap();
-    let open = || DataFolder::open(folder.path(), &options(), &expected()).unwrap();
+    let dir = dir_of(RaftEngineKind::Log);
+    let format = || fs::read_to_string(dir.path().join("FORMAT")).unwrap();
+    let open = || DataDir::open(dir.path(), &options(), &expected()).unwrap();
     let opened = open();
     opened.mark_level(level).unwrap();
     let mut batch = WriteBatch::new();
@@ -487,7 +490,7 @@ fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
         (RaftEngineKind::RocksDb, in_rocksdb),
         (RaftEngineKind::Log, with_log),
     ] {
-        assert!(change_raft_engine(folder.path(), &options(), kind).unwrap());
+        assert!(change_raft_engine(dir.path(), &options(), kind).unwrap());
         assert_eq!(format(), format!("strata {expected}\n"));
         assert_eq!(open().raft_engine(), kind);
     }
@@ -496,40 +499,39 @@ fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
 #[test]
 fn folder_keeps_the_raft_engine_that_it_was_made_with() {
     for (kind, format) in KINDS.into_iter().zip(["strata 2\n", "strata 3\n"]) {
-        let folder = folder_of(kind);
-        let found = fs::read_to_string(folder.path().join("FORMAT")).unwrap();
+        let dir = dir_of(kind);
+        let found = fs::read_to_string(dir.path().join("FORMAT")).unwrap();
         assert_eq!(found, format);
-        let again =
-            DataFolder::open(folder.path(), &options_of(kind.other()), &expected()).unwrap();
+        let again = DataDir::open(dir.path(), &options_of(kind.other()), &expected()).unwrap();
         assert_eq!((again.raft_engine(), again.truncated_at()), (kind, None));
         // As a node of the other kind would read it.
         assert_eq!(again.ident().unwrap().format_version, 2);
         drop(again);
-        let (found, content) = raft_content(folder.path());
+        let (found, content) = raft_content(dir.path());
         assert_eq!(found, kind);
         assert!(content.len() > 3000);
-        let [has, has_not] = [kind, kind.other()]
-            .map(|kind| files::engine_folder(folder.path(), EngineKind::Raft, kind));
+        let [has, has_not] =
+            [kind, kind.other()].map(|kind| files::engine_dir(dir.path(), EngineKind::Raft, kind));
         assert!(has.exists() && !has_not.exists());
     }
 }
 
 #[test]
 fn folder_changes_its_raft_engine_both_ways_and_keeps_all() {
-    let folder = folder_of(RaftEngineKind::Log);
-    let (_, content) = raft_content(folder.path());
+    let dir = dir_of(RaftEngineKind::Log);
+    let (_, content) = raft_content(dir.path());
     for kind in [RaftEngineKind::RocksDb, RaftEngineKind::Log] {
-        let change = |to| change_raft_engine(folder.path(), &options(), to);
+        let change = |to| change_raft_engine(dir.path(), &options(), to);
         assert_eq!(change(kind), Ok(true));
-        assert!(raft_content(folder.path()) == (kind, content.clone()));
+        assert!(raft_content(dir.path()) == (kind, content.clone()));
         assert_eq!(change(kind), Ok(false));
-        open(folder.path(), &expected()).unwrap();
-        let old = files::engine_folder(folder.path(), EngineKind::Raft, kind.other());
+        open(dir.path(), &expected()).unwrap();
+        let old = files::engine_dir(dir.path(), EngineKind::Raft, kind.other());
         assert!(!old.exists(), "the old engine takes room");
     }
-    let nowhere = folder.path().join("absent");
+    let nowhere = dir.path().join("absent");
     let error = change_raft_engine(&nowhere, &options(), RaftEngineKind::Log).unwrap_err();
-    assert!(matches!(error, FolderError::NoStore { .. }), "{error}");
+    assert!(matches!(error, DataDirError::NoStore { .. }), "{error}");
     assert!(!nowhere.exists());
 }
 
@@ -537,34 +539,34 @@ fn folder_changes_its_raft_engine_both_ways_and_keeps_all() {
 #[test]
 fn crash_rule_a_change_of_the_raft_engine_happens_whole_or_not_at_all() {
     for kind in KINDS {
-        let [folder, other] = [folder_of(kind), folder_of(kind.other())];
-        let opened = open(folder.path(), &expected()).unwrap();
+        let [dir, other] = [dir_of(kind), dir_of(kind.other())];
+        let opened = open(dir.path(), &expected()).unwrap();
         let mut batch = WriteBatch::new();
         batch.put(Cf::RaftLog, keys::raft_log(2, 3011), "in this engine alone");
         let written = opened.engines().raft.write(&batch, Durability::Synced);
         written.unwrap();
         drop(opened);
-        let (_, content) = raft_content(folder.path());
-        let raft = |kind| files::engine_folder(folder.path(), EngineKind::Raft, kind);
+        let (_, content) = raft_content(dir.path());
+        let raft = |kind| files::engine_dir(dir.path(), EngineKind::Raft, kind);
         // A copy that is not whole, and does not count.
-        let theirs = files::engine_folder(other.path(), EngineKind::Raft, kind.other());
+        let theirs = files::engine_dir(other.path(), EngineKind::Raft, kind.other());
         fs::rename(&theirs, raft(kind.other())).unwrap();
-        assert!(raft_content(folder.path()) == (kind, content.clone()));
-        drop(open(folder.path(), &expected()).unwrap());
+        assert!(raft_content(dir.path()) == (kind, content.clone()));
+        drop(open(dir.path(), &expected()).unwrap());
         assert!(!raft(kind.other()).exists(), "removed by the start");
-        assert!(raft_content(folder.path()) == (kind, content.clone()));
+        assert!(raft_content(dir.path()) == (kind, content.clone()));
         // The old engine beside the one that counts since.
-        let away = folder.path().join("away");
+        let away = dir.path().join("away");
         fs::create_dir(&away).unwrap();
         for file in fs::read_dir(raft(kind)).unwrap() {
             let file = file.unwrap();
             fs::copy(file.path(), away.join(file.file_name())).unwrap();
         }
-        change_raft_engine(folder.path(), &options(), kind.other()).unwrap();
+        change_raft_engine(dir.path(), &options(), kind.other()).unwrap();
         fs::rename(&away, raft(kind)).unwrap();
-        drop(open(folder.path(), &expected()).unwrap());
+        drop(open(dir.path(), &expected()).unwrap());
         assert!(!raft(kind).exists(), "removed by the start");
-        assert!(raft_content(folder.path()) == (kind.other(), content));
+        assert!(raft_content(dir.path()) == (kind.other(), content));
     }
 }
 
@@ -574,7 +576,7 @@ const READ_ONLY_CHILD: &str = "STRATA_TEST_READ_ONLY_FOLDER";
 const CANNOT_MOUNT: i32 = 77;
 const MOUNT_SCRIPT: &str = r#"
 mount --bind "$1" "$1" && mount -o remount,ro,bind "$1" || exit 77
-exec "$2" --exact --nocapture folder::tests::bad_input_read_only_folder_really_mounted
+exec "$2" --exact --nocapture data_dir::tests::bad_input_read_only_folder_really_mounted
 "#;
 
 /// The real case, where the user may mount: a process in a mount name space of its own,
@@ -583,16 +585,16 @@ exec "$2" --exact --nocapture folder::tests::bad_input_read_only_folder_really_m
 fn bad_input_read_only_folder_really_mounted() {
     if let Some(path) = std::env::var_os(READ_ONLY_CHILD) {
         let error = refused(Path::new(&path), &expected());
-        assert!(matches!(error, FolderError::ReadOnly { .. }), "{error}");
+        assert!(matches!(error, DataDirError::ReadOnly { .. }), "{error}");
         assert!(error.to_string().contains("mounted read-only"), "{error}");
         return;
     }
-    let folder = initialised();
+    let dir = initialised();
     let output = std::process::Command::new("unshare")
         .args(["-m", "sh", "-c", MOUNT_SCRIPT, "sh"])
-        .arg(folder.path())
+        .arg(dir.path())
         .arg(std::env::current_exe().unwrap())
-        .env(READ_ONLY_CHILD, folder.path())
+        .env(READ_ONLY_CHILD, dir.path())
         .output();
     let can_mount = output.as_ref().is_ok_and(|output| {
         output.status.code() != Some(CANNOT_MOUNT)
@@ -610,5 +612,5 @@ fn bad_input_read_only_folder_really_mounted() {
         output.status.success() && text.contains("1 passed"),
         "{text}"
     );
-    open(folder.path(), &expected()).unwrap();
+    open(dir.path(), &expected()).unwrap();
 }

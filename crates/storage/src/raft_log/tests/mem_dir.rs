@@ -1,7 +1,7 @@
 //! A folder of the log's files in memory, which loses at a crash what was not synced.
 //!
 //! Clones are handles of the same folder: to open one again is what a process does that was
-//! killed, as the system still has all that was written. [`MemFolder::crash`] makes another
+//! killed, as the system still has all that was written. [`MemDir::crash`] makes another
 //! folder of what a power cut left:
 //!
 //! * Of each file what was synced, and of the changes since, for each sector on its own, the first
@@ -21,7 +21,7 @@ use parking_lot::{Condvar, Mutex};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-use super::super::files::{LogFile, LogFolder};
+use super::super::files::{LogDir, LogFile};
 
 const SECTOR_BYTES: usize = 512;
 /// The marker, among the numbers of files.
@@ -42,7 +42,7 @@ pub enum Fault {
 
 /// See the module.
 #[derive(Clone, Default)]
-pub struct MemFolder {
+pub struct MemDir {
     shared: Arc<Shared>,
 }
 
@@ -203,14 +203,14 @@ fn in_sectors(at: usize, data: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     })
 }
 
-impl MemFolder {
+impl MemDir {
     /// A folder of files whose bytes are on disk.
     fn of(files: BTreeMap<u32, Vec<u8>>) -> Self {
-        let folder = Self::default();
+        let dir = Self::default();
         for (number, bytes) in files {
-            folder.replace(number, bytes);
+            dir.replace(number, bytes);
         }
-        folder
+        dir
     }
 
     /// A power cut: what the next process finds. This folder stays as it is.
@@ -352,7 +352,7 @@ impl Shared {
     }
 }
 
-impl LogFolder for MemFolder {
+impl LogDir for MemDir {
     type File = MemFile;
 
     fn list(&self) -> io::Result<Vec<u32>> {

@@ -36,7 +36,7 @@ pub struct Record {
 
 /// An opened folder.
 #[derive(Debug)]
-pub struct Folder {
+pub struct ClusterDir {
     root: PathBuf,
     /// The cluster in it.
     pub cluster: Record,
@@ -44,8 +44,8 @@ pub struct Folder {
     is_new: bool,
 }
 
-impl Folder {
-    /// Opens the folder. A new one is not created before [`Folder::keep`].
+impl ClusterDir {
+    /// Opens the folder. A new one is not created before [`ClusterDir::keep`].
     ///
     /// # Errors
     /// A wrong command line when more replicas than nodes are asked for; an error when the
@@ -159,14 +159,14 @@ fn parse(text: &[u8]) -> Result<Record, String> {
 }
 
 /// Refuses a folder that has nodes but no record: a new record would have another token than the nodes.
-fn check_no_nodes(folder: &Path) -> Result<(), Failure> {
-    let first = folder.join("node-1");
+fn check_no_nodes(dir: &Path) -> Result<(), Failure> {
+    let first = dir.join("node-1");
     if !first.join("FORMAT").exists() {
         return Ok(());
     }
     Err(Failure::error(format!(
         "{} holds nodes, but {FILE} is missing: restore it, or choose another --data-dir",
-        folder.display()
+        dir.display()
     )))
 }
 
@@ -200,14 +200,14 @@ fn random_token() -> Result<String, Failure> {
 }
 
 /// Writes to a temporary file, syncs and renames it, so that a crash leaves the whole record or none.
-fn write(folder: &Path, record: &Record) -> std::io::Result<()> {
-    std::fs::create_dir_all(folder)?;
-    let aside = folder.join(format!("{FILE}.new"));
+fn write(dir: &Path, record: &Record) -> std::io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    let aside = dir.join(format!("{FILE}.new"));
     let mut file = File::create(&aside)?;
     file.write_all(serde_json::to_string_pretty(record)?.as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&aside, folder.join(FILE))?;
-    File::open(folder)?.sync_all()
+    std::fs::rename(&aside, dir.join(FILE))?;
+    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]
@@ -215,35 +215,35 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn args(folder: &Path, nodes: Option<u64>, replicas: Option<u64>) -> UpArgs {
+    fn args(dir: &Path, nodes: Option<u64>, replicas: Option<u64>) -> UpArgs {
         UpArgs {
             nodes,
             replicas,
             regions: None,
             port: 2379,
-            data_dir: folder.join("data"),
+            data_dir: dir.join("data"),
             tls: false,
         }
     }
 
     fn scratch(name: &str) -> PathBuf {
-        let folder = std::env::temp_dir().join(format!("strata-up-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&folder);
-        folder
+        let dir = std::env::temp_dir().join(format!("strata-up-{name}-{}", std::process::id()));
+        let _ = std::fs::remove_dir_all(&dir);
+        dir
     }
 
     #[test]
     fn a_folder_remembers_its_cluster() {
         let root = scratch("remember");
-        let first = Folder::open(&args(&root, Some(5), Some(5))).unwrap();
+        let first = ClusterDir::open(&args(&root, Some(5), Some(5))).unwrap();
         assert_eq!(first.cluster.token.len(), 32);
         assert!(!root.exists(), "a folder that is not kept is not made");
         first.keep().unwrap();
-        let again = Folder::open(&args(&root, None, None)).unwrap();
+        let again = ClusterDir::open(&args(&root, None, None)).unwrap();
         assert_eq!((again.cluster.nodes, again.cluster.replicas), (5, 5));
         assert_eq!(again.cluster, first.cluster);
         assert!(matches!(
-            Folder::open(&args(&root, Some(3), None)),
+            ClusterDir::open(&args(&root, Some(3), None)),
             Err(Failure::Error(_))
         ));
         std::fs::remove_dir_all(&root).unwrap();
@@ -296,12 +296,12 @@ mod tests {
     #[test]
     fn bad_input_record_of_a_local_cluster_is_damaged_missing_or_no_file() {
         let root = scratch("missing");
-        Folder::open(&args(&root, None, None))
+        ClusterDir::open(&args(&root, None, None))
             .unwrap()
             .keep()
             .unwrap();
         let record = root.join("data").join(FILE);
-        let open = || Folder::open(&args(&root, None, None));
+        let open = || ClusterDir::open(&args(&root, None, None));
         let damaged = r#"{"token": "t", "nodes": 0, "replicas": 1, "regions": 6}"#;
         std::fs::write(&record, damaged).unwrap();
         check_refusal(open().unwrap_err());
@@ -324,11 +324,11 @@ mod tests {
     fn replicas_fit_the_nodes() {
         let root = scratch("replicas");
         assert!(matches!(
-            Folder::open(&args(&root, Some(1), Some(3))),
+            ClusterDir::open(&args(&root, Some(1), Some(3))),
             Err(Failure::CommandLine(_))
         ));
         assert!(!root.exists(), "a wrong command line leaves nothing behind");
-        let two = Folder::open(&args(&root, Some(2), None)).unwrap();
+        let two = ClusterDir::open(&args(&root, Some(2), None)).unwrap();
         assert_eq!(two.cluster.replicas, 1);
     }
 }

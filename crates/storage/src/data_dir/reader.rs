@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use strata_proto::stratapb::StoreIdent;
 
-use super::{ExpectedIdentity, FolderError, files};
+use super::{DataDirError, ExpectedIdentity, files};
 use crate::bootstrap;
 use crate::disk::DiskReader;
 use crate::engine::{EngineKind, Engines};
@@ -16,21 +16,21 @@ use crate::rocks::{EngineOptions, OpenWith, RaftEngineKind};
 
 /// A data folder that is only read. No node can start on it meanwhile.
 #[derive(Debug)]
-pub struct FolderReader {
+pub struct DataDirReader {
     engines: Engines<DiskReader>,
     ident: StoreIdent,
     raft_engine: RaftEngineKind,
 }
 
-impl FolderReader {
+impl DataDirReader {
     /// Opens the folder of a store whose process has stopped.
     ///
     /// # Errors
-    /// [`FolderError`] says in one line why not: `InUse` beside a running node, `NoStore`
+    /// [`DataDirError`] says in one line why not: `InUse` beside a running node, `NoStore`
     /// where no node ever was. Nothing is written in any case.
-    pub fn open(path: &Path, options: &EngineOptions) -> Result<Self, FolderError> {
-        let no_store = || FolderError::NoStore {
-            folder: path.to_owned(),
+    pub fn open(path: &Path, options: &EngineOptions) -> Result<Self, DataDirError> {
+        let no_store = || DataDirError::NoStore {
+            dir: path.to_owned(),
         };
         files::read_format(path)?.ok_or_else(no_store)?;
         let lock = Arc::new(files::lock_shared(path)?);
@@ -47,11 +47,11 @@ impl FolderReader {
                 create: false,
                 keep: Some(lock.clone()),
             };
-            let folder = files::engine_folder(path, kind, raft_engine);
-            DiskReader::open(kind, &folder, options, with)
+            let dir = files::engine_dir(path, kind, raft_engine);
+            DiskReader::open(kind, &dir, options, with)
         };
         // A first start that was killed before it came to the engines.
-        let raft = files::engine_folder(path, EngineKind::Raft, raft_engine);
+        let raft = files::engine_dir(path, EngineKind::Raft, raft_engine);
         if files::read_ident(path)?.is_none() && !files::has_raft_engine(&raft, raft_engine) {
             return Err(no_store());
         }

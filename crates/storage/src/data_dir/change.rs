@@ -10,7 +10,7 @@ use std::path::Path;
 
 use strata_proto::stratapb::ClusterDecisions;
 
-use super::{DataFolder, ExpectedIdentity, FolderError, files};
+use super::{DataDir, DataDirError, ExpectedIdentity, files};
 use crate::batch::WriteBatch;
 use crate::disk::DiskEngine;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView};
@@ -25,51 +25,51 @@ const COPY_BYTES: usize = 1 << 20;
 /// contents. False if it has that kind already.
 ///
 /// # Errors
-/// [`FolderError`] says in one line why not; the node starts as before then.
+/// [`DataDirError`] says in one line why not; the node starts as before then.
 pub fn change_raft_engine(
     path: &Path,
     options: &EngineOptions,
     to: RaftEngineKind,
-) -> Result<bool, FolderError> {
-    let no_store = || FolderError::NoStore {
-        folder: path.to_owned(),
+) -> Result<bool, DataDirError> {
+    let no_store = || DataDirError::NoStore {
+        dir: path.to_owned(),
     };
     // Opening the folder would make one.
     files::read_format(path)?.ok_or_else(no_store)?;
-    let folder = DataFolder::open(path, options, &ExpectedIdentity::default())?;
-    folder.ident().ok_or_else(no_store)?;
-    let from = folder.raft_engine();
+    let dir = DataDir::open(path, options, &ExpectedIdentity::default())?;
+    dir.ident().ok_or_else(no_store)?;
+    let from = dir.raft_engine();
     if from == to {
         return Ok(false);
     }
-    let [old, new] = [from, to].map(|kind| files::engine_folder(path, EngineKind::Raft, kind));
+    let [old, new] = [from, to].map(|kind| files::engine_dir(path, EngineKind::Raft, kind));
     // Opening has removed the remains of an earlier attempt, if it could.
     files::remove_engine(&new)?;
     let options = EngineOptions {
         raft_engine: to,
         ..options.clone()
     };
-    let copied = copy(&folder.engines().raft, &new, &options);
+    let copied = copy(&dir.engines().raft, &new, &options);
     if let Err(error) = copied.and_then(|()| files::sync_entries(path, false)) {
         // Where this fails, too, the next start removes it.
         let _ = files::remove_engine(&new);
         return Err(error);
     }
     let decisions = keys::cluster_decisions();
-    let kv = &folder.engines().kv;
+    let kv = &dir.engines().kv;
     let decisions: Option<ClusterDecisions> =
         record::get(kv, Cf::Raft, RecordKind::ClusterDecisions, &decisions)?;
     files::write_format(path, to, decisions.map_or(0, |decisions| decisions.level))?;
-    let DataFolder { engines, lock, .. } = folder;
+    let DataDir { engines, lock, .. } = dir;
     drop(engines);
     let _ = files::remove_engine(&old);
     drop(lock);
     Ok(true)
 }
 
-/// Copies an engine into a new one in `folder`, and compares what that holds when it is opened again.
-fn copy(from: &DiskEngine, folder: &Path, options: &EngineOptions) -> Result<(), FolderError> {
-    let open = || DiskEngine::open(EngineKind::Raft, folder, options);
+/// Copies an engine into a new one in `dir`, and compares what that holds when it is opened again.
+fn copy(from: &DiskEngine, dir: &Path, options: &EngineOptions) -> Result<(), DataDirError> {
+    let open = || DiskEngine::open(EngineKind::Raft, dir, options);
     let to = open()?;
     let mut batch = WriteBatch::new();
     let mut written = Ok(());
@@ -92,7 +92,7 @@ fn copy(from: &DiskEngine, folder: &Path, options: &EngineOptions) -> Result<(),
 }
 
 /// Refuses a copy that differs.
-fn compare(from: &DiskEngine, to: &DiskEngine) -> Result<(), FolderError> {
+fn compare(from: &DiskEngine, to: &DiskEngine) -> Result<(), DataDirError> {
     let mut keys = 0u64;
     let mut found = Ok(true);
     from.scan_once(Cf::RaftLog, b"", None, &mut |key, value| {
@@ -121,6 +121,6 @@ fn compare(from: &DiskEngine, to: &DiskEngine) -> Result<(), FolderError> {
     }))
 }
 
-fn storage(error: EngineError) -> FolderError {
-    FolderError::Storage(error.into())
+fn storage(error: EngineError) -> DataDirError {
+    DataDirError::Storage(error.into())
 }

@@ -14,7 +14,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use strata_proto::stratapb::StoreIdent;
 
-use super::FolderError;
+use super::DataDirError;
 use crate::bootstrap::FORMAT_VERSION;
 use crate::engine::EngineKind;
 use crate::raft_log;
@@ -49,12 +49,12 @@ const MODE_WRITE_ANY: u32 = 0o222;
 
 /// Holds a folder for this process; the lock ends with the value, or with the process.
 #[derive(Debug)]
-pub(super) struct FolderLock {
+pub(super) struct DataDirLock {
     _file: Flock<File>,
 }
 
 /// Where an engine lives, in a folder with a raft engine of the kind `raft`.
-pub(super) fn engine_folder(path: &Path, kind: EngineKind, raft: RaftEngineKind) -> PathBuf {
+pub(super) fn engine_dir(path: &Path, kind: EngineKind, raft: RaftEngineKind) -> PathBuf {
     path.join(match (kind, raft) {
         (EngineKind::Kv, _) => "kv",
         (EngineKind::Raft, RaftEngineKind::Log) => "raft",
@@ -65,10 +65,10 @@ pub(super) fn engine_folder(path: &Path, kind: EngineKind, raft: RaftEngineKind)
 /// Reads the format of a folder, which tells the kind of its raft engine, and refuses what this
 /// version does not know. A folder that does not exist, or has neither `FORMAT` nor engines, is
 /// new: `None`.
-pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, FolderError> {
+pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, DataDirError> {
     if fs::metadata(path).is_ok_and(|found| !found.is_dir()) {
-        let folder = path.to_owned();
-        return Err(FolderError::NotAFolder { folder });
+        let dir = path.to_owned();
+        return Err(DataDirError::NotADirectory { dir });
     }
     let Some(text) = read_text(&path.join(FORMAT_FILE))? else {
         return check_no_engines(path).map(|()| None);
@@ -84,44 +84,36 @@ pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, FolderE
         Some(FORMAT_VERSION_RAFT_DB | FORMAT_VERSION_TRANSACTIONS) => {
             Ok(Some(RaftEngineKind::RocksDb))
         }
-        Some(found) if found > FORMAT_VERSION_TRANSACTIONS_LOG => Err(FolderError::NewerFormat {
-            folder: path.to_owned(),
+        Some(found) if found > FORMAT_VERSION_TRANSACTIONS_LOG => Err(DataDirError::NewerFormat {
+            dir: path.to_owned(),
             found,
             known: FORMAT_VERSION_TRANSACTIONS_LOG,
         }),
         Some(found) if (1..FORMAT_VERSION).contains(&found) => {
             check_version(path, found).map(|()| None)
         }
-        _ => Err(FolderError::UnknownFormat {
-            folder: path.to_owned(),
+        _ => Err(DataDirError::UnknownFormat {
+            dir: path.to_owned(),
             found: text,
         }),
     }
 }
 
 /// Refuses an identity that another version of the program made.
-pub(super) fn check_version(path: &Path, found: u32) -> Result<(), FolderError> {
-    let (folder, known) = (path.to_owned(), FORMAT_VERSION);
+pub(super) fn check_version(path: &Path, found: u32) -> Result<(), DataDirError> {
+    let (dir, known) = (path.to_owned(), FORMAT_VERSION);
     match found.cmp(&known) {
         Ordering::Equal => Ok(()),
-        Ordering::Greater => Err(FolderError::NewerFormat {
-            folder,
-            found,
-            known,
-        }),
-        Ordering::Less => Err(FolderError::OlderFormat {
-            folder,
-            found,
-            known,
-        }),
+        Ordering::Greater => Err(DataDirError::NewerFormat { dir, found, known }),
+        Ordering::Less => Err(DataDirError::OlderFormat { dir, found, known }),
     }
 }
 
-fn check_no_engines(path: &Path) -> Result<(), FolderError> {
+fn check_no_engines(path: &Path) -> Result<(), DataDirError> {
     for name in ["kv", "raft", "raftdb", IDENT_FILE] {
         if path.join(name).exists() {
-            return Err(FolderError::FormatMissing {
-                folder: path.to_owned(),
+            return Err(DataDirError::FormatMissing {
+                dir: path.to_owned(),
                 name: name.to_owned(),
             });
         }
@@ -129,13 +121,13 @@ fn check_no_engines(path: &Path) -> Result<(), FolderError> {
     Ok(())
 }
 
-/// True if a raft engine was made in `folder`. A first start may be killed between the folder's
+/// True if a raft engine was made in `dir`. A first start may be killed between the folder's
 /// format and its engines.
-pub(super) fn has_raft_engine(folder: &Path, kind: RaftEngineKind) -> bool {
+pub(super) fn has_raft_engine(dir: &Path, kind: RaftEngineKind) -> bool {
     match kind {
         // A folder that cannot be listed is refused when it is opened.
-        RaftEngineKind::Log => raft_log::has_files(folder).unwrap_or(true),
-        RaftEngineKind::RocksDb => folder.join("CURRENT").exists(),
+        RaftEngineKind::Log => raft_log::has_files(dir).unwrap_or(true),
+        RaftEngineKind::RocksDb => dir.join("CURRENT").exists(),
     }
 }
 
@@ -145,7 +137,7 @@ pub(super) fn write_format(
     path: &Path,
     raft: RaftEngineKind,
     level: u64,
-) -> Result<(), FolderError> {
+) -> Result<(), DataDirError> {
     let version = match (raft, level) {
         (RaftEngineKind::Log, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS_LOG,
         (RaftEngineKind::RocksDb, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
@@ -160,9 +152,9 @@ pub(super) fn write_format(
 
 /// Removes a raft engine that does not count. Its folder may stay: it may be the root of another
 /// disk, or a link.
-pub(super) fn remove_engine(folder: &Path) -> Result<(), FolderError> {
+pub(super) fn remove_engine(dir: &Path) -> Result<(), DataDirError> {
     let remove = || -> io::Result<()> {
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(dir)? {
             let entry = entry?;
             // An engine has no folders within its own.
             if !entry.file_type()?.is_dir() {
@@ -173,19 +165,19 @@ pub(super) fn remove_engine(folder: &Path) -> Result<(), FolderError> {
     };
     match remove() {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(
-            folder,
+            dir,
             "remove the files of a previous Raft engine",
             &error,
         )),
         _ => {
-            let _ = fs::remove_dir(folder);
+            let _ = fs::remove_dir(dir);
             Ok(())
         }
     }
 }
 
 /// The noted identity; `None` if there is none or it is damaged, as the engines hold it.
-pub(super) fn read_ident(path: &Path) -> Result<Option<StoreIdent>, FolderError> {
+pub(super) fn read_ident(path: &Path) -> Result<Option<StoreIdent>, DataDirError> {
     let stored = read_small(&path.join(IDENT_FILE), IDENT_BYTES_MAX)?;
     let key = IDENT_FILE.as_bytes();
     Ok(stored
@@ -193,18 +185,18 @@ pub(super) fn read_ident(path: &Path) -> Result<Option<StoreIdent>, FolderError>
 }
 
 /// Notes the identity.
-pub(super) fn write_ident(path: &Path, ident: &StoreIdent) -> Result<(), FolderError> {
+pub(super) fn write_ident(path: &Path, ident: &StoreIdent) -> Result<(), DataDirError> {
     let stored = record::encode(IDENT_FILE.as_bytes(), ident);
     write_small(path, IDENT_FILE, &stored)
 }
 
 /// Creates the directory if there is none, makes an empty one private, and refuses one that cannot be written.
-pub(super) fn prepare(path: &Path) -> Result<(), FolderError> {
+pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     let existing = path.ancestors().find(|part| part.exists());
     let mut parts = vec![existing.unwrap_or(Path::new(".")).to_owned()];
     if path.exists() {
         let engines = ["kv", "raft", "raftdb"].map(|name| path.join(name));
-        parts.extend(engines.into_iter().filter(|folder| folder.exists()));
+        parts.extend(engines.into_iter().filter(|dir| dir.exists()));
     }
     for part in parts {
         check_writable(&part)?;
@@ -241,20 +233,20 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 /// Syncs the entries of a folder whose engines are open, and of a new one (`is_new`) its own
 /// entry. The process that made them may have been killed before it came to that, and this
 /// one would take them for durable.
-pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), FolderError> {
-    let synced = File::open(path).and_then(|folder| folder.sync_all());
+pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), DataDirError> {
+    let synced = File::open(path).and_then(|dir| dir.sync_all());
     let synced = synced.and_then(|()| if is_new { sync_parent(path) } else { Ok(()) });
     synced.map_err(|error| file_error(path, "sync", &error))
 }
 
-fn check_writable(folder: &Path) -> Result<(), FolderError> {
-    let found = fs::metadata(folder).map_err(|error| file_error(folder, "inspect", &error))?;
+fn check_writable(dir: &Path) -> Result<(), DataDirError> {
+    let found = fs::metadata(dir).map_err(|error| file_error(dir, "inspect", &error))?;
     // A file system that does not tell counts as writable; the lock file will show.
-    let read_only = statvfs(folder).is_ok_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY));
+    let read_only = statvfs(dir).is_ok_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY));
     match forbids_writing(found.permissions().mode(), read_only) {
         None => Ok(()),
-        Some(reason) => Err(FolderError::ReadOnly {
-            folder: folder.to_owned(),
+        Some(reason) => Err(DataDirError::ReadOnly {
+            dir: dir.to_owned(),
             reason: reason.to_owned(),
         }),
     }
@@ -274,7 +266,7 @@ pub(super) fn forbids_writing(mode: u32, read_only_mount: bool) -> Option<&'stat
 }
 
 /// Locks the folder for this process.
-pub(super) fn lock(path: &Path) -> Result<FolderLock, FolderError> {
+pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
     let name = path.join(LOCK_FILE);
     let file = check_is_file(&name)
         .and_then(|()| {
@@ -291,7 +283,7 @@ pub(super) fn lock(path: &Path) -> Result<FolderLock, FolderError> {
             // For the message that another process will print; nothing depends on it.
             let _ = locked.set_len(0);
             let _ = write!(&mut *locked, "{}", std::process::id());
-            Ok(FolderLock { _file: locked })
+            Ok(DataDirLock { _file: locked })
         }
         Err((_, nix::errno::Errno::EWOULDBLOCK)) => Err(in_use(path)),
         Err((_, errno)) => Err(file_error(&name, "lock", &errno.into())),
@@ -300,10 +292,10 @@ pub(super) fn lock(path: &Path) -> Result<FolderLock, FolderError> {
 
 /// Locks a folder that is only read: beside other readers, not beside a node. Writes
 /// nothing, not even the process id.
-pub(super) fn lock_shared(path: &Path) -> Result<FolderLock, FolderError> {
+pub(super) fn lock_shared(path: &Path) -> Result<DataDirLock, DataDirError> {
     let name = path.join(LOCK_FILE);
     // Not `file_error`, which asks for a folder that can be written.
-    let cannot = |action, error: io::Error| FolderError::File {
+    let cannot = |action, error: io::Error| DataDirError::File {
         path: name.clone(),
         action,
         detail: error.to_string(),
@@ -312,23 +304,23 @@ pub(super) fn lock_shared(path: &Path) -> Result<FolderLock, FolderError> {
         .and_then(|()| File::open(&name))
         .map_err(|error| cannot("open", error))?;
     match Flock::lock(file, FlockArg::LockSharedNonblock) {
-        Ok(locked) => Ok(FolderLock { _file: locked }),
+        Ok(locked) => Ok(DataDirLock { _file: locked }),
         Err((_, nix::errno::Errno::EWOULDBLOCK)) => Err(in_use(path)),
         Err((_, errno)) => Err(cannot("lock", errno.into())),
     }
 }
 
 /// Names the process that holds the lock, as far as the lock file tells.
-fn in_use(path: &Path) -> FolderError {
+fn in_use(path: &Path) -> DataDirError {
     let text = read_text(&path.join(LOCK_FILE)).ok().flatten();
-    FolderError::InUse {
-        folder: path.to_owned(),
+    DataDirError::InUse {
+        dir: path.to_owned(),
         process_id: text.and_then(|text| text.trim().parse().ok()),
     }
 }
 
 /// The beginning of a text file; `None` if there is no file.
-fn read_text(file: &Path) -> Result<Option<String>, FolderError> {
+fn read_text(file: &Path) -> Result<Option<String>, DataDirError> {
     let bytes = read_small(file, TEXT_BYTES_MAX)?;
     Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
@@ -342,7 +334,7 @@ fn check_is_file(path: &Path) -> io::Result<()> {
 }
 
 /// At most `bytes_max` bytes of a file; `None` if there is none.
-fn read_small(file: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, FolderError> {
+fn read_small(file: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DataDirError> {
     let mut bytes = Vec::new();
     let read = check_is_file(file)
         .and_then(|()| File::open(file)?.take(bytes_max).read_to_end(&mut bytes));
@@ -353,15 +345,15 @@ fn read_small(file: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, FolderErro
     }
 }
 
-fn write_small(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), FolderError> {
-    let file = folder.join(name);
-    let temporary = folder.join(format!("{name}.tmp"));
+fn write_small(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+    let file = dir.join(name);
+    let temporary = dir.join(format!("{name}.tmp"));
     let write = || {
         let mut opened = File::create(&temporary)?;
         opened.write_all(bytes)?;
         opened.sync_all()?;
         fs::rename(&temporary, &file)?;
-        File::open(folder)?.sync_all()
+        File::open(dir)?.sync_all()
     };
     write().map_err(|error: io::Error| {
         // Whichever of the two is in the way.
@@ -372,20 +364,20 @@ fn write_small(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), FolderErro
 
 /// Maps an error of the system: forbidden writes are `ReadOnly`, and a full disk is a variant of
 /// its own, because free space mends it.
-pub(super) fn file_error(path: &Path, action: &'static str, error: &io::Error) -> FolderError {
+pub(super) fn file_error(path: &Path, action: &'static str, error: &io::Error) -> DataDirError {
     match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
-            FolderError::ReadOnly {
-                folder: path.to_owned(),
+            DataDirError::ReadOnly {
+                dir: path.to_owned(),
                 reason: error.to_string(),
             }
         }
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FolderError::DiskFull {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DataDirError::DiskFull {
             path: path.to_owned(),
             action,
             detail: error.to_string(),
         },
-        _ => FolderError::File {
+        _ => DataDirError::File {
             path: path.to_owned(),
             action,
             detail: error.to_string(),

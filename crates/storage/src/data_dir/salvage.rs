@@ -18,8 +18,8 @@ use std::sync::Arc;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::StoreIdent;
 
-use super::files::{self, FolderLock};
-use super::{ExpectedIdentity, FolderError};
+use super::files::{self, DataDirLock};
+use super::{DataDirError, ExpectedIdentity};
 use crate::disk::DiskReader;
 use crate::engine::{Cf, EngineKind, ReadView};
 use crate::mem::MemEngine;
@@ -27,11 +27,11 @@ use crate::raft_log::RaftLogEngine;
 use crate::record::{self, RecordKind};
 use crate::region_records::read_all_region_states;
 use crate::rocks::{EngineOptions, OpenError, OpenWith, Purpose, RaftEngineKind, RocksEngine};
-use crate::snapshot::{DiskFiles, SNAPSHOT_FOLDER, SnapshotManager};
+use crate::snapshot::{DiskFiles, SNAPSHOT_DIR, SnapshotManager};
 use crate::{keys, raft_db, wal};
 
 /// What can be read of a data directory. No node can start on it while this exists.
-pub struct SalvagedFolder {
+pub struct SalvagedDir {
     /// The store's identity.
     pub ident: StoreIdent,
     /// A copy of the data engine.
@@ -44,10 +44,10 @@ pub struct SalvagedFolder {
     pub damage: Vec<String>,
     /// Whether writes that were not flushed may be lost.
     pub lacks_logs: bool,
-    _lock: Option<Arc<FolderLock>>,
+    _lock: Option<Arc<DataDirLock>>,
 }
 
-/// The state of [`SalvagedFolder::open`].
+/// The state of [`SalvagedDir::open`].
 struct Opening<'a> {
     path: &'a Path,
     scratch: &'a Path,
@@ -56,13 +56,17 @@ struct Opening<'a> {
     lacks_logs: bool,
 }
 
-impl SalvagedFolder {
+impl SalvagedDir {
     /// Opens `path`, with copies in the new directory `scratch`.
     ///
     /// # Errors
     /// `Engine` and `EnginesLost` if the directory is too damaged. Any other error is not caused by damage: for
     /// example, the directory is in use, or `scratch` cannot be written.
-    pub fn open(path: &Path, scratch: &Path, options: &EngineOptions) -> Result<Self, FolderError> {
+    pub fn open(
+        path: &Path,
+        scratch: &Path,
+        options: &EngineOptions,
+    ) -> Result<Self, DataDirError> {
         let lock = match path.join(files::LOCK_FILE).exists() {
             true => Some(Arc::new(files::lock_shared(path)?)),
             false => None,
@@ -70,8 +74,8 @@ impl SalvagedFolder {
         let raft_engine = raft_engine_of(path)?;
         let noted = files::read_ident(path).unwrap_or(None);
         if noted.is_none() && !path.join("kv").exists() {
-            let folder = path.to_owned();
-            return Err(FolderError::NoStore { folder });
+            let dir = path.to_owned();
+            return Err(DataDirError::NoStore { dir });
         }
         let options = &EngineOptions {
             raft_engine,
@@ -88,14 +92,14 @@ impl SalvagedFolder {
         let mut raft = opening.open_raft()?;
         let of_raft = ident_in(&*raft, Cf::RaftLog);
         let ident = ident_in(&kv, Cf::Raft).or(noted).or(of_raft.clone());
-        let folder = path.to_owned();
-        let ident = ident.ok_or(FolderError::EnginesLost { folder })?;
+        let dir = path.to_owned();
+        let ident = ident.ok_or(DataDirError::EnginesLost { dir })?;
         ExpectedIdentity::default().check(path, &ident)?;
         if of_raft.is_some_and(|other| other.incarnation != ident.incarnation) {
             opening.lose_logs("the Raft engine belongs to another store".into());
             raft = Box::new(MemEngine::new(EngineKind::Raft));
         }
-        Ok(SalvagedFolder {
+        Ok(SalvagedDir {
             snapshots: opening.copy_snapshots(&kv)?,
             ident,
             kv,
@@ -108,15 +112,15 @@ impl SalvagedFolder {
 }
 
 /// The kind that `FORMAT` names, unless that is unreadable or only the other kind exists.
-fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, FolderError> {
+fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, DataDirError> {
     let named = match files::read_format(path) {
-        Err(error @ (FolderError::NewerFormat { .. } | FolderError::NotAFolder { .. })) => {
+        Err(error @ (DataDirError::NewerFormat { .. } | DataDirError::NotADirectory { .. })) => {
             return Err(error);
         }
         named => named.unwrap_or(None).unwrap_or_default(),
     };
     let exists = |kind: &RaftEngineKind| {
-        let entries = fs::read_dir(files::engine_folder(path, EngineKind::Raft, *kind));
+        let entries = fs::read_dir(files::engine_dir(path, EngineKind::Raft, *kind));
         entries.is_ok_and(|mut entries| entries.next().is_some())
     };
     Ok([named, named.other()]
@@ -130,7 +134,7 @@ fn ident_in(engine: &dyn ReadView, cf: Cf) -> Option<StoreIdent> {
 }
 
 impl Opening<'_> {
-    fn open_kv(&mut self) -> Result<RocksEngine, FolderError> {
+    fn open_kv(&mut self) -> Result<RocksEngine, DataDirError> {
         let (kind, copy) = (EngineKind::Kv, self.copy_database("kv")?);
         // Only this mode recovers a damaged write-ahead log up to the damage. Once it has, the log is empty.
         if RocksEngine::open_copy(kind, &copy, self.options, Purpose::Copy).is_err() {
@@ -145,24 +149,24 @@ impl Opening<'_> {
         Ok(self.open_damaged(kind, "kv")?)
     }
 
-    fn open_raft(&mut self) -> Result<Box<dyn ReadView + Send + Sync>, FolderError> {
+    fn open_raft(&mut self) -> Result<Box<dyn ReadView + Send + Sync>, DataDirError> {
         let (kind, options) = (EngineKind::Raft, self.options);
-        let folder = files::engine_folder(self.path, kind, options.raft_engine);
+        let dir = files::engine_dir(self.path, kind, options.raft_engine);
         let with = OpenWith {
             cache: &options.new_cache(),
             create: false,
             keep: None,
         };
-        match DiskReader::open(kind, &folder, options, with) {
+        match DiskReader::open(kind, &dir, options, with) {
             Ok(intact) => return Ok(Box::new(intact)),
             // A crash has torn a write that was never acknowledged.
             Err(OpenError::UnfinishedRaftLog(_)) => {}
             Err(error) => self.lose_logs(error.cause()),
         }
         let rest: Result<Box<dyn ReadView + Send + Sync>, OpenError> = match options.raft_engine {
-            RaftEngineKind::Log => RaftLogEngine::open_until_damage(&folder)
+            RaftEngineKind::Log => RaftLogEngine::open_until_damage(&dir)
                 .map(|log| Box::new(log) as _)
-                .map_err(|error| OpenError::of_raft_log(&folder, error)),
+                .map_err(|error| OpenError::of_raft_log(&dir, error)),
             RaftEngineKind::RocksDb => {
                 let copy = self.copy_database("raftdb")?;
                 self.cut_manifest("raftdb")?;
@@ -195,7 +199,7 @@ impl Opening<'_> {
     }
 
     /// Copies a database, and repairs the file `CURRENT` of the copy if there is only one manifest that it can name.
-    fn copy_database(&mut self, name: &str) -> Result<PathBuf, FolderError> {
+    fn copy_database(&mut self, name: &str) -> Result<PathBuf, DataDirError> {
         let copied = self.copy_files(name, |file| !file.starts_with("LOG"))?;
         let copy = self.scratch.join(name);
         let manifests = Vec::from_iter(copied.iter().filter(|file| file.starts_with("MANIFEST-")));
@@ -207,7 +211,7 @@ impl Opening<'_> {
     }
 
     /// Truncates the manifest of a copy at its first damaged record, which leaves an earlier state of the database.
-    fn cut_manifest(&mut self, name: &str) -> Result<(), FolderError> {
+    fn cut_manifest(&mut self, name: &str) -> Result<(), DataDirError> {
         let copy = self.scratch.join(name);
         let current = fs::read_to_string(copy.join("CURRENT")).unwrap_or_default();
         let manifest = Path::new(current.trim_end())
@@ -232,17 +236,17 @@ impl Opening<'_> {
     fn copy_snapshots(
         &mut self,
         kv: &RocksEngine,
-    ) -> Result<SnapshotManager<DiskFiles>, FolderError> {
+    ) -> Result<SnapshotManager<DiskFiles>, DataDirError> {
         // The caller meets the same error when it reads the states.
         let states = read_all_region_states(kv).unwrap_or_default().into_iter();
         let installing = states.filter(|state| state.state() == PeerState::Applying);
         let prefixes = Vec::from_iter(
             installing.filter_map(|state| Some(format!("rev_{}_", state.region?.id))),
         );
-        self.copy_files(SNAPSHOT_FOLDER, |file| {
+        self.copy_files(SNAPSHOT_DIR, |file| {
             prefixes.iter().any(|prefix| file.starts_with(prefix))
         })?;
-        DiskFiles::open(&self.scratch.join(SNAPSHOT_FOLDER))
+        DiskFiles::open(&self.scratch.join(SNAPSHOT_DIR))
             .and_then(|files| SnapshotManager::open(files, u64::MAX))
             .map_err(|error| self.failure(&error))
     }
@@ -252,12 +256,12 @@ impl Opening<'_> {
         &mut self,
         name: &str,
         is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<Vec<String>, FolderError> {
+    ) -> Result<Vec<String>, DataDirError> {
         let copy = self.scratch.join(name);
         fs::create_dir_all(&copy).map_err(|error| self.failure(&error))?;
         let entries = match self.path.join(name).canonicalize().and_then(fs::read_dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.map_err(|error| FolderError::File {
+            entries => entries.map_err(|error| DataDirError::File {
                 path: self.path.join(name),
                 action: "list",
                 detail: error.to_string(),
@@ -273,7 +277,7 @@ impl Opening<'_> {
                 continue;
             }
             let to = copy.join(&file);
-            if file.ends_with(".sst") && name != SNAPSHOT_FOLDER {
+            if file.ends_with(".sst") && name != SNAPSHOT_DIR {
                 std::os::unix::fs::symlink(from, to).map_err(|error| self.failure(&error))?;
             } else {
                 // Unlike `fs::copy`, this does not copy a read-only mode.
@@ -296,8 +300,8 @@ impl Opening<'_> {
         Ok(copied)
     }
 
-    fn failure(&self, error: &dyn std::fmt::Display) -> FolderError {
-        FolderError::File {
+    fn failure(&self, error: &dyn std::fmt::Display) -> DataDirError {
+        DataDirError::File {
             path: self.scratch.to_owned(),
             action: "make a scratch copy in",
             detail: error.to_string(),

@@ -14,11 +14,11 @@
 //! Open   Checks that only read come first: format, identity against the command line, whether the
 //!        folder may be written ([`files`]). Then the lock is taken, the engines' logs are scanned
 //!        and the engines opened; last, the identities in both engines are compared.
-//! Look   [`FolderReader`] opens the folder of a stopped node without writing to it, and
-//!        [`SalvagedFolder`] one that may be damaged.
+//! Look   [`DataDirReader`] opens the folder of a stopped node without writing to it, and
+//!        [`SalvagedDir`] one that may be damaged.
 //! Change [`change_raft_engine`] copies the raft engine into one of the other kind.
 //!        `FORMAT` alone says which one counts; the other is removed by the next start.
-//! New    A folder without identity is new: [`DataFolder::bootstrap`] makes it a store's.
+//! New    A folder without identity is new: [`DataDir::bootstrap`] makes it a store's.
 //!
 //! Invariants
 //! * A folder that is refused for its format, its owner, its user or its mode is not
@@ -44,13 +44,13 @@ use crate::engine::{EngineKind, Engines};
 use crate::error::Error;
 use crate::rocks::{EngineOptions, OpenWith, RaftEngineKind};
 use crate::wal::WalDamage;
-use files::FolderLock;
+use files::DataDirLock;
 
 pub use change::change_raft_engine;
-pub use error::FolderError;
+pub use error::DataDirError;
 pub use files::TRANSACTION_LEVEL;
-pub use reader::FolderReader;
-pub use salvage::SalvagedFolder;
+pub use reader::DataDirReader;
+pub use salvage::SalvagedDir;
 
 /// The store's identity on the command line. It must match a folder that is initialised; `None`
 /// fields are not checked.
@@ -69,14 +69,14 @@ impl ExpectedIdentity {
     ///
     /// # Errors
     /// `NewerFormat`, `OlderFormat`, `ForeignStore`, `ForeignCluster`, `ForeignStores`.
-    pub fn check(&self, path: &Path, ident: &StoreIdent) -> Result<(), FolderError> {
-        let folder = || path.to_owned();
+    pub fn check(&self, path: &Path, ident: &StoreIdent) -> Result<(), DataDirError> {
+        let dir = || path.to_owned();
         files::check_version(path, ident.format_version)?;
         if let Some(asked) = self.store_id
             && asked != ident.store_id
         {
-            return Err(FolderError::ForeignStore {
-                folder: folder(),
+            return Err(DataDirError::ForeignStore {
+                dir: dir(),
                 found: ident.store_id,
                 asked,
             });
@@ -84,8 +84,8 @@ impl ExpectedIdentity {
         if let Some(asked) = self.cluster_token_hash
             && asked != ident.cluster_token_hash
         {
-            return Err(FolderError::ForeignCluster {
-                folder: folder(),
+            return Err(DataDirError::ForeignCluster {
+                dir: dir(),
                 cluster_id: ident.cluster_id,
             });
         }
@@ -93,8 +93,8 @@ impl ExpectedIdentity {
             let mut asked = asked.clone();
             asked.sort_unstable();
             if asked != ident.initial_stores {
-                return Err(FolderError::ForeignStores {
-                    folder: folder(),
+                return Err(DataDirError::ForeignStores {
+                    dir: dir(),
                     found: ident.initial_stores.clone(),
                     asked,
                 });
@@ -106,25 +106,25 @@ impl ExpectedIdentity {
 
 /// An open data folder.
 #[derive(Debug)]
-pub struct DataFolder {
+pub struct DataDir {
     path: PathBuf,
     engines: Engines<DiskEngine>,
     ident: Option<StoreIdent>,
     raft_engine: RaftEngineKind,
-    lock: Arc<FolderLock>,
+    lock: Arc<DataDirLock>,
 }
 
-impl DataFolder {
+impl DataDir {
     /// Opens a node's folder, or makes it. The kind of the raft engine in `options` is that of a new
     /// folder; another one keeps what it has.
     ///
     /// # Errors
-    /// [`FolderError`] says in one line why not; see there what was touched.
+    /// [`DataDirError`] says in one line why not; see there what was touched.
     pub fn open(
         path: &Path,
         options: &EngineOptions,
         expected: &ExpectedIdentity,
-    ) -> Result<Self, FolderError> {
+    ) -> Result<Self, DataDirError> {
         options.validate().map_err(crate::rocks::OpenError::from)?;
         files::read_format(path)?;
         let noted = files::read_ident(path)?;
@@ -148,18 +148,18 @@ impl DataFolder {
         let engines = open_engines(path, &options, noted.is_none(), &lock)?;
         files::sync_entries(path, noted.is_none())?;
         let ident = bootstrap::read_ident(&engines)?;
-        let folder = Self {
+        let dir = Self {
             path: path.to_owned(),
             engines,
             ident,
             raft_engine,
             lock,
         };
-        if let Some(ident) = &folder.ident {
+        if let Some(ident) = &dir.ident {
             expected.check(path, ident)?;
             // The remains of an interrupted change of the raft engine. They only take space: if
             // they cannot be removed, the next start tries again.
-            let _ = files::remove_engine(&files::engine_folder(
+            let _ = files::remove_engine(&files::engine_dir(
                 path,
                 EngineKind::Raft,
                 raft_engine.other(),
@@ -169,11 +169,11 @@ impl DataFolder {
             }
         } else if noted.is_some() {
             // Both engines are there, without identity: not those of this folder.
-            return Err(FolderError::EnginesLost {
-                folder: path.to_owned(),
+            return Err(DataDirError::EnginesLost {
+                dir: path.to_owned(),
             });
         }
-        Ok(folder)
+        Ok(dir)
     }
 
     /// The folder's path as it was given.
@@ -215,7 +215,11 @@ impl DataFolder {
     ///
     /// # Errors
     /// Errors of the engines and of writing files; `Ident` if the folder is not new.
-    pub fn bootstrap(&mut self, ident: &StoreIdent, regions: &[Region]) -> Result<(), FolderError> {
+    pub fn bootstrap(
+        &mut self,
+        ident: &StoreIdent,
+        regions: &[Region],
+    ) -> Result<(), DataDirError> {
         bootstrap::write_bootstrap(&self.engines, ident, regions)?;
         files::write_ident(&self.path, ident)?;
         self.ident = Some(ident.clone());
@@ -226,7 +230,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// Errors of writing files.
-    pub fn mark_level(&self, level: u64) -> Result<(), FolderError> {
+    pub fn mark_level(&self, level: u64) -> Result<(), DataDirError> {
         files::write_format(&self.path, self.raft_engine, level)
     }
 
@@ -235,7 +239,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// Errors of the engines and of writing files; `Ident` if the folder is new.
-    pub fn mark_admitted(&mut self) -> Result<(), FolderError> {
+    pub fn mark_admitted(&mut self) -> Result<(), DataDirError> {
         let ident = bootstrap::mark_admitted(&self.engines)?;
         files::write_ident(&self.path, &ident)?;
         self.ident = Some(ident);
@@ -247,8 +251,8 @@ fn open_engines(
     path: &Path,
     options: &EngineOptions,
     create: bool,
-    lock: &Arc<FolderLock>,
-) -> Result<Engines<DiskEngine>, FolderError> {
+    lock: &Arc<DataDirLock>,
+) -> Result<Engines<DiskEngine>, DataDirError> {
     let cache = options.new_cache();
     let open = |kind: EngineKind| {
         let with = OpenWith {
@@ -256,8 +260,8 @@ fn open_engines(
             create,
             keep: Some(lock.clone()),
         };
-        let folder = files::engine_folder(path, kind, options.raft_engine);
-        DiskEngine::open_with(kind, &folder, options, with)
+        let dir = files::engine_dir(path, kind, options.raft_engine);
+        DiskEngine::open_with(kind, &dir, options, with)
     };
     // The raft engine first: it is the one whose damage must stop the node.
     let raft = open(EngineKind::Raft)?;
@@ -265,7 +269,7 @@ fn open_engines(
     Ok(Engines::new(kv, raft))
 }
 
-impl From<Error> for FolderError {
+impl From<Error> for DataDirError {
     fn from(error: Error) -> Self {
         Self::Storage(error)
     }
