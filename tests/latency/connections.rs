@@ -21,21 +21,21 @@ async fn overload_five_thousand_clients_are_served_and_their_excess_is_refused()
     let before = terms(&cluster).await;
     let connected = cluster.node(leader).peak_memory() >> 20;
     let time = Duration::from_secs_f64(clients as f64 / RATE);
-    let answers = open_loop(RATE, time, move |number| puts.put(number)).await;
+    let responses = open_loop(RATE, time, move |number| puts.put(number)).await;
     let bytes_max = MEMORY_MAX + clients as u64 * CONNECTION_MEMORY_MAX;
     let memory = assert_memory(&mut cluster, bytes_max);
     println!(
         "{clients} clients: {}; {connected} MiB when all were connected, at most {memory} MiB",
-        answers.summary()
+        responses.summary()
     );
     assert_eq!(before, terms(&cluster).await, "somebody was elected");
-    let refused = answers.busy.len() + answers.unsent;
+    let refused = responses.busy.len() + responses.unsent;
     assert!(
-        refused == 0 && answers.other.is_empty(),
+        refused == 0 && responses.other.is_empty(),
         "{refused} refused, {:?}",
-        answers.other
+        responses.other
     );
-    assert_eq!(answers.acknowledged.len(), clients, "each calls once");
+    assert_eq!(responses.acknowledged.len(), clients, "each calls once");
     drop(cluster);
     assert_excess_is_refused(clients, bytes_max).await;
 }

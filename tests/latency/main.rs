@@ -11,7 +11,8 @@ use bytes::Bytes;
 use std::time::{Duration, Instant};
 use strata_tests::overload::{MEMORY_MAX, assert_memory, direct_puts, terms};
 use strata_tests::{
-    Cluster, ClusterOptions, DirectPuts, LoadAnswers, SyncShim, closed_loop, open_loop, percentile,
+    Cluster, ClusterOptions, DirectPuts, LoadResponses, SyncShim, closed_loop, open_loop,
+    percentile,
 };
 
 /// Delay of each sync of a raft engine's log.
@@ -51,7 +52,7 @@ fn slow_disks(delay: Duration) -> ClusterOptions {
 }
 
 /// Runs clients that wait for their answers.
-async fn closed(puts: &DirectPuts, clients: usize, seconds: u64) -> LoadAnswers {
+async fn closed(puts: &DirectPuts, clients: usize, seconds: u64) -> LoadResponses {
     let puts = puts.clone();
     let time = Duration::from_secs(seconds);
     closed_loop(clients, time, move |number| puts.put(number)).await
@@ -154,14 +155,14 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
     let large = tokio::spawn(async move {
         let begun = Instant::now();
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while begun.elapsed() < Duration::from_secs(SECONDS - 1) {
             let sent = Instant::now();
-            let answer = large.put(answers.len() as u64).await;
-            answers.push((answer, sent.elapsed()));
+            let response = large.put(responses.len() as u64).await;
+            responses.push((response, sent.elapsed()));
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
-        answers
+        responses
     });
     let beside = closed(&puts, SMALL_CLIENTS, SECONDS).await;
     let large = large.await.unwrap();
@@ -173,8 +174,8 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
 
     assert_eq!(before, terms(cluster).await, "somebody was elected");
     assert!(!large.is_empty(), "no large value was sent");
-    for (answer, _) in &large {
-        assert_eq!(*answer, strata_tests::CallAnswer::Acknowledged);
+    for (response, _) in &large {
+        assert_eq!(*response, strata_tests::CallResponse::Acknowledged);
     }
     assert!(
         beside.other.is_empty() && beside.busy.is_empty(),

@@ -7,7 +7,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Status and body of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpAnswer {
+pub struct HttpResponse {
     /// 200 and the like.
     pub status: u16,
     /// The body.
@@ -18,7 +18,7 @@ pub struct HttpAnswer {
 ///
 /// # Errors
 /// The node sent no HTTP response.
-pub fn http_get(address: &str, path: &str) -> anyhow::Result<HttpAnswer> {
+pub fn http_get(address: &str, path: &str) -> anyhow::Result<HttpResponse> {
     page(address, path, None)
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn page(
     address: &str,
     path: &str,
     security: Option<&Security>,
-) -> anyhow::Result<HttpAnswer> {
+) -> anyhow::Result<HttpResponse> {
     let run = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build()?;
@@ -39,5 +39,5 @@ pub(crate) fn page(
     // On its own thread: the caller's may have a runtime already.
     let response = std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"));
     let (status, body) = response?;
-    Ok(HttpAnswer { status, body })
+    Ok(HttpResponse { status, body })
 }

@@ -50,11 +50,12 @@ pub use binary::strata_binary;
 pub use client_program::{CLIENT_DEADLINE, ClientProgram, client_dir, has_tools};
 pub use cluster::{Cluster, ClusterOptions, Host, RAFT_ENGINE, STABLE_LEADERS, WHOLE_LOGS};
 pub use command::{Finished, Running, strata};
-pub use http_get::{HttpAnswer, http_get};
+pub use http_get::{HttpResponse, http_get};
 pub use load::{Load, LoadOptions, Recorded};
 pub use node_shim::NodeClocks;
 pub use open_loop::{
-    CALLS_UNDER_WAY_MAX, CallAnswer, DirectPuts, LoadAnswers, closed_loop, open_loop, percentile,
+    CALLS_UNDER_WAY_MAX, CallResponse, DirectPuts, LoadResponses, closed_loop, open_loop,
+    percentile,
 };
 pub use power_cut::cut_to_synced;
 pub use process::{Node, NodeSpec, RAFT_DIRS};

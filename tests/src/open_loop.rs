@@ -31,7 +31,7 @@ const SCHEDULE_STEP: Duration = Duration::from_millis(1);
 
 /// How a call was answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CallAnswer {
+pub enum CallResponse {
     /// It was done.
     Acknowledged,
     /// `ServerIsBusy`: it was not done, and may be tried again.
@@ -42,7 +42,7 @@ pub enum CallAnswer {
 
 /// The answers to a load.
 #[derive(Debug, Default)]
-pub struct LoadAnswers {
+pub struct LoadResponses {
     /// Latencies of acknowledged calls.
     pub acknowledged: Vec<Duration>,
     /// Latencies of calls that were refused as busy.
@@ -55,16 +55,16 @@ pub struct LoadAnswers {
     pub time: Duration,
 }
 
-impl LoadAnswers {
-    fn note(&mut self, answer: CallAnswer, took: Duration) {
-        match answer {
-            CallAnswer::Acknowledged => self.acknowledged.push(took),
-            CallAnswer::Busy => self.busy.push(took),
-            CallAnswer::Other(words) => *self.other.entry(words).or_default() += 1,
+impl LoadResponses {
+    fn note(&mut self, response: CallResponse, took: Duration) {
+        match response {
+            CallResponse::Acknowledged => self.acknowledged.push(took),
+            CallResponse::Busy => self.busy.push(took),
+            CallResponse::Other(words) => *self.other.entry(words).or_default() += 1,
         }
     }
 
-    fn merge(&mut self, other: LoadAnswers) {
+    fn merge(&mut self, other: LoadResponses) {
         self.acknowledged.extend(other.acknowledged);
         self.busy.extend(other.busy);
         for (words, count) in other.other {
@@ -115,10 +115,10 @@ pub fn percentile(times: &[Duration], part: f64) -> Duration {
 ///
 /// # Panics
 /// When a call panics.
-pub async fn closed_loop<C, F>(clients: usize, time: Duration, call: C) -> LoadAnswers
+pub async fn closed_loop<C, F>(clients: usize, time: Duration, call: C) -> LoadResponses
 where
     C: Fn(u64) -> F + Send + Sync + 'static,
-    F: Future<Output = CallAnswer> + Send + 'static,
+    F: Future<Output = CallResponse> + Send + 'static,
 {
     let (call, next) = (Arc::new(call), Arc::new(AtomicU64::new(0)));
     let begun = Instant::now();
@@ -126,23 +126,23 @@ where
     for _ in 0..clients {
         let (call, next) = (call.clone(), next.clone());
         tasks.spawn(async move {
-            let mut answers = LoadAnswers::default();
+            let mut responses = LoadResponses::default();
             loop {
                 let sent = Instant::now();
-                let answer = call(next.fetch_add(1, Ordering::Relaxed)).await;
-                answers.note(answer, sent.elapsed());
+                let response = call(next.fetch_add(1, Ordering::Relaxed)).await;
+                responses.note(response, sent.elapsed());
                 if begun.elapsed() >= time {
-                    return answers;
+                    return responses;
                 }
             }
         });
     }
-    let mut answers = LoadAnswers::default();
+    let mut responses = LoadResponses::default();
     while let Some(done) = tasks.join_next().await {
-        answers.merge(done.expect("a client ends by itself"));
+        responses.merge(done.expect("a client ends by itself"));
     }
-    answers.time = begun.elapsed();
-    answers
+    responses.time = begun.elapsed();
+    responses
 }
 
 /// `rate` calls a second for `time`, by schedule; returns when all are answered. `call` gets
@@ -150,14 +150,14 @@ where
 ///
 /// # Panics
 /// When a call panics.
-pub async fn open_loop<C, F>(rate: f64, time: Duration, call: C) -> LoadAnswers
+pub async fn open_loop<C, F>(rate: f64, time: Duration, call: C) -> LoadResponses
 where
     C: Fn(u64) -> F + Send + Sync + 'static,
-    F: Future<Output = CallAnswer> + Send + 'static,
+    F: Future<Output = CallResponse> + Send + 'static,
 {
     let calls = (rate * time.as_secs_f64()) as u64;
     let places = Arc::new(Semaphore::new(CALLS_UNDER_WAY_MAX));
-    let mut answers = LoadAnswers::default();
+    let mut responses = LoadResponses::default();
     let mut tasks = JoinSet::new();
     let begun = Instant::now();
     let mut next = 0;
@@ -170,29 +170,29 @@ where
                 break;
             }
             match places.clone().try_acquire_owned() {
-                Err(_) => answers.unsent += 1,
+                Err(_) => responses.unsent += 1,
                 Ok(place) => {
                     let calling = call(next);
                     tasks.spawn(async move {
-                        let answer = calling.await;
+                        let response = calling.await;
                         drop(place);
-                        (answer, due.elapsed())
+                        (response, due.elapsed())
                     });
                 }
             }
             next += 1;
         }
         while let Some(done) = tasks.try_join_next() {
-            let (answer, took) = done.expect("a call ends by itself");
-            answers.note(answer, took);
+            let (response, took) = done.expect("a call ends by itself");
+            responses.note(response, took);
         }
     }
     while let Some(done) = tasks.join_next().await {
-        let (answer, took) = done.expect("a call ends by itself");
-        answers.note(answer, took);
+        let (response, took) = done.expect("a call ends by itself");
+        responses.note(response, took);
     }
-    answers.time = begun.elapsed();
-    answers
+    responses.time = begun.elapsed();
+    responses
 }
 
 /// Puts into one region, straight to the store of its leader.
@@ -212,7 +212,7 @@ pub struct DirectPuts {
 
 impl DirectPuts {
     /// Puts the key of this number.
-    pub fn put(&self, number: u64) -> impl Future<Output = CallAnswer> + Send + use<> {
+    pub fn put(&self, number: u64) -> impl Future<Output = CallResponse> + Send + use<> {
         let place = (number % self.connections.len() as u64) as usize;
         let mut connection = self.connections[place].clone();
         let mut request = tonic::Request::new(RawPutRequest {
@@ -225,15 +225,15 @@ impl DirectPuts {
         });
         request.set_timeout(self.deadline);
         async move {
-            let answer = match connection.raw_put(request).await {
-                Ok(answer) => answer.into_inner(),
-                Err(status) => return CallAnswer::Other(format!("status {:?}", status.code())),
+            let response = match connection.raw_put(request).await {
+                Ok(response) => response.into_inner(),
+                Err(status) => return CallResponse::Other(format!("status {:?}", status.code())),
             };
-            match answer.region_error {
-                None if answer.error.is_empty() => CallAnswer::Acknowledged,
-                None => CallAnswer::Other(answer.error),
-                Some(error) if error.server_is_busy.is_some() => CallAnswer::Busy,
-                Some(error) => CallAnswer::Other(error.message),
+            match response.region_error {
+                None if response.error.is_empty() => CallResponse::Acknowledged,
+                None => CallResponse::Other(response.error),
+                Some(error) if error.server_is_busy.is_some() => CallResponse::Busy,
+                Some(error) => CallResponse::Other(error.message),
             }
         }
     }
@@ -247,45 +247,48 @@ mod tests {
     async fn an_open_loop_counts_from_when_a_call_was_due() {
         // A server that answers one call after the other, each in a millisecond or more.
         let server = Arc::new(tokio::sync::Mutex::new(()));
-        let answers = open_loop(5000.0, Duration::from_millis(100), move |number| {
+        let responses = open_loop(5000.0, Duration::from_millis(100), move |number| {
             let server = server.clone();
             async move {
                 let _turn = server.lock().await;
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 match number % 3 {
-                    0 => CallAnswer::Acknowledged,
-                    1 => CallAnswer::Busy,
-                    _ => CallAnswer::Other("other".into()),
+                    0 => CallResponse::Acknowledged,
+                    1 => CallResponse::Busy,
+                    _ => CallResponse::Other("other".into()),
                 }
             }
         })
         .await;
-        assert_eq!((answers.acknowledged.len(), answers.busy.len()), (167, 167));
-        assert_eq!(answers.other, BTreeMap::from([("other".into(), 166)]));
-        assert_eq!(answers.unsent, 0);
+        assert_eq!(
+            (responses.acknowledged.len(), responses.busy.len()),
+            (167, 167)
+        );
+        assert_eq!(responses.other, BTreeMap::from([("other".into(), 166)]));
+        assert_eq!(responses.unsent, 0);
         // The last of 500 calls was due after 100 ms and had 400 others before it.
-        let most = percentile(&answers.acknowledged, 1.0);
+        let most = percentile(&responses.acknowledged, 1.0);
         assert!(most >= Duration::from_millis(390), "{most:?}");
-        assert!(answers.time >= Duration::from_millis(500));
+        assert!(responses.time >= Duration::from_millis(500));
     }
 
     #[tokio::test]
     async fn a_closed_loop_has_one_call_of_each_client_under_way() {
         let (under_way, most) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let (counted, seen) = (under_way.clone(), most.clone());
-        let answers = closed_loop(5, Duration::from_millis(50), move |_| {
+        let responses = closed_loop(5, Duration::from_millis(50), move |_| {
             let (counted, seen) = (counted.clone(), seen.clone());
             async move {
                 seen.fetch_max(counted.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 counted.fetch_sub(1, Ordering::SeqCst);
-                CallAnswer::Acknowledged
+                CallResponse::Acknowledged
             }
         })
         .await;
-        assert!(answers.acknowledged.len() >= 5);
+        assert!(responses.acknowledged.len() >= 5);
         assert_eq!(most.load(Ordering::SeqCst), 5);
-        assert!(answers.rate() > 0.0);
+        assert!(responses.rate() > 0.0);
     }
 
     #[test]

@@ -248,9 +248,9 @@ mod tests {
 
     async fn exchange(stream: &mut TcpStream, word: &[u8]) -> Vec<u8> {
         stream.write_all(word).await.unwrap();
-        let mut answer = vec![0; word.len()];
-        stream.read_exact(&mut answer).await.unwrap();
-        answer
+        let mut response = vec![0; word.len()];
+        stream.read_exact(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
@@ -262,13 +262,13 @@ mod tests {
         for link in [forth, back] {
             link.set_closed(true);
             stream.write_all(b"later").await.unwrap();
-            let mut answer = [0; 5];
-            let held = stream.read_exact(&mut answer);
+            let mut response = [0; 5];
+            let held = stream.read_exact(&mut response);
             let held = tokio::time::timeout(Duration::from_millis(200), held).await;
             assert!(held.is_err(), "it passed a closed link");
             link.set_closed(false);
-            stream.read_exact(&mut answer).await.unwrap();
-            assert_eq!(&answer, b"later");
+            stream.read_exact(&mut response).await.unwrap();
+            assert_eq!(&response, b"later");
         }
         proxy.cut();
         assert_eq!(stream.read(&mut [0; 1]).await.unwrap_or(0), 0);

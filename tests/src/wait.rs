@@ -21,7 +21,7 @@ where
     let until = Instant::now() + DEADLINE;
     loop {
         match ask().await {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(last) if Instant::now() >= until => {
                 panic!("waited {DEADLINE:?} for {what}; last: {last:?}")
             }

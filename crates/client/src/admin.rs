@@ -65,7 +65,7 @@ impl Admin {
                 let request = timed(stratapb::StatusRequest {}, time);
                 // The node may hang without closing its connection.
                 match tokio::time::timeout(time, client.status(request)).await {
-                    Ok(Ok(answer)) => return Ok(answer.into_inner()),
+                    Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) => {
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
@@ -154,7 +154,7 @@ impl Admin {
                 };
                 let splitting = client.split_region(timed(request, time));
                 match tokio::time::timeout(time, splitting).await {
-                    Ok(Ok(answer)) => return Ok(answer.into_inner().regions),
+                    Ok(Ok(response)) => return Ok(response.into_inner().regions),
                     Ok(Err(status)) if status.code() == tonic::Code::NotFound => {
                         return Err(Error::NotFound(first_line(status.message())));
                     }

@@ -41,7 +41,7 @@ pub(crate) enum Kind {
 }
 
 /// The errors that all responses of raw calls have.
-pub(crate) trait StoreAnswer {
+pub(crate) trait StoreResponse {
     /// Takes the region error out.
     fn take_region_error(&mut self) -> Option<errorpb::Error>;
     /// The text of the refusal; empty: not refused.
@@ -50,7 +50,7 @@ pub(crate) trait StoreAnswer {
 
 macro_rules! store_answers {
     ($($name:path),*) => {
-        $(impl StoreAnswer for $name {
+        $(impl StoreResponse for $name {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
                 self.region_error.take()
             }
@@ -63,7 +63,7 @@ macro_rules! store_answers {
 
 macro_rules! store_answers_without_refusal {
     ($($name:ident),*) => {
-        $(impl StoreAnswer for kvrpcpb::$name {
+        $(impl StoreResponse for kvrpcpb::$name {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
                 self.region_error.take()
             }
@@ -270,7 +270,7 @@ impl Core {
         send: F,
     ) -> Result<Option<T>>
     where
-        T: StoreAnswer,
+        T: StoreResponse,
         F: FnOnce(Call) -> Fut,
         Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
@@ -296,15 +296,15 @@ impl Core {
         };
         // In a box: the future of a call is large, and would be moved with each that holds it.
         let wait = (time + GRACE).min(budget.left());
-        let answer = tokio::time::timeout(wait, Box::pin(send(call))).await;
-        let failure = match answer {
-            Ok(Ok(answer)) => {
-                let mut answer = answer.into_inner();
-                match answer.take_region_error() {
-                    None if answer.refusal().is_empty() => return Ok(Some(answer)),
+        let response = tokio::time::timeout(wait, Box::pin(send(call))).await;
+        let failure = match response {
+            Ok(Ok(response)) => {
+                let mut response = response.into_inner();
+                match response.take_region_error() {
+                    None if response.refusal().is_empty() => return Ok(Some(response)),
                     None => {
                         return Err(budget.close_with(Error::Refused {
-                            message: first_line(answer.refusal()),
+                            message: first_line(response.refusal()),
                         }));
                     }
                     Some(error) => Failed::Region(Box::new(error)),

@@ -203,10 +203,10 @@ impl Shared {
         let (head, body) = request.into_parts();
         let outgoing = Outgoing::begin(body).await?;
         let head = self.complete(head)?;
-        let (answer, stream) = self.begin(head, outgoing.is_empty()).await?;
+        let (response, stream) = self.begin(head, outgoing.is_empty()).await?;
         let cancel = outgoing.send(stream)?;
-        match answer.await {
-            Ok(answer) => Ok(answer.map(|stream| AnswerBody::new(stream, cancel))),
+        match response.await {
+            Ok(response) => Ok(response.map(|stream| AnswerBody::new(stream, cancel))),
             // RFC 9113, section 8.7: the node has done nothing for it.
             Err(error) if error.is_remote() && error.reason() == Some(Reason::REFUSED_STREAM) => {
                 Err(never_sent(error).into())

@@ -52,9 +52,9 @@ async fn whole(mut stream: RecvStream) -> Bytes {
 }
 
 /// Answers with what came, and a trailer.
-async fn echo(asked: Request<RecvStream>, mut answer: SendResponse<Bytes>) {
+async fn echo(asked: Request<RecvStream>, mut response: SendResponse<Bytes>) {
     let bytes = whole(asked.into_body()).await;
-    let mut stream = answer.send_response(Response::new(()), false).unwrap();
+    let mut stream = response.send_response(Response::new(()), false).unwrap();
     stream.send_data(bytes, false).unwrap();
     let mut trailers = tonic::codegen::http::HeaderMap::new();
     trailers.insert("grpc-status", "0".parse().unwrap());
@@ -70,10 +70,10 @@ async fn serve(listener: &TcpListener, calls: usize) -> Vec<Request<()>> {
     loop {
         tokio::select! {
             accepted = server.accept() => {
-                let Some(Ok((asked, answer))) = accepted else { break };
+                let Some(Ok((asked, response))) = accepted else { break };
                 let (head, stream) = asked.into_parts();
                 heads.push(Request::from_parts(head, ()));
-                answering.spawn(echo(Request::new(stream), answer));
+                answering.spawn(echo(Request::new(stream), response));
             }
             Some(_) = answering.join_next() => {
                 if heads.len() == calls && answering.is_empty() {
@@ -86,8 +86,8 @@ async fn serve(listener: &TcpListener, calls: usize) -> Vec<Request<()>> {
 }
 
 async fn ask(connection: &Connection, body: Body) -> Result<(Bytes, usize), StdError> {
-    let answer = connection.clone().call(request(body)).await?;
-    let collected = answer.into_body().collect().await?;
+    let response = connection.clone().call(request(body)).await?;
+    let collected = response.into_body().collect().await?;
     let trailers = collected.trailers().map_or(0, |trailers| trailers.len());
     Ok((collected.to_bytes(), trailers))
 }
@@ -102,9 +102,9 @@ async fn calls_share_a_connection_and_say_where_they_go() {
     let connection = Connection::new(&address, PATIENCE).unwrap();
     let calls = (0..50).map(|number| ask(&connection, body(format!("call {number}"))));
     // The server accepts once.
-    let (answers, heads) = tokio::join!(join_all(calls), serve(&listener, 50));
-    for (number, answer) in answers.into_iter().enumerate() {
-        let (bytes, trailers) = answer.unwrap();
+    let (responses, heads) = tokio::join!(join_all(calls), serve(&listener, 50));
+    for (number, response) in responses.into_iter().enumerate() {
+        let (bytes, trailers) = response.unwrap();
         assert_eq!(
             (&bytes[..], trailers),
             (format!("call {number}").as_bytes(), 1)
@@ -128,8 +128,8 @@ async fn a_connection_that_was_closed_is_opened_again() {
     let (listener, address) = listen().await;
     let connection = Connection::new(&address, PATIENCE).unwrap();
     for round in 0..3 {
-        let (answer, _) = tokio::join!(ask(&connection, body("again")), serve(&listener, 1));
-        let (bytes, _) = answer.unwrap_or_else(|error| panic!("round {round}: {error}"));
+        let (response, _) = tokio::join!(ask(&connection, body("again")), serve(&listener, 1));
+        let (bytes, _) = response.unwrap_or_else(|error| panic!("round {round}: {error}"));
         assert_eq!(bytes, "again");
     }
 }
@@ -148,8 +148,8 @@ async fn a_call_that_was_under_way_fails_and_may_have_been_executed() {
     let (lost, ()) = tokio::join!(ask(&connection, body("lost")), dies);
     let error = lost.unwrap_err();
     assert!(!is_never_sent(&error), "{error:?}");
-    let (answer, _) = tokio::join!(ask(&connection, body("next")), serve(&listener, 1));
-    assert_eq!(answer.unwrap().0, "next");
+    let (response, _) = tokio::join!(ask(&connection, body("next")), serve(&listener, 1));
+    assert_eq!(response.unwrap().0, "next");
 }
 
 #[tokio::test]
@@ -160,14 +160,14 @@ async fn calls_to_a_node_that_is_not_there_were_not_sent() {
     let address = socket.local_addr().unwrap().to_string();
     let connection = Connection::new(&address, PATIENCE).unwrap();
     let calls = (0..20).map(|_| ask(&connection, body("nobody")));
-    for answer in join_all(calls).await {
-        let error = answer.unwrap_err();
+    for response in join_all(calls).await {
+        let error = response.unwrap_err();
         assert!(is_never_sent(&error), "{error:?}");
     }
     // A node that comes later is found.
     let listener = socket.listen(16).unwrap();
-    let (answer, _) = tokio::join!(ask(&connection, body("there")), serve(&listener, 1));
-    assert_eq!(answer.unwrap().0, "there");
+    let (response, _) = tokio::join!(ask(&connection, body("there")), serve(&listener, 1));
+    assert_eq!(response.unwrap().0, "there");
 }
 
 #[tokio::test]
@@ -200,8 +200,8 @@ async fn a_call_that_nobody_polls_holds_up_no_other() {
     // It has asked for the connection, and is left alone.
     let mut idle = pin!(ask(&connection, body("idle")));
     assert!(futures::poll!(idle.as_mut()).is_pending());
-    let (answer, _) = tokio::join!(ask(&connection, body("other")), serve(&listener, 1));
-    assert_eq!(answer.unwrap().0, "other");
+    let (response, _) = tokio::join!(ask(&connection, body("other")), serve(&listener, 1));
+    assert_eq!(response.unwrap().0, "other");
 }
 
 #[tokio::test]
@@ -237,8 +237,8 @@ fn an_attempt_whose_runtime_ended_is_made_again() {
     second.block_on(async {
         let error = ask(&connection, body("too early")).await.unwrap_err();
         assert!(is_never_sent(&error), "{error:?}");
-        let (answer, _) = tokio::join!(ask(&connection, body("anew")), serve(&listener, 1));
-        assert_eq!(answer.unwrap().0, "anew");
+        let (response, _) = tokio::join!(ask(&connection, body("anew")), serve(&listener, 1));
+        assert_eq!(response.unwrap().0, "anew");
     });
 }
 
@@ -253,15 +253,15 @@ async fn calls_beyond_the_limit_of_the_node_wait() {
         let mut builder = h2::server::Builder::new();
         builder.max_concurrent_streams(LIMIT);
         let mut server = builder.handshake::<_, Bytes>(socket).await.unwrap();
-        while let Some(Ok((asked, answer))) = server.accept().await {
-            tokio::spawn(echo(asked, answer));
+        while let Some(Ok((asked, response))) = server.accept().await {
+            tokio::spawn(echo(asked, response));
         }
     });
     // The node's settings are there when the first is answered.
     ask(&connection, body("first")).await.unwrap();
     let calls = (0..CALLS).map(|number| ask(&connection, body(format!("call {number}"))));
-    for (number, answer) in join_all(calls).await.into_iter().enumerate() {
-        assert_eq!(answer.unwrap().0, format!("call {number}"));
+    for (number, response) in join_all(calls).await.into_iter().enumerate() {
+        assert_eq!(response.unwrap().0, format!("call {number}"));
     }
     server.abort();
 }
@@ -273,8 +273,8 @@ async fn a_stream_that_the_node_refuses_was_not_executed() {
     let refuses = async {
         let (socket, _) = listener.accept().await.unwrap();
         let mut server = h2::server::handshake(socket).await.unwrap();
-        let (_asked, mut answer) = server.accept().await.unwrap().unwrap();
-        answer.send_reset(Reason::REFUSED_STREAM);
+        let (_asked, mut response) = server.accept().await.unwrap().unwrap();
+        response.send_reset(Reason::REFUSED_STREAM);
         server.accept().await.is_none()
     };
     let error = tokio::select! {
@@ -297,11 +297,11 @@ async fn a_call_that_is_given_up_is_reset_at_the_node() {
         });
         let (socket, _) = listener.accept().await.unwrap();
         let mut server = h2::server::handshake::<_>(socket).await.unwrap();
-        let (_asked, mut answer) = server.accept().await.unwrap().unwrap();
+        let (_asked, mut response) = server.accept().await.unwrap().unwrap();
         asking.abort();
         let reset = tokio::time::timeout(PATIENCE, async {
             tokio::select! {
-                reset = poll_fn(|context| answer.poll_reset(context)) => reset.unwrap(),
+                reset = poll_fn(|context| response.poll_reset(context)) => reset.unwrap(),
                 _ = server.accept() => panic!("the connection ended"),
             }
         });
@@ -326,8 +326,8 @@ async fn a_body_in_pieces_is_sent_as_it_comes_and_as_there_is_room() {
         }
         drop(pieces);
     };
-    let (answer, (), _) = tokio::join!(asking, sending, serve(&listener, 1));
-    let (bytes, _) = answer.unwrap();
+    let (response, (), _) = tokio::join!(asking, sending, serve(&listener, 1));
+    let (bytes, _) = response.unwrap();
     assert_eq!(bytes.len(), 10 * PIECE);
     assert!(
         bytes
@@ -345,9 +345,9 @@ async fn an_answer_begins_before_the_request_ends() {
     let server = tokio::spawn(async move {
         let (socket, _) = listener.accept().await.unwrap();
         let mut server = h2::server::handshake(socket).await.unwrap();
-        let (asked, mut answer) = server.accept().await.unwrap().unwrap();
+        let (asked, mut response) = server.accept().await.unwrap().unwrap();
         tokio::spawn(async move { while server.accept().await.is_some() {} });
-        let mut out = answer.send_response(Response::new(()), false).unwrap();
+        let mut out = response.send_response(Response::new(()), false).unwrap();
         let mut asked = asked.into_body();
         while let Some(piece) = asked.data().await {
             out.send_data(piece.unwrap(), false).unwrap();
@@ -355,15 +355,15 @@ async fn an_answer_begins_before_the_request_ends() {
         out.send_data(Bytes::new(), true).unwrap();
     });
     let asked = request(streamed);
-    let answer = connection.clone().call(asked).await.unwrap();
-    let mut answers = answer.into_body();
+    let response = connection.clone().call(asked).await.unwrap();
+    let mut responses = response.into_body();
     for piece in ["one", "two"] {
         pieces.send(Bytes::from(piece)).unwrap();
-        let frame = answers.frame().await.unwrap().unwrap();
+        let frame = responses.frame().await.unwrap().unwrap();
         assert_eq!(frame.into_data().unwrap(), piece);
     }
     drop(pieces);
-    let rest = answers.collect().await.unwrap().to_bytes();
+    let rest = responses.collect().await.unwrap().to_bytes();
     assert!(rest.is_empty(), "{rest:?}");
     server.await.unwrap();
 }
@@ -377,8 +377,8 @@ async fn a_body_that_fails_sends_nothing() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("no body"), "{error}");
-    let (answer, heads) = tokio::join!(ask(&connection, body("whole")), serve(&listener, 1));
-    assert_eq!(answer.unwrap().0, "whole");
+    let (response, heads) = tokio::join!(ask(&connection, body("whole")), serve(&listener, 1));
+    assert_eq!(response.unwrap().0, "whole");
     assert_eq!(heads.len(), 1, "the failed call was sent");
 }
 
@@ -396,9 +396,12 @@ async fn connection_whose_other_end_is_silent_is_given_up() {
     // From here on nobody reads what comes.
     let lost = tokio::time::timeout(PATIENCE, waiting).await;
     assert!(lost.expect("an end").unwrap().is_err());
-    let (served, answer) =
+    let (served, response) =
         tokio::join!(serve(&listener, 1), connection.call(request(body("again"))));
-    assert_eq!((served.len(), answer.unwrap().status().as_u16()), (1, 200));
+    assert_eq!(
+        (served.len(), response.unwrap().status().as_u16()),
+        (1, 200)
+    );
     drop(server);
 }
 
@@ -431,7 +434,7 @@ async fn late_answers_wear_out_no_connection() {
         }
     }
     /// A head that says 200, and the end of the answer.
-    async fn answer(socket: &mut TcpStream, stream: u32) {
+    async fn response(socket: &mut TcpStream, stream: u32) {
         let mut frame = vec![0, 0, 1, HEADERS, END_OF_BOTH];
         frame.extend(stream.to_be_bytes());
         frame.push(0x88);
@@ -458,7 +461,7 @@ async fn late_answers_wear_out_no_connection() {
         .await
         .unwrap();
     let stream = of_kind(&mut socket, HEADERS).await;
-    answer(&mut socket, stream).await;
+    response(&mut socket, stream).await;
     assert!(first.await.unwrap());
     for _ in 0..ROUNDS {
         let calls: Vec<_> = (0..CALLS).map(|_| call(&connection)).collect();
@@ -471,11 +474,11 @@ async fn late_answers_wear_out_no_connection() {
             of_kind(&mut socket, RST_STREAM).await;
         }
         for stream in streams {
-            answer(&mut socket, stream).await;
+            response(&mut socket, stream).await;
         }
     }
     let last = call(&connection);
     let stream = of_kind(&mut socket, HEADERS).await;
-    answer(&mut socket, stream).await;
+    response(&mut socket, stream).await;
     assert!(last.await.unwrap());
 }

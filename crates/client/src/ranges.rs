@@ -177,7 +177,7 @@ impl RawClient {
             request.reverse,
             (request.start_key.clone(), request.end_key.clone()),
         );
-        let answer = self
+        let response = self
             .core
             .attempt(route, Kind::Read, budget, |mut call: Call| async move {
                 let request = kvrpcpb::RawScanRequest {
@@ -187,15 +187,15 @@ impl RawClient {
                 call.client.raw_scan(timed(request, call.time)).await
             })
             .await?;
-        match answer {
-            Some(answer) if answer.kvs.len() > limit => Err(Error::Malformed(format!(
+        match response {
+            Some(response) if response.kvs.len() > limit => Err(Error::Malformed(format!(
                 "{} pairs for a limit of {limit}",
-                answer.kvs.len()
+                response.kvs.len()
             ))),
-            Some(answer) if !is_page(&answer.kvs, reverse, &range) => Err(Error::Malformed(
+            Some(response) if !is_page(&response.kvs, reverse, &range) => Err(Error::Malformed(
                 "scan results are out of range or out of order".into(),
             )),
-            Some(answer) => Ok(Some(answer.kvs)),
+            Some(response) => Ok(Some(response.kvs)),
             None => Ok(None),
         }
     }

@@ -4,7 +4,7 @@
 //! size, which are sent in parallel. The items of a part that was not executed are cut again, as a region
 //! may have been split meanwhile.
 
-use crate::attempt::{Call, Core, Kind, StoreAnswer};
+use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
 use crate::scheduler::timed;
 use crate::{Admin, Error, Options, Result, Scheduler};
@@ -100,15 +100,15 @@ impl RawClient {
     /// Calls the leader of the region that holds `key` until it answers.
     pub(crate) async fn on_key<T, F, Fut>(&self, key: &[u8], kind: Kind, send: F) -> Result<T>
     where
-        T: StoreAnswer,
+        T: StoreResponse,
         F: Fn(Call) -> Fut,
         Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
         let mut budget = self.scheduler().budget();
         loop {
             let route = self.core.route(key, &mut budget).await?;
-            if let Some(answer) = self.core.attempt(&route, kind, &mut budget, &send).await? {
-                return Ok(answer);
+            if let Some(response) = self.core.attempt(&route, kind, &mut budget, &send).await? {
+                return Ok(response);
             }
         }
     }
@@ -118,7 +118,7 @@ impl RawClient {
     /// # Errors
     /// [`Error::Refused`] for a key that is too long, [`Error::Exhausted`] without an answer in time.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let answer = self
+        let response = self
             .on_key(key, Kind::Read, |mut call: Call| {
                 let request = kvrpcpb::RawGetRequest {
                     context: Some(call.context),
@@ -128,7 +128,7 @@ impl RawClient {
                 async move { call.client.raw_get(timed(request, call.time)).await }
             })
             .await?;
-        Ok((!answer.not_found).then_some(answer.value))
+        Ok((!response.not_found).then_some(response.value))
     }
 
     /// Remaining time to live of a key in seconds: `None` when the key is absent,
@@ -137,7 +137,7 @@ impl RawClient {
     /// # Errors
     /// As [`Self::get`].
     pub async fn ttl(&self, key: &[u8]) -> Result<Option<u64>> {
-        let answer = self
+        let response = self
             .on_key(key, Kind::Read, |mut call: Call| {
                 let request = kvrpcpb::RawGetKeyTtlRequest {
                     context: Some(call.context),
@@ -147,7 +147,7 @@ impl RawClient {
                 async move { call.client.raw_get_key_ttl(timed(request, call.time)).await }
             })
             .await?;
-        Ok((!answer.not_found).then_some(answer.ttl))
+        Ok((!response.not_found).then_some(response.ttl))
     }
 
     /// Writes a key, for good.
@@ -208,7 +208,7 @@ impl RawClient {
         value: impl Into<Bytes>,
     ) -> Result<Swapped> {
         let value = value.into();
-        let answer = self
+        let response = self
             .on_key(key, Kind::SingleWrite, |mut call: Call| {
                 let request = kvrpcpb::RawCompareAndSwapRequest {
                     context: Some(call.context),
@@ -225,8 +225,8 @@ impl RawClient {
             })
             .await?;
         Ok(Swapped {
-            succeeded: answer.succeed,
-            previous: (!answer.previous_not_exist).then_some(answer.previous_value),
+            succeeded: response.succeed,
+            previous: (!response.previous_not_exist).then_some(response.previous_value),
         })
     }
 
@@ -246,12 +246,12 @@ impl RawClient {
                     call.client.raw_batch_get(timed(request, call.time)).await
                 })
             });
-        let answers = self
+        let responses = self
             .on_batch(keys.clone(), |key| (key, key.len()), Kind::Read, send)
             .await?;
-        let found: BTreeMap<Bytes, Bytes> = answers
+        let found: BTreeMap<Bytes, Bytes> = responses
             .into_iter()
-            .flat_map(|answer| answer.pairs)
+            .flat_map(|response| response.pairs)
             .map(|pair| (pair.key, pair.value))
             .collect();
         Ok(keys
@@ -330,10 +330,10 @@ impl RawClient {
     ) -> Result<Vec<T>>
     where
         I: Clone + Send + Sync + 'static,
-        T: StoreAnswer + Send + 'static,
+        T: StoreResponse + Send + 'static,
     {
         let mut budget = self.scheduler().budget();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut waiting = items;
         while !waiting.is_empty() {
             let parts = self.cut(waiting, key_and_size, &mut budget).await?;
@@ -366,7 +366,7 @@ impl RawClient {
                 };
                 budget.absorb(part_budget);
                 match sent {
-                    Ok(Some(answer)) => answers.push(answer),
+                    Ok(Some(response)) => responses.push(response),
                     Ok(None) => waiting.extend(part),
                     Err(Error::AnswerTooLarge { .. }) if part.len() > 1 => {
                         let second = part.split_off(part.len() / 2);
@@ -380,7 +380,7 @@ impl RawClient {
                 return Err(budget.close_with(error));
             }
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Parts of a batch, each for one region and within the limits.

@@ -65,22 +65,22 @@ impl Admin {
         };
         // The store may hang without closing its connection.
         let call = tokio::time::timeout(time, store.raw_checksum(timed(request, time))).await;
-        let answer = call
+        let response = call
             .map_err(|_| silent(format!("{address}: no response within {time:?}")))?
             .map_err(|status| silent(format!("{address}: {}", channels::describe(&status))))?
             .into_inner();
-        if let Some(error) = answer.region_error {
+        if let Some(error) = response.region_error {
             return Err(silent(format!("{address}: {}", first_line(&error.message))));
         }
-        if !answer.error.is_empty() {
+        if !response.error.is_empty() {
             return Err(Error::Refused {
-                message: first_line(&answer.error),
+                message: first_line(&response.error),
             });
         }
         Ok(Checksum {
-            crc64: answer.checksum,
-            pairs: answer.total_kvs,
-            bytes: answer.total_bytes,
+            crc64: response.checksum,
+            pairs: response.total_kvs,
+            bytes: response.total_bytes,
         })
     }
 }

@@ -61,7 +61,7 @@ pub(crate) trait Answer {
     fn header(&self) -> Option<&pdpb::ResponseHeader>;
 }
 
-macro_rules! answers {
+macro_rules! responses {
     ($($name:ident),*) => {
         $(impl Answer for pdpb::$name {
             fn header(&self) -> Option<&pdpb::ResponseHeader> {
@@ -71,7 +71,7 @@ macro_rules! answers {
     };
 }
 
-answers!(
+responses!(
     GetMembersResponse,
     GetRegionResponse,
     ScanRegionsResponse,
@@ -173,7 +173,7 @@ impl Scheduler {
     /// [`Error::Exhausted`] when no node answers.
     pub async fn members(&self) -> Result<pdpb::GetMembersResponse> {
         let mut budget = self.budget();
-        let answer = self
+        let response = self
             .unary(&mut budget, |mut client, header, time| async move {
                 let request = pdpb::GetMembersRequest {
                     header: Some(header),
@@ -181,14 +181,17 @@ impl Scheduler {
                 client.get_members(timed(request, time)).await
             })
             .await?;
-        self.check_cluster(&answer)?;
-        self.learn_members(&answer);
-        Ok(answer)
+        self.check_cluster(&response)?;
+        self.learn_members(&response);
+        Ok(response)
     }
 
     /// Takes the cluster's id from the first answer, and refuses another one later.
-    fn check_cluster(&self, answer: &pdpb::GetMembersResponse) -> Result<()> {
-        let named = answer.header.as_ref().map_or(0, |header| header.cluster_id);
+    fn check_cluster(&self, response: &pdpb::GetMembersResponse) -> Result<()> {
+        let named = response
+            .header
+            .as_ref()
+            .map_or(0, |header| header.cluster_id);
         if named == 0 {
             return Err(Error::Malformed("the member list has no cluster ID".into()));
         }
@@ -214,13 +217,13 @@ impl Scheduler {
         key: &[u8],
         budget: &mut Budget,
     ) -> Result<RegionInfo> {
-        let answer = self
+        let response = self
             .unary(budget, |mut client, header, time| {
                 let request = region_request(header, key);
                 async move { client.get_region(lookup(request, time)).await }
             })
             .await?;
-        region_info(answer, || format!("a region for key {key:02x?}"))
+        region_info(response, || format!("a region for key {key:02x?}"))
     }
 
     /// The region just left of the one that holds `key`.
@@ -236,13 +239,13 @@ impl Scheduler {
         key: &[u8],
         budget: &mut Budget,
     ) -> Result<RegionInfo> {
-        let answer = self
+        let response = self
             .unary(budget, |mut client, header, time| {
                 let request = region_request(header, key);
                 async move { client.get_prev_region(lookup(request, time)).await }
             })
             .await?;
-        region_info(answer, || format!("a region before key {key:02x?}"))
+        region_info(response, || format!("a region before key {key:02x?}"))
     }
 
     /// One region by its id.
@@ -250,7 +253,7 @@ impl Scheduler {
     /// # Errors
     /// [`Error::NotFound`] when there is no such region; else as [`Self::region`].
     pub async fn region_by_id(&self, region_id: u64) -> Result<RegionInfo> {
-        let answer = self
+        let response = self
             .unary(&mut self.budget(), |mut client, header, time| async move {
                 let request = pdpb::GetRegionByIdRequest {
                     header: Some(header),
@@ -260,7 +263,7 @@ impl Scheduler {
                 client.get_region_by_id(lookup(request, time)).await
             })
             .await?;
-        region_info(answer, || format!("region {region_id}"))
+        region_info(response, || format!("region {region_id}"))
     }
 
     /// Regions in key order from the one that holds `start`, up to `end` (empty: all), at
@@ -275,7 +278,7 @@ impl Scheduler {
         limit: usize,
     ) -> Result<Vec<RegionInfo>> {
         let limit = i32::try_from(limit).unwrap_or(i32::MAX);
-        let answer = self
+        let response = self
             .unary(&mut self.budget(), |mut client, header, time| {
                 let request = pdpb::ScanRegionsRequest {
                     header: Some(header),
@@ -286,7 +289,7 @@ impl Scheduler {
                 async move { client.scan_regions(timed(request, time)).await }
             })
             .await?;
-        answer
+        response
             .regions
             .into_iter()
             .map(|found| {
@@ -339,7 +342,7 @@ impl Scheduler {
         store_id: u64,
         budget: &mut Budget,
     ) -> Result<metapb::Store> {
-        let answer = self
+        let response = self
             .unary(budget, |mut client, header, time| async move {
                 let request = pdpb::GetStoreRequest {
                     header: Some(header),
@@ -348,7 +351,7 @@ impl Scheduler {
                 client.get_store(timed(request, time)).await
             })
             .await?;
-        answer
+        response
             .store
             .filter(|store| store.id == store_id)
             .ok_or_else(|| Error::NotFound(format!("store {store_id}")))
@@ -359,7 +362,7 @@ impl Scheduler {
     /// # Errors
     /// As [`Self::region`].
     pub async fn all_stores(&self) -> Result<Vec<metapb::Store>> {
-        let answer = self
+        let response = self
             .unary(&mut self.budget(), |mut client, header, time| async move {
                 let request = pdpb::GetAllStoresRequest {
                     header: Some(header),
@@ -368,7 +371,7 @@ impl Scheduler {
                 client.get_all_stores(timed(request, time)).await
             })
             .await?;
-        Ok(answer.stores)
+        Ok(response.stores)
     }
 
     /// `count` ids that were never given out before; the answer is the highest of them,
@@ -377,7 +380,7 @@ impl Scheduler {
     /// # Errors
     /// As [`Self::region`]. A lost answer only wastes ids.
     pub async fn alloc_ids(&self, count: u32) -> Result<u64> {
-        let answer = self
+        let response = self
             .unary(&mut self.budget(), |mut client, header, time| async move {
                 let request = pdpb::AllocIdRequest {
                     header: Some(header),
@@ -386,7 +389,7 @@ impl Scheduler {
                 client.alloc_id(timed(request, time)).await
             })
             .await?;
-        Ok(answer.id)
+        Ok(response.id)
     }
 
     /// Calls nodes in turn until one answers or the budget ends.
@@ -402,13 +405,13 @@ impl Scheduler {
             let (place, address, nodes) = self.preferred();
             let mut client = PdClient::new(self.channels().to(&address)?)
                 .max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
-            let answer =
+            let response =
                 tokio::time::timeout(time, call(client.clone(), self.header(), time)).await;
-            match answer {
-                Ok(Ok(answer)) => {
-                    let answer = answer.into_inner();
-                    match answer.header().and_then(|header| header.error.as_ref()) {
-                        None => return Ok(answer),
+            match response {
+                Ok(Ok(response)) => {
+                    let response = response.into_inner();
+                    match response.header().and_then(|header| header.error.as_ref()) {
+                        None => return Ok(response),
                         Some(error) if is_passing(error) => {
                             budget.note(format!("{address}: {}", first_line(&error.message)));
                         }
@@ -523,11 +526,11 @@ fn region_request(header: pdpb::RequestHeader, key: &[u8]) -> pdpb::GetRegionReq
     }
 }
 
-fn region_info(answer: pdpb::GetRegionResponse, what: impl Fn() -> String) -> Result<RegionInfo> {
-    let region = answer.region.ok_or_else(|| Error::NotFound(what()))?;
+fn region_info(response: pdpb::GetRegionResponse, what: impl Fn() -> String) -> Result<RegionInfo> {
+    let region = response.region.ok_or_else(|| Error::NotFound(what()))?;
     Ok(RegionInfo {
         region,
-        leader: known_peer(answer.leader),
+        leader: known_peer(response.leader),
     })
 }
 

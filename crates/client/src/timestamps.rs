@@ -51,7 +51,7 @@ pub struct Timestamps {
 
 struct Stream {
     requests: mpsc::Sender<pdpb::TsoRequest>,
-    answers: tonic::Streaming<pdpb::TsoResponse>,
+    responses: tonic::Streaming<pdpb::TsoResponse>,
 }
 
 impl Timestamps {
@@ -75,8 +75,8 @@ impl Timestamps {
         loop {
             let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
             match tokio::time::timeout(time, self.attempt(count)).await {
-                Ok(Ok(answer)) => {
-                    let taken = self.check(count, &answer);
+                Ok(Ok(response)) => {
+                    let taken = self.check(count, &response);
                     match taken {
                         Ok(timestamp) => self.last = Some(timestamp),
                         Err(_) => self.stream = None,
@@ -93,14 +93,14 @@ impl Timestamps {
     }
 
     /// The timestamp of an answer, if that matches the request and is above the last one.
-    fn check(&self, count: u32, answer: &pdpb::TsoResponse) -> Result<Timestamp> {
-        if answer.count != count {
+    fn check(&self, count: u32, response: &pdpb::TsoResponse) -> Result<Timestamp> {
+        if response.count != count {
             return Err(Error::Malformed(format!(
                 "received {} timestamps, requested {count}",
-                answer.count
+                response.count
             )));
         }
-        let Some(timestamp) = &answer.timestamp else {
+        let Some(timestamp) = &response.timestamp else {
             return Err(Error::Malformed("a response without a timestamp".into()));
         };
         let timestamp = Timestamp {
@@ -139,9 +139,13 @@ impl Timestamps {
         let Some(stream) = &mut self.stream else {
             return Err("no timestamp stream".into());
         };
-        match stream.answers.message().await {
-            Ok(Some(answer)) => match answer.header.as_ref().and_then(|head| head.error.as_ref()) {
-                None => Ok(answer),
+        match stream.responses.message().await {
+            Ok(Some(response)) => match response
+                .header
+                .as_ref()
+                .and_then(|head| head.error.as_ref())
+            {
+                None => Ok(response),
                 Some(error) => Err(first_line(&error.message)),
             },
             Ok(None) => Err("the timestamp stream ended".into()),
@@ -169,12 +173,15 @@ async fn open(
         .send(first)
         .await
         .map_err(|_| "the timestamp stream ended".to_string())?;
-    let answers = PdClient::new(channel)
+    let responses = PdClient::new(channel)
         .tso(ReceiverStream::new(queue))
         .await
         .map_err(|status| channels::describe(&status))?
         .into_inner();
-    Ok(Stream { requests, answers })
+    Ok(Stream {
+        requests,
+        responses,
+    })
 }
 
 /// `HOST:PORT` of the member that leads.

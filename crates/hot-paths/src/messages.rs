@@ -99,9 +99,9 @@ impl HotPath for PutMessages {
         let mut buffer = BytesMut::with_capacity(VALUE_BYTES);
         for _ in 0..operations {
             let request = black_box(RawPutRequest::decode(self.request.clone())?);
-            let answer = black_box(RawPutResponse::default());
+            let response = black_box(RawPutResponse::default());
             buffer.clear();
-            answer.encode(&mut buffer)?;
+            response.encode(&mut buffer)?;
             black_box(&buffer);
             self.good += u64::from(request.value.len() == VALUE_BYTES);
         }

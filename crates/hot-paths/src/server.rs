@@ -172,8 +172,8 @@ impl HotPath for ServerCall {
                             key,
                             ..RawGetRequest::default()
                         };
-                        let answer = client.raw_get(request).await?.into_inner();
-                        answer.value.len() == VALUE_BYTES
+                        let response = client.raw_get(request).await?.into_inner();
+                        response.value.len() == VALUE_BYTES
                     }
                     Call::Put => {
                         let request = RawPutRequest {
@@ -182,8 +182,8 @@ impl HotPath for ServerCall {
                             value: Bytes::from(vec![b'v'; VALUE_BYTES]),
                             ..RawPutRequest::default()
                         };
-                        let answer = client.raw_put(request).await?.into_inner();
-                        answer.region_error.is_none() && answer.error.is_empty()
+                        let response = client.raw_put(request).await?.into_inner();
+                        response.region_error.is_none() && response.error.is_empty()
                     }
                 });
             }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, Mutation, RawSpace, WriteCommand};
 use strata_raftstore::{
-    Answer, CommandOutcome, Error, ReadCommand, Reply, Request, RequestBody, RequestHeader,
+    CommandOutcome, Error, ReadCommand, RegionResponse, Reply, Request, RequestBody, RequestHeader,
 };
 
 use crate::cluster::{Cluster, REGIONS};
@@ -84,10 +84,10 @@ impl Target {
 
 /// Counts correct answers.
 #[derive(Clone, Default)]
-struct GoodAnswers(Arc<AtomicU64>);
+struct GoodResponses(Arc<AtomicU64>);
 
-impl GoodAnswers {
-    fn reply(&self, is_good: fn(&Result<Answer, Error>) -> bool) -> Reply {
+impl GoodResponses {
+    fn reply(&self, is_good: fn(&Result<RegionResponse, Error>) -> bool) -> Reply {
         let good = self.0.clone();
         Reply::new(move |result| {
             good.fetch_add(u64::from(is_good(&result)), Ordering::Relaxed);
@@ -99,19 +99,19 @@ impl GoodAnswers {
     }
 }
 
-fn is_written(result: &Result<Answer, Error>) -> bool {
-    matches!(result, Ok(Answer::Written(outcomes)) if outcomes[..] == [CommandOutcome::Done])
+fn is_written(result: &Result<RegionResponse, Error>) -> bool {
+    matches!(result, Ok(RegionResponse::Written(outcomes)) if outcomes[..] == [CommandOutcome::Done])
 }
 
-fn is_value(result: &Result<Answer, Error>) -> bool {
-    matches!(result, Ok(Answer::Value(Some(value))) if value.len() == VALUE_BYTES)
+fn is_value(result: &Result<RegionResponse, Error>) -> bool {
+    matches!(result, Ok(RegionResponse::Value(Some(value))) if value.len() == VALUE_BYTES)
 }
 
 /// Puts values, several at a time.
 pub struct StorePut {
     cluster: Cluster,
     target: Target,
-    good: GoodAnswers,
+    good: GoodResponses,
     together: u64,
     sent: u64,
 }
@@ -126,7 +126,7 @@ impl StorePut {
         Ok(Self {
             target: Target::new(&cluster)?,
             cluster,
-            good: GoodAnswers::default(),
+            good: GoodResponses::default(),
             together,
             sent: 0,
         })
@@ -164,7 +164,7 @@ impl HotPath for StorePut {
 pub struct LeaseGet {
     cluster: Cluster,
     target: Target,
-    good: GoodAnswers,
+    good: GoodResponses,
     sent: u64,
 }
 
@@ -180,7 +180,7 @@ impl LeaseGet {
         Ok(Self {
             cluster: put.cluster,
             target: put.target,
-            good: GoodAnswers::default(),
+            good: GoodResponses::default(),
             sent: 0,
         })
     }

@@ -64,8 +64,8 @@ impl Node {
 }
 
 /// Whatever it asks for is granted, whatever it sends is accepted.
-fn answers(sent: &[Message]) -> Vec<Message> {
-    let answer = |message: &Message| {
+fn responses(sent: &[Message]) -> Vec<Message> {
+    let response = |message: &Message| {
         let msg_type = match message.msg_type() {
             MessageType::MsgRequestPreVote => MessageType::MsgRequestPreVoteResponse,
             MessageType::MsgRequestVote => MessageType::MsgRequestVoteResponse,
@@ -83,7 +83,7 @@ fn answers(sent: &[Message]) -> Vec<Message> {
             ..Message::default()
         })
     };
-    sent.iter().filter_map(answer).collect()
+    sent.iter().filter_map(response).collect()
 }
 
 /// Ticks both, with messages in between, and returns how many ticks were passed over.
@@ -103,7 +103,7 @@ fn run(voters: &[u64], pre_vote: bool, seed: u64, heard: impl Fn(u64) -> bool) -
             passed += std::mem::take(&mut waiting);
             assert_eq!(resting.tick(), expected, "seed {seed}, tick {round}");
         }
-        let mut messages = VecDeque::from(answers(&expected));
+        let mut messages = VecDeque::from(responses(&expected));
         if heard(round) {
             messages = VecDeque::from([Message {
                 msg_type: MessageType::MsgHeartbeat.into(),
@@ -122,7 +122,7 @@ fn run(voters: &[u64], pre_vote: bool, seed: u64, heard: impl Fn(u64) -> bool) -
                 sent,
                 "seed {seed}, after tick {round}"
             );
-            messages.extend(answers(&sent));
+            messages.extend(responses(&sent));
         }
         let roles = (
             resting.raft.status().soft_state.role,

@@ -114,8 +114,8 @@ fn a_vote_given_waits_for_its_sync() {
     };
     assert_eq!(ready.hard_state, Some(saved));
     assert!(ready.must_sync && ready.messages.is_empty());
-    let answer = [MessageType::MsgRequestVoteResponse];
-    assert_eq!(types(&ready.persisted_messages), answer);
+    let response = [MessageType::MsgRequestVoteResponse];
+    assert_eq!(types(&ready.persisted_messages), response);
 }
 
 #[test]
@@ -265,20 +265,20 @@ fn answers_wait_for_the_entries_they_confirm() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.step(NOW, append(1, 0, 0, &[1, 1], 2)).unwrap();
     let first = write(&mut node, &storage);
-    let answer = [MessageType::MsgAppendResponse];
+    let response = [MessageType::MsgAppendResponse];
     assert!(first.messages.is_empty());
-    assert_eq!(types(&first.persisted_messages), answer);
+    assert_eq!(types(&first.persisted_messages), response);
     assert!(first.committed_entries.is_empty(), "not synced yet");
     // The same append again: nothing new to write, but what it confirms is under way.
     node.step(NOW, append(1, 0, 0, &[1, 1], 2)).unwrap();
     let second = write(&mut node, &storage);
     assert!(!second.must_sync && second.messages.is_empty());
-    assert_eq!(types(&second.persisted_messages), answer);
+    assert_eq!(types(&second.persisted_messages), response);
     node.on_persist_ready(second.number);
     // Now everything is on the disk, so nothing has to wait.
     node.step(NOW, append(1, 0, 0, &[1, 1], 2)).unwrap();
     let third = write(&mut node, &storage);
-    assert_eq!(types(&third.messages), answer);
+    assert_eq!(types(&third.messages), response);
     assert!(third.persisted_messages.is_empty());
     assert_eq!(third.committed_entries.len(), 2);
 }
@@ -313,8 +313,8 @@ fn the_first_heartbeat_of_a_term_is_answered_when_the_term_is_synced() {
     node.step(NOW, beat).unwrap();
     let ready = write(&mut node, &storage);
     assert!(ready.must_sync && ready.messages.is_empty());
-    let answer = [MessageType::MsgHeartbeatResponse];
-    assert_eq!(types(&ready.persisted_messages), answer);
+    let response = [MessageType::MsgHeartbeatResponse];
+    assert_eq!(types(&ready.persisted_messages), response);
 }
 
 /// A membership counts when it is applied, so a replica that has not heard of the commit of
@@ -357,9 +357,13 @@ fn commit_index_is_learned_from_answers_to_votes() {
         };
         node.step(later, ask).unwrap();
         let ready = write(&mut node, &storage);
-        let answers = [ready.messages, ready.persisted_messages].concat();
-        assert_eq!(types(&answers), [MessageType::MsgRequestVoteResponse]);
-        let found = (answers[0].reject, answers[0].commit, answers[0].log_term);
+        let responses = [ready.messages, ready.persisted_messages].concat();
+        assert_eq!(types(&responses), [MessageType::MsgRequestVoteResponse]);
+        let found = (
+            responses[0].reject,
+            responses[0].commit,
+            responses[0].log_term,
+        );
         assert_eq!(found, (reject, 2, 1));
         node.on_persist_ready(ready.number);
     }

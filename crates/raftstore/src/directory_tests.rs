@@ -79,7 +79,7 @@ fn read_of_a_range_that_has_changed_is_refused() {
         shard: 0,
         body: ReadBody::System,
         expiry: Expiry::RegionClock,
-        answer_bytes_max: 0,
+        response_bytes_max: 0,
         deadline: SECOND,
         cancellation: Cancellation::default(),
         view: view.clone(),

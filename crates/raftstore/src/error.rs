@@ -112,7 +112,7 @@ pub enum Error {
         "region {region_id}: the response is larger than {limit_bytes} bytes \
          (store.max-answer-size): request fewer rows or keys at a time"
     )]
-    AnswerTooLarge {
+    ResponseTooLarge {
         /// Region that was addressed.
         region_id: u64,
         /// Largest answer that is allowed.

@@ -52,7 +52,7 @@ pub use message::apply::{
 };
 pub use message::job::{JobDone, RegionJob};
 pub use message::shard::{LogBatch, ShardAction, ShardEvent, apply_shard_of, shard_of};
-pub use message::store::{StoreAnswer, StoreRequest};
+pub use message::store::{StoreRequest, StoreResponse};
 pub use metrics::histogram::{Histogram, HistogramSnapshot};
 pub use metrics::key_samples::{KeySample, KeySamples, SAMPLED_EVERY};
 pub use metrics::samples::Samples;
@@ -68,8 +68,8 @@ pub use request::gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 pub use request::serve::{ReadFault, Served, serve};
 pub use request::{
-    Answer, Cancellation, CommandOutcome, PeerChange, PeerChangeKind, ReadCommand, Reply, ReplyFn,
-    Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
+    Cancellation, CommandOutcome, PeerChange, PeerChangeKind, ReadCommand, RegionResponse, Reply,
+    ReplyFn, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
 };
 pub use runtime::{
     Dependencies, ReadJob, RegionState, RegionSummary, ReportSink, StartError, Store, StoreApi,

@@ -85,7 +85,7 @@ pub struct StoreOptions {
     pub max_write_wait: Duration,
     /// Keys and values in the answer of a scan, a batch scan or a batch get; one pair
     /// always goes. A larger answer is refused, never shortened.
-    pub max_answer_bytes: usize,
+    pub max_response_bytes: usize,
     /// How often a leader reports its region to the scheduler.
     pub report_interval: Duration,
     /// How often the store looks for expired and deleted data, and frees its space.
@@ -164,7 +164,7 @@ impl Default for StoreOptions {
             max_parked_requests: 16_384,
             max_queued_write_bytes: 32 << 20,
             max_write_wait: Duration::from_secs(2),
-            max_answer_bytes: 256 << 20,
+            max_response_bytes: 256 << 20,
             report_interval: Duration::from_secs(5),
             expiry_interval: Duration::from_secs(10),
             flush_interval: Duration::from_secs(30),

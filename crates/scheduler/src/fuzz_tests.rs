@@ -95,21 +95,21 @@ fn fuzz_commands_run_alike_and_leave_a_state() {
             } else {
                 mutator.message(&request)
             };
-            let answers = records.each_mut().map(|records| {
+            let responses = records.each_mut().map(|records| {
                 let mut writes = SystemWrites::default();
-                let answer = machine.apply(records, &request, &mut writes);
+                let response = machine.apply(records, &request, &mut writes);
                 records.take(&writes);
-                (answer, writes.operations().to_vec())
+                (response, writes.operations().to_vec())
             });
-            assert_eq!(answers[0], answers[1], "{request:02x?}");
-            let (answer, writes) = &answers[0];
-            let Ok(answer) = answer else {
+            assert_eq!(responses[0], responses[1], "{request:02x?}");
+            let (response, writes) = &responses[0];
+            let Ok(response) = response else {
                 // Only a command of another version: the records are whole.
                 assert!(SystemRequest::decode(&request[..]).unwrap().body.is_none());
                 assert!(writes.is_empty(), "unknown, and written: {writes:?}");
                 continue;
             };
-            match command::read_response(answer.clone()) {
+            match command::read_response(response.clone()) {
                 Ok(_) => done += 1,
                 Err(command::CommandError::Refused(_)) => {
                     refused += 1;
@@ -139,9 +139,9 @@ fn fuzz_records_and_responses() {
     let mut whole = Records::default();
     for request in corpus() {
         let mut writes = SystemWrites::default();
-        let answer = machine.apply(&whole, &request, &mut writes);
+        let response = machine.apply(&whole, &request, &mut writes);
         whole.take(&writes);
-        command::read_response(answer.unwrap()).unwrap();
+        command::read_response(response.unwrap()).unwrap();
     }
     run("scheduler records", 5_000, |mutator| {
         let mut records = whole.clone();
@@ -157,7 +157,7 @@ fn fuzz_records_and_responses() {
         let request = mutator.pick(&corpus()).clone();
         let mut writes = SystemWrites::default();
         match machine.apply(&records, &request, &mut writes) {
-            Ok(answer) => drop(command::read_response(mutator.message(&answer).into())),
+            Ok(response) => drop(command::read_response(mutator.message(&response).into())),
             Err(error) => assert!(writes.operations().is_empty(), "{error}, and written"),
         }
     });

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use strata_proto::pdpb::Timestamp;
 use strata_raft::planted;
-use strata_raftstore::{Answer, Now, RequestBody};
+use strata_raftstore::{Now, RegionResponse, RequestBody};
 
 use crate::command::{read_response, reserve_timestamps};
 
@@ -113,12 +113,12 @@ impl TimestampRound {
     pub fn on_response(
         &mut self,
         oracle: &mut TimestampOracle,
-        response: Option<Answer>,
+        response: Option<RegionResponse>,
         term: u64,
     ) -> Result<(), OracleError> {
         match response.filter(|_| term == oracle.term) {
-            Some(Answer::System(_)) => self.is_confirmed = true,
-            Some(Answer::SystemWritten(response)) => {
+            Some(RegionResponse::System(_)) => self.is_confirmed = true,
+            Some(RegionResponse::SystemWritten(response)) => {
                 let response = read_response(response).map_err(|_| OracleError::NotLeading)?;
                 oracle.reserved(response.reserved_until_ms);
             }
@@ -361,7 +361,7 @@ mod tests {
             reserved_until_ms: 50_000,
             ..SystemResponse::default()
         };
-        let written = || Some(Answer::SystemWritten(mark.encode_to_vec().into()));
+        let written = || Some(RegionResponse::SystemWritten(mark.encode_to_vec().into()));
         let late = round.on_response(&mut oracle, written(), TERM + 1);
         assert_eq!(late, Err(OracleError::NotLeading));
         let step = round.step(&mut oracle, 1, wall(10_000)).unwrap();

@@ -146,7 +146,7 @@ impl rustls::client::ResolvesClientCert for NoCertificate {
 #[tokio::test]
 async fn who_speaks_no_tls_is_connected_to_without_where_that_will_do() {
     let mut side = side(&Authority::new("test").unwrap(), "127.0.0.1", VALID);
-    for answer in [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], b""] {
+    for response in [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], b""] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let plain = tokio::spawn(async move {
@@ -158,7 +158,7 @@ async fn who_speaks_no_tls_is_connected_to_without_where_that_will_do() {
                     return;
                 }
                 assert_eq!(first[0], Security::FIRST_BYTE);
-                socket.write_all(answer).await.unwrap();
+                socket.write_all(response).await.unwrap();
             }
         });
         side.allow_plaintext = false;

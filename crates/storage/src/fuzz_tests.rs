@@ -91,8 +91,8 @@ where
         "{kind}"
     );
     for damaged in [mutator.flip(&stored), mutator.bytes(&stored)] {
-        let answer = record::decode::<M>(kind, key, &Bytes::from(damaged.clone()));
-        match answer {
+        let response = record::decode::<M>(kind, key, &Bytes::from(damaged.clone()));
+        match response {
             Ok(back) => assert!(
                 damaged == stored && back == *message,
                 "{kind}: {damaged:02x?}"

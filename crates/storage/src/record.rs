@@ -161,12 +161,12 @@ mod tests {
         for bit in 0..stored.len() * 8 {
             let mut damaged = stored.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            let answer: Result<RaftApplyState, _> =
+            let response: Result<RaftApplyState, _> =
                 decode(RecordKind::RaftApplyState, b"key", &damaged.into());
             assert!(
-                matches!(&answer, Err(Error::CorruptRecord { kind, key, .. })
+                matches!(&response, Err(Error::CorruptRecord { kind, key, .. })
                     if *kind == RecordKind::RaftApplyState && key == "6b6579"),
-                "bit {bit}: {answer:?}"
+                "bit {bit}: {response:?}"
             );
         }
     }
@@ -174,19 +174,20 @@ mod tests {
     #[test]
     fn record_under_another_key_is_refused() {
         let stored = encode(b"key", &state());
-        let answer: Result<RaftApplyState, _> = decode(RecordKind::RaftApplyState, b"kez", &stored);
-        assert!(matches!(answer, Err(Error::CorruptRecord { .. })));
+        let response: Result<RaftApplyState, _> =
+            decode(RecordKind::RaftApplyState, b"kez", &stored);
+        assert!(matches!(response, Err(Error::CorruptRecord { .. })));
     }
 
     #[test]
     fn record_too_short_is_refused() {
-        let answer: Result<RaftApplyState, _> = decode(
+        let response: Result<RaftApplyState, _> = decode(
             RecordKind::RaftApplyState,
             b"key",
             &Bytes::from_static(b"abc"),
         );
         assert!(matches!(
-            answer,
+            response,
             Err(Error::CorruptRecord {
                 fault: RecordFault::TooShort(3),
                 ..

@@ -179,12 +179,12 @@ mod tests {
     #[test]
     fn region_checksum_sees_what_changed_places() {
         let sum = |pairs: &[(&[u8], &[u8])]| {
-            let answer = sum_of(|batch| {
+            let response = sum_of(|batch| {
                 for (key, value) in pairs {
                     raw(batch, key, value, None);
                 }
             });
-            answer.unwrap().crc64
+            response.unwrap().crc64
         };
         assert_ne!(
             sum(&[(b"c", b"1"), (b"d", b"2")]),
@@ -219,10 +219,10 @@ mod tests {
     #[test]
     fn region_checksum_names_a_damaged_value() {
         let key = keys::raw_key(RawSpace::RawV1, b"c");
-        let answer = sum_of(|batch| batch.put(Cf::Raw, key, &b"\x07"[..]));
+        let response = sum_of(|batch| batch.put(Cf::Raw, key, &b"\x07"[..]));
         assert!(
-            matches!(&answer, Err(Error::CorruptValue { cf: Cf::Raw, key, .. }) if key == "7a63"),
-            "{answer:?}"
+            matches!(&response, Err(Error::CorruptValue { cf: Cf::Raw, key, .. }) if key == "7a63"),
+            "{response:?}"
         );
     }
 }

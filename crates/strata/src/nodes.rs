@@ -13,7 +13,7 @@ use strata_server::findings::{Finding, NodeView, ReplicaReport, groups};
 use tokio::task::JoinSet;
 
 /// Longest time of the user's endpoints, and of the other nodes, whose addresses these return.
-const ANSWER_TIMES: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(700)];
+const RESPONSE_TIMES: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(700)];
 
 /// The nodes of a cluster.
 pub struct Nodes {
@@ -46,7 +46,7 @@ pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
     let mut worst: BTreeMap<u64, Finding> = BTreeMap::new();
     let mut members: BTreeMap<u64, String> = BTreeMap::new();
     let mut addresses = global.endpoints.clone();
-    for time in ANSWER_TIMES {
+    for time in RESPONSE_TIMES {
         // A node whose name is not resolved is reported as silent below.
         let _ = connect::wait_for_resolver(global, &addresses).await;
         let mut asking = JoinSet::new();
@@ -57,8 +57,8 @@ pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
                 (address, pages)
             });
         }
-        while let Some(answer) = asking.join_next().await {
-            let (address, pages) = answer.map_err(|error| Failure::error(error.to_string()))?;
+        while let Some(response) = asking.join_next().await {
+            let (address, pages) = response.map_err(|error| Failure::error(error.to_string()))?;
             let (status, replicas, why) = pages;
             if let Ok(status) = &status {
                 members.extend(members_of(status));

@@ -55,7 +55,7 @@ pub async fn run(global: &Global) -> Outcome {
         loop {
             tokio::select! {
                 nodes = &mut asked => break nodes?,
-                answer = &mut asking, if early.is_none() => early = Some(answer),
+                response = &mut asking, if early.is_none() => early = Some(response),
             }
         }
     };
@@ -69,18 +69,18 @@ pub async fn run(global: &Global) -> Outcome {
     let has_scheduler = nodes.is_partial
         || reports.is_empty()
         || reports.iter().any(is_known) && findings(reports, Freshness::Now).iter().all(leads);
-    let answer = match (early, has_scheduler) {
-        (Some(answer), _) => answer,
+    let response = match (early, has_scheduler) {
+        (Some(response), _) => response,
         (None, true) => asking.await,
         (None, false) => match tokio::time::timeout_at(end, asking).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => Err(Failure::error(
                 "the scheduler is not responding: run `strata why` for the cause",
             )),
         },
     };
-    let (status, regions, moves) = match answer {
-        Ok(answer) => answer,
+    let (status, regions, moves) = match response {
+        Ok(response) => response,
         Err(failure) if nodes.is_partial || reports.is_empty() => return Err(failure),
         Err(failure) => {
             let found = findings(reports, Freshness::Now);

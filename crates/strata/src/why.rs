@@ -18,7 +18,7 @@ use crate::scheduling;
 use crate::{output, text};
 
 /// Longest wait for a page, which nodes make from memory.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// Longest wait for the scheduler.
 const SCHEDULER_TIME: Duration = Duration::from_secs(1);
 /// The list of checks that is printed when nothing is wrong.
@@ -34,7 +34,7 @@ pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
 
 /// A page of a node.
 async fn page(address: &str, path: &str, security: Option<&Security>) -> Result<Value, String> {
-    let (status, body) = http_get(address, path, ANSWER_TIME, security).await?;
+    let (status, body) = http_get(address, path, RESPONSE_TIME, security).await?;
     match status {
         200 => serde_json::from_str(&body).map_err(|error| error.to_string()),
         410 => Err("its store was removed".to_owned()),

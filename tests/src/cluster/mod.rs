@@ -7,7 +7,7 @@ mod options;
 pub use options::{ClusterOptions, Host, STABLE_LEADERS};
 
 use crate::http_get::page;
-use crate::{HttpAnswer, Node, NodeSpec, ReservedPort, SyncRecord, SyncShim, eventually};
+use crate::{HttpResponse, Node, NodeSpec, ReservedPort, SyncRecord, SyncShim, eventually};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -182,7 +182,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`crate::http_get()`].
-    pub fn page(&self, id: u64, path: &str) -> anyhow::Result<HttpAnswer> {
+    pub fn page(&self, id: u64, path: &str) -> anyhow::Result<HttpResponse> {
         page(&self.spec(id).address, path, self.security.as_deref())
     }
 
@@ -386,7 +386,7 @@ impl Cluster {
                     panic!("node {} ended with {status}:\n{}", spec.id, tail(spec));
                 }
                 match page(&spec.address, "/healthz", security.as_deref()) {
-                    Ok(answer) if answer.status == 200 => Ok(()),
+                    Ok(response) if response.status == 200 => Ok(()),
                     other => Err(format!("{other:?}")),
                 }
             })
@@ -441,9 +441,9 @@ impl Cluster {
     /// # Errors
     /// When the node does not answer with JSON.
     pub fn region_state(&self, id: u64, region_id: u64) -> anyhow::Result<serde_json::Value> {
-        let answer = self.page(id, &format!("/debug/regions/{region_id}"))?;
-        anyhow::ensure!(answer.status == 200, "{answer:?}");
-        Ok(serde_json::from_str(&answer.body)?)
+        let response = self.page(id, &format!("/debug/regions/{region_id}"))?;
+        anyhow::ensure!(response.status == 200, "{response:?}");
+        Ok(serde_json::from_str(&response.body)?)
     }
 
     /// The output of a node.

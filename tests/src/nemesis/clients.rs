@@ -413,10 +413,10 @@ pub(super) async fn read_replica(
     let mut request = tonic::Request::new(request);
     request.set_timeout(timeout);
     let mut client = TikvClient::new(channel);
-    let answer = tokio::time::timeout(timeout, client.raw_get(request)).await;
-    match answer.map(|answer| answer.map(tonic::Response::into_inner)) {
-        Ok(Ok(answer)) if answer.region_error.is_none() && answer.error.is_empty() => {
-            let value = (!answer.not_found).then_some(answer.value);
+    let response = tokio::time::timeout(timeout, client.raw_get(request)).await;
+    match response.map(|response| response.map(tonic::Response::into_inner)) {
+        Ok(Ok(response)) if response.region_error.is_none() && response.error.is_empty() => {
+            let value = (!response.not_found).then_some(response.value);
             recorder.complete(id, Outcome::Value(value.clone()));
             Ok(value)
         }

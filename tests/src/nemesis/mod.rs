@@ -51,7 +51,7 @@ const USER_REGIONS: std::ops::Range<u64> = 2..8;
 const POLL: Duration = Duration::from_millis(50);
 
 /// Changes the answers of nodes on their way to clients.
-pub type AlterAnswers = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
+pub type AlterResponses = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// Which cluster, which load.
 #[derive(Clone)]
@@ -68,7 +68,7 @@ pub struct NemesisOptions {
     pub environment: Vec<(String, String)>,
     /// A planted fault: clients reach the nodes through proxies that do this. The network
     /// is the loopback then, and nothing between nodes can be cut.
-    pub alter_answers: Option<AlterAnswers>,
+    pub alter_responses: Option<AlterResponses>,
 }
 
 impl Default for NemesisOptions {
@@ -79,7 +79,7 @@ impl Default for NemesisOptions {
             clients: ClientsOptions::default(),
             small_disks: BTreeMap::new(),
             environment: Vec::new(),
-            alter_answers: None,
+            alter_responses: None,
         }
     }
 }
@@ -113,7 +113,7 @@ where
     F: AsyncFnOnce(&mut Nemesis) + Send + 'static,
 {
     let thread = std::thread::spawn(move || {
-        let namespaces = match options.alter_answers {
+        let namespaces = match options.alter_responses {
             Some(_) => None,
             None => choose(options.needs, options.nodes),
         };
@@ -183,7 +183,7 @@ impl Nemesis {
             ..ClusterOptions::default()
         });
         let mut altering = Vec::new();
-        if let Some(alter) = &options.alter_answers {
+        if let Some(alter) = &options.alter_responses {
             for id in &ids {
                 let alter = alter.clone();
                 let alter = move |bytes: &mut [u8]| alter(bytes);
@@ -268,8 +268,8 @@ impl Nemesis {
     /// # Panics
     /// When that takes too long.
     pub async fn progress(&mut self, more: usize) {
-        let goal = self.recorder.answers() + more;
-        crate::eventually_sync("answers", || match self.recorder.answers() {
+        let goal = self.recorder.responses() + more;
+        crate::eventually_sync("answers", || match self.recorder.responses() {
             count if count >= goal => Ok(()),
             count => Err(format!("{count} of {goal}")),
         })
@@ -464,8 +464,8 @@ impl Nemesis {
                 if self.is_out(id) {
                     self.cluster.start_node(id);
                 }
-                let answer = crate::http_get(&address, "/healthz");
-                if answer.is_ok_and(|answer| answer.status == 200) {
+                let response = crate::http_get(&address, "/healthz");
+                if response.is_ok_and(|response| response.status == 200) {
                     break;
                 }
                 assert!(Instant::now() < until, "node {id} does not answer");

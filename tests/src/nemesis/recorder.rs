@@ -20,7 +20,7 @@ pub(super) struct Recorder {
     acknowledged: Mutex<Acknowledged>,
     unexpected: Mutex<Vec<String>>,
     errors: Mutex<BTreeMap<&'static str, usize>>,
-    answers: AtomicUsize,
+    responses: AtomicUsize,
     several_keys: AtomicUsize,
 }
 
@@ -36,7 +36,7 @@ impl Recorder {
             acknowledged: Mutex::default(),
             unexpected: Mutex::default(),
             errors: Mutex::default(),
-            answers: AtomicUsize::new(0),
+            responses: AtomicUsize::new(0),
             several_keys: AtomicUsize::new(0),
         }
     }
@@ -46,8 +46,8 @@ impl Recorder {
         self.begun.elapsed().as_millis() as u64
     }
 
-    pub(super) fn answers(&self) -> usize {
-        self.answers.load(Ordering::Relaxed)
+    pub(super) fn responses(&self) -> usize {
+        self.responses.load(Ordering::Relaxed)
     }
 
     pub(super) fn invoke(&self, client: u64, key: &Bytes, action: Action) -> OperationId {
@@ -74,7 +74,7 @@ impl Recorder {
                 for (id, outcomes) in ids.iter().zip(outcomes) {
                     lock(&self.history).complete_all(*id, outcomes, self.at());
                 }
-                self.answers.fetch_add(1, Ordering::Relaxed);
+                self.responses.fetch_add(1, Ordering::Relaxed);
                 self.several_keys.fetch_add(1, Ordering::Relaxed);
                 return;
             }
@@ -94,7 +94,7 @@ impl Recorder {
 
     pub(super) fn complete(&self, id: OperationId, outcome: Outcome) {
         lock(&self.history).complete(id, outcome, self.at());
-        self.answers.fetch_add(1, Ordering::Relaxed);
+        self.responses.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Removes an operation without effect or answer.
@@ -127,7 +127,7 @@ impl Recorder {
 
     pub(super) fn acknowledge(&self, key: Bytes, value: Bytes) {
         lock(&self.acknowledged).note(key, value);
-        self.answers.fetch_add(1, Ordering::Relaxed);
+        self.responses.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records a violation that network errors cannot explain.
@@ -194,7 +194,7 @@ mod tests {
         let id = begin(&recorder, &["a", "b"], &Action::Get);
         let seen = vec![Some(Outcome::Value(None)), None];
         recorder.finish(&[id], false, Ok(vec![seen]));
-        assert_eq!((recorder.several_keys(), recorder.answers()), (1, 1));
+        assert_eq!((recorder.several_keys(), recorder.responses()), (1, 1));
         let history = recorder.history();
         let read = history.operations().next().expect("one operation");
         assert_eq!(read.touches.len(), 1, "nothing was said of the other key");

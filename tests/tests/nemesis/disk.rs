@@ -10,7 +10,7 @@ const DISK: u64 = 512 * MIB;
 /// quarters of this must last until the test frees the disk, even if the test stalls.
 const RESERVE: u64 = 128 * MIB;
 /// Responses after which a node must have used up the space that its files had preallocated.
-const ANSWERS_MAX: usize = 100_000;
+const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
     let environment = [
@@ -42,11 +42,11 @@ fn nemesis_disk_full_under_load() {
             let follower = nemesis.pick(&others);
             nemesis.fill_disk(follower, 0);
             nemesis.progress(200).await;
-            let mut answers = 0;
+            let mut responses = 0;
             while !nemesis.is_out(follower) {
-                assert!(answers < ANSWERS_MAX, "the node survives a full disk");
+                assert!(responses < RESPONSES_MAX, "the node survives a full disk");
                 nemesis.progress(50).await;
-                answers += 50;
+                responses += 50;
             }
             nemesis.disk(follower).empty();
             nemesis.start_all();

@@ -41,7 +41,7 @@ fn planted_fault_nemesis_altered_answer_is_found() {
     let armed = Arc::new(AtomicIsize::new(0));
     let altered = armed.clone();
     let options = NemesisOptions {
-        alter_answers: Some(Arc::new(move |bytes| {
+        alter_responses: Some(Arc::new(move |bytes| {
             if altered.load(Ordering::Relaxed) > 0 && alter_value(bytes) {
                 altered.fetch_sub(1, Ordering::Relaxed);
             }

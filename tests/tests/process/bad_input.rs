@@ -47,8 +47,8 @@ async fn bad_input_no_quorum() {
     let mut request = tonic::Request::new(put(&place.context, b"a-key", b"lost"));
     request.set_timeout(Duration::from_secs(2));
     match direct.raw_put(request).await {
-        Ok(answer) => {
-            let error = answer
+        Ok(response) => {
+            let error = response
                 .into_inner()
                 .region_error
                 .expect("it is not acknowledged");
@@ -73,9 +73,9 @@ async fn bad_input_no_quorum() {
     // Once the survivor has stepped down it refuses at once, and names no leader.
     eventually("the survivor to step down", || async {
         let mut direct = store(&cluster, survivor).await;
-        let answer = direct.raw_put(put(&place.context, b"a-key", b"lost")).await;
-        let answer = answer.map_err(|status| status.to_string())?.into_inner();
-        let error = answer.region_error.ok_or("it was acknowledged")?;
+        let response = direct.raw_put(put(&place.context, b"a-key", b"lost")).await;
+        let response = response.map_err(|status| status.to_string())?.into_inner();
+        let error = response.region_error.ok_or("it was acknowledged")?;
         match error.not_leader {
             Some(not_leader) if not_leader.leader.is_none() => Ok(()),
             _ => Err(format!("{error:?}")),
@@ -139,8 +139,8 @@ async fn bad_input_malformed_protobuf() {
                 tonic_prost::ProstCodec::<pdpb::TsoResponse, kvrpcpb::RawPutResponse>::default();
             let path = http::uri::PathAndQuery::from_static(path);
             let request = tonic::Request::new(Malformed::request());
-            let answer = grpc.unary(request, path.clone(), codec).await;
-            let status = answer.expect_err("a malformed message is refused");
+            let response = grpc.unary(request, path.clone(), codec).await;
+            let status = response.expect_err("a malformed message is refused");
             assert!(
                 matches!(
                     status.code(),
@@ -163,11 +163,11 @@ fn speak(address: &str, frame: &[u8]) -> Vec<u8> {
     let length = u32::try_from(frame.len()).unwrap().to_le_bytes();
     let said = [&b"\xd7strata\x01"[..], &length, frame].concat();
     stream.write_all(&said).unwrap();
-    let mut answer = Vec::new();
-    match stream.read_to_end(&mut answer) {
+    let mut response = Vec::new();
+    match stream.read_to_end(&mut response) {
         // What was not read before the close resets the connection.
         Err(error) if error.kind() != std::io::ErrorKind::ConnectionReset => panic!("{error}"),
-        _ => answer,
+        _ => response,
     }
 }
 
@@ -205,8 +205,8 @@ async fn bad_input_stranger_on_the_port() {
             election_timeout_us: 400_000,
             ..stratapb::StoreHello::default()
         };
-        let answer = speak(&address, &hello.encode_to_vec());
-        let reply = stratapb::StoreReply::decode(&answer[4..]).unwrap();
+        let response = speak(&address, &hello.encode_to_vec());
+        let reply = stratapb::StoreReply::decode(&response[4..]).unwrap();
         assert!(reply.refusal.contains("--cluster-token"), "{reply:?}");
         // A greeting that does not decode.
         assert_eq!(speak(&address, &[0; 5000]), [0; 0]);
@@ -330,7 +330,7 @@ async fn bad_input_wiped_store_refused() {
     .await;
     acknowledged.extend(write(&client, "beside", 50).await);
     acknowledged.assert_present(&client).await;
-    let health = http_get(&cluster.address(3), "/healthz").map_or(0, |answer| answer.status);
+    let health = http_get(&cluster.address(3), "/healthz").map_or(0, |response| response.status);
     assert_ne!(health, 200, "the wiped store says that it serves");
     // It must not vote or acknowledge: with one of the others down nothing is written.
     cluster.kill(2);

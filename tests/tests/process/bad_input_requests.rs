@@ -207,8 +207,8 @@ async fn bad_input_oversized_batch() {
         pairs,
         ..Default::default()
     };
-    let answer = store.raw_batch_put(batch).await.unwrap().into_inner();
-    let error = region_error(answer.region_error);
+    let response = store.raw_batch_put(batch).await.unwrap().into_inner();
+    let error = region_error(response.region_error);
     assert!(error.raft_entry_too_large.is_some(), "{error:?}");
     assert_eq!(
         client.batch_get(keys).await.unwrap(),
@@ -228,18 +228,18 @@ async fn bad_input_wrong_region() {
     for region_id in [987_654, 1] {
         let mut context = place.context.clone();
         context.region_id = region_id;
-        let answer = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
-        let error = region_error(answer.into_inner().region_error);
+        let response = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
+        let error = region_error(response.into_inner().region_error);
         let missing = error.region_not_found.expect("the region is not found");
         assert_eq!(missing.region_id, region_id);
     }
     // A region that does not hold the key.
     let other = place.info.region.end_key.clone();
-    let answer = store
+    let response = store
         .raw_put(put(&place.context, &other, b"v"))
         .await
         .unwrap();
-    let error = region_error(answer.into_inner().region_error);
+    let error = region_error(response.into_inner().region_error);
     let outside = error.key_not_in_region.expect("the key lies outside");
     assert_eq!(outside.key, other);
     assert_eq!(client.get(&other).await.unwrap(), None);
@@ -256,8 +256,8 @@ async fn bad_input_wrong_epoch() {
     for version in [epoch.version + 1, epoch.version - 1] {
         let mut context = place.context.clone();
         context.region_epoch = Some(metapb::RegionEpoch { version, ..epoch });
-        let answer = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
-        let error = region_error(answer.into_inner().region_error);
+        let response = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
+        let error = region_error(response.into_inner().region_error);
         let current = error
             .epoch_not_match
             .expect("the epoch differs")
@@ -272,14 +272,14 @@ async fn bad_input_wrong_epoch() {
         conf_ver: epoch.conf_ver + 7,
         ..epoch
     });
-    let answer = store
+    let response = store
         .raw_put(put(&context, KEY, b"v"))
         .await
         .unwrap()
         .into_inner();
     assert!(
-        answer.region_error.is_none() && answer.error.is_empty(),
-        "{answer:?}"
+        response.region_error.is_none() && response.error.is_empty(),
+        "{response:?}"
     );
     assert_untouched(&cluster, Some(b"v")).await;
 }
@@ -296,8 +296,8 @@ async fn bad_input_wrong_peer() {
         id: right.id + 5000,
         ..right
     });
-    let answer = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
-    let error = region_error(answer.into_inner().region_error);
+    let response = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
+    let error = region_error(response.into_inner().region_error);
     let mismatch = error.mismatch_peer_id.expect("the peer is another");
     assert_eq!(mismatch.request_peer_id, right.id + 5000);
     assert_eq!(mismatch.store_peer_id, right.id);
@@ -316,8 +316,8 @@ async fn bad_input_wrong_store() {
         store_id: 77,
         ..right
     });
-    let answer = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
-    let error = region_error(answer.into_inner().region_error);
+    let response = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
+    let error = region_error(response.into_inner().region_error);
     let mismatch = error.store_not_match.expect("the store is another");
     assert_eq!(mismatch.request_store_id, 77);
     assert_eq!(mismatch.actual_store_id, place.store_id);
@@ -342,8 +342,8 @@ async fn bad_input_put_to_follower() {
         let mut store = store(&cluster, follower.store_id).await;
         let mut context = place.context.clone();
         context.peer = Some(*follower);
-        let answer = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
-        let error = region_error(answer.into_inner().region_error);
+        let response = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
+        let error = region_error(response.into_inner().region_error);
         let not_leader = error.not_leader.expect("it does not lead");
         assert_eq!(not_leader.region_id, context.region_id);
         assert_eq!(not_leader.leader.map(|peer| peer.id), Some(leader.id));
@@ -369,10 +369,10 @@ async fn bad_input_scan_end_before_start() {
             reverse,
             ..Default::default()
         };
-        let answer = store.raw_scan(scan).await.unwrap().into_inner();
+        let response = store.raw_scan(scan).await.unwrap().into_inner();
         assert!(
-            answer.kvs.is_empty() && answer.region_error.is_none(),
-            "{answer:?}"
+            response.kvs.is_empty() && response.region_error.is_none(),
+            "{response:?}"
         );
     }
     let scan = kvrpcpb::RawBatchScanRequest {
@@ -384,10 +384,10 @@ async fn bad_input_scan_end_before_start() {
         each_limit: 10,
         ..Default::default()
     };
-    let answer = store.raw_batch_scan(scan).await.unwrap().into_inner();
+    let response = store.raw_batch_scan(scan).await.unwrap().into_inner();
     assert!(
-        answer.kvs.is_empty() && answer.region_error.is_none(),
-        "{answer:?}"
+        response.kvs.is_empty() && response.region_error.is_none(),
+        "{response:?}"
     );
     let delete = kvrpcpb::RawDeleteRangeRequest {
         context: Some(place.context.clone()),

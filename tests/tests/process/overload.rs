@@ -8,7 +8,7 @@ use strata_tests::overload::{
     CONNECTION_MEMORY_MAX, MEMORY_MAX, assert_memory, clients_that_fit, direct_puts, terms,
 };
 use strata_tests::{
-    CallAnswer, Cluster, ClusterOptions, DEADLINE, DirectPuts, SyncShim, eventually_sync,
+    CallResponse, Cluster, ClusterOptions, DEADLINE, DirectPuts, SyncShim, eventually_sync,
 };
 use tokio::task::JoinSet;
 
@@ -24,7 +24,7 @@ async fn assert_acknowledged(puts: &DirectPuts, numbers: Range<u64>) {
             calls.join_next().await.unwrap().unwrap();
         }
         let put = puts.put(number);
-        calls.spawn(async move { assert_eq!(put.await, CallAnswer::Acknowledged) });
+        calls.spawn(async move { assert_eq!(put.await, CallResponse::Acknowledged) });
     }
     calls.join_all().await;
 }
@@ -58,13 +58,13 @@ async fn assert_excess_is_refused(connections: usize) {
         next += 1;
         calls.try_join_next().ok_or("none")
     });
-    assert_eq!(first.await.unwrap().1, CallAnswer::Busy);
+    assert_eq!(first.await.unwrap().1, CallResponse::Busy);
     std::fs::remove_file(&stall).unwrap();
 
     let mut acknowledged: BTreeSet<u64> = (0..served).collect();
     for (number, response) in calls.join_all().await {
-        if response != CallAnswer::Busy {
-            assert_eq!(response, CallAnswer::Acknowledged);
+        if response != CallResponse::Busy {
+            assert_eq!(response, CallResponse::Acknowledged);
             acknowledged.insert(number);
         }
     }
@@ -144,7 +144,7 @@ async fn overload_largest_values_fail_no_small_write() {
         while !put.is_finished() {
             assert_acknowledged(&small, 0..1000).await;
         }
-        assert_eq!(put.await.unwrap(), CallAnswer::Acknowledged);
+        assert_eq!(put.await.unwrap(), CallResponse::Acknowledged);
     }
     assert_eq!(before, terms(&cluster).await, "there was an election");
     assert_memory(&mut cluster, 3 * MEMORY_MAX);

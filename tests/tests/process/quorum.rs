@@ -35,9 +35,9 @@ async fn five_nodes_two_down_writes_go_on_three_down_none_is_acknowledged() {
         let client = client.clone();
         puts.spawn(async move {
             let key = [region.as_ref(), b"minority"].concat();
-            let answer = client.put(&key, "1").await;
+            let response = client.put(&key, "1").await;
             assert!(
-                answer.is_err(),
+                response.is_err(),
                 "a minority acknowledged a put to {key:02x?}"
             );
         });

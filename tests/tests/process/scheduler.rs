@@ -231,13 +231,13 @@ async fn pages_of_a_node_are_complete() {
             "/pd/api/v1/members",
         ] {
             // PD's pages fail during an election of the scheduler's leader.
-            let answer = eventually_sync(page, || {
-                let answer = http_get(&address, page)?;
-                anyhow::ensure!(answer.status == 200, "{answer:?}");
-                Ok(answer)
+            let response = eventually_sync(page, || {
+                let response = http_get(&address, page)?;
+                anyhow::ensure!(response.status == 200, "{response:?}");
+                Ok(response)
             })
             .await;
-            assert!(!answer.body.is_empty(), "{page}");
+            assert!(!response.body.is_empty(), "{page}");
         }
     }
     cluster.assert_replicas_equal().await;

@@ -3,14 +3,16 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use strata_tests::{Cluster, DEADLINE, HttpAnswer, LoadOptions, eventually_sync, is_soak, strata};
+use strata_tests::{
+    Cluster, DEADLINE, HttpResponse, LoadOptions, eventually_sync, is_soak, strata,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Kinds of findings that a slow machine causes.
 const OF_THE_MACHINE: [&str; 4] = ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
 
 /// A page of node 1, which responds with 503 if a lookup at the scheduler is slow.
-async fn page(cluster: &Cluster, path: &str) -> HttpAnswer {
+async fn page(cluster: &Cluster, path: &str) -> HttpResponse {
     eventually_sync(path, || {
         let page = cluster.page(1, path).unwrap();
         match page.status {
@@ -112,8 +114,8 @@ async fn bad_input_pages() {
         ("/find?by=region&word=x", 400),
         ("/find", 303),
     ] {
-        let answer = page(&cluster, path).await;
-        assert_eq!(answer.status, status, "{path}: {}", answer.body);
+        let reply = page(&cluster, path).await;
+        assert_eq!(reply.status, status, "{path}: {}", reply.body);
     }
     let address = cluster.address(1);
     // Rejected or closed before it is read completely. An HTTP client would refuse to send it.

@@ -171,8 +171,8 @@ impl Clerk {
                         }),
                         body: Some(body.clone()),
                     };
-                    if let Some(answer) = self.send(&route, command, budget).await? {
-                        return Ok(answer);
+                    if let Some(response) = self.send(&route, command, budget).await? {
+                        return Ok(response);
                     }
                 }
             }
@@ -191,8 +191,9 @@ impl Clerk {
         };
         // Opening it twice does no harm, so a lost answer leaves nothing in doubt.
         let core = &self.client.core;
-        if let Some(answer) = core.attempt(route, Kind::Read, budget, opening).await? {
-            self.sessions.on_opened(route.region.id, answer.session_id);
+        if let Some(response) = core.attempt(route, Kind::Read, budget, opening).await? {
+            self.sessions
+                .on_opened(route.region.id, response.session_id);
         }
         Ok(())
     }
@@ -216,17 +217,17 @@ impl Clerk {
             }
         };
         let core = &self.client.core;
-        let answer = core
+        let response = core
             .attempt(route, Kind::RepeatableWrite, budget, sending)
             .await;
-        if let Err(Error::Refused { .. } | Error::EntryTooLarge { .. }) = &answer
+        if let Err(Error::Refused { .. } | Error::EntryTooLarge { .. }) = &response
             && !budget.is_unknown()
         {
             // Nothing has happened: the number is free, and the session goes on.
             self.sessions.on_met(Met::Refused);
         }
-        let answer = answer?;
-        let Some(ExecuteResponse { outcome, .. }) = answer else {
+        let response = response?;
+        let Some(ExecuteResponse { outcome, .. }) = response else {
             let met = if budget.is_unknown() {
                 Met::Lost
             } else {
@@ -236,9 +237,9 @@ impl Clerk {
             return Ok(None);
         };
         let (met, what) = match outcome {
-            Some(execute_response::Outcome::Answer(answer)) => {
+            Some(execute_response::Outcome::Answer(response)) => {
                 self.sessions.on_met(Met::Executed);
-                return Ok(Some(answer));
+                return Ok(Some(response));
             }
             Some(execute_response::Outcome::SessionExpired(_)) => {
                 (Met::Expired, "the session of the operation expired".into())
@@ -277,8 +278,8 @@ fn client(channel: Connection) -> ClerkClient<Connection> {
         .max_encoding_message_size(channels::MESSAGE_BYTES_MAX)
 }
 
-fn executed(answer: SessionAnswer) -> Result<()> {
-    match answer.outcome {
+fn executed(response: SessionAnswer) -> Result<()> {
+    match response.outcome {
         Some(session_answer::Outcome::Executed(_)) => Ok(()),
         Some(session_answer::Outcome::ValueTooLarge(large)) => Err(Error::Refused {
             message: format!(

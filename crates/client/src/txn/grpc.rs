@@ -7,7 +7,7 @@ use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
 };
 use super::streams::{Sent, Streams, response};
-use crate::attempt::{Call, Core, Kind, StoreAnswer};
+use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
 use crate::scheduler::timed;
 use crate::{Error, Route, Scheduler, Timestamps};
@@ -97,7 +97,7 @@ fn failure(error: Error) -> Failure {
     }
 }
 
-impl StoreAnswer for Response {
+impl StoreResponse for Response {
     fn take_region_error(&mut self) -> Option<errorpb::Error> {
         take_region_error(self)
     }

@@ -264,8 +264,12 @@ mod tests {
             },
         ];
         for state in bad {
-            let answer = Membership::from_conf_state(&state);
-            assert_eq!(answer, Err(ConfChangeError::InvalidConfState), "{state:?}");
+            let response = Membership::from_conf_state(&state);
+            assert_eq!(
+                response,
+                Err(ConfChangeError::InvalidConfState),
+                "{state:?}"
+            );
         }
         assert!(Membership::from_conf_state(&ConfState::default()).is_ok());
     }

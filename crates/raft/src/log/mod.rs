@@ -170,7 +170,7 @@ impl<S: Storage> RaftLog<S> {
         }
         match self.storage.term(index) {
             Err(StorageError::Other(text)) => must(Err(StorageError::Other(text)), "term"),
-            answer => answer,
+            response => response,
         }
     }
 
@@ -206,7 +206,7 @@ impl<S: Storage> RaftLog<S> {
         let stored_end = high.min(offset);
         let mut entries = match self.storage.entries(low, stored_end, max_bytes) {
             Err(StorageError::Other(text)) => must(Err(StorageError::Other(text)), "entries"),
-            answer => answer?,
+            response => response?,
         };
         assert!(
             !entries.is_empty() && entries[0].index == low,
@@ -541,8 +541,8 @@ impl<S: Storage> RaftLog<S> {
 }
 
 /// Unwraps an answer without which the replica cannot go on.
-fn must<T>(answer: Result<T, StorageError>, what: &str) -> T {
-    match answer {
+fn must<T>(response: Result<T, StorageError>, what: &str) -> T {
+    match response {
         Ok(value) => value,
         Err(error) => panic!("cannot read the {what} from storage: {error}"),
     }

@@ -217,17 +217,17 @@ impl<S: Storage> Replica<S> {
             self.late_ticks = 0;
         }
         let granted = free && is_up_to_date;
-        let answer = if pre_vote {
+        let response = if pre_vote {
             MessageType::MsgRequestPreVoteResponse
         } else {
             MessageType::MsgRequestVoteResponse
         };
-        let mut answer = self.message(message.from, answer);
-        answer.reject = !granted;
-        answer.commit = self.log.commit_to_send();
-        answer.log_term = self.log.term(answer.commit).unwrap_or_default();
+        let mut response = self.message(message.from, response);
+        response.reject = !granted;
+        response.commit = self.log.commit_to_send();
+        response.log_term = self.log.term(response.commit).unwrap_or_default();
         if granted && pre_vote {
-            answer.term = message.term;
+            response.term = message.term;
         }
         if !pre_vote {
             if granted {
@@ -243,9 +243,9 @@ impl<S: Storage> Replica<S> {
                 );
                 self.vote = message.from;
             }
-            self.send_after_sync(answer);
+            self.send_after_sync(response);
         } else {
-            self.send(answer);
+            self.send(response);
         }
     }
 

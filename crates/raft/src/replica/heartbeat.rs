@@ -66,10 +66,10 @@ impl<S: Storage> Replica<S> {
         }
         self.follow(message);
         self.log.commit_to(message.commit);
-        let mut answer = self.message(message.from, MessageType::MsgHeartbeatResponse);
-        answer.index = message.index;
-        answer.commit = self.log.committed();
-        self.send(answer);
+        let mut response = self.message(message.from, MessageType::MsgHeartbeatResponse);
+        response.index = message.index;
+        response.commit = self.log.committed();
+        self.send(response);
         Ok(())
     }
 

@@ -127,11 +127,11 @@ impl<S: Storage> Replica<S> {
             term: message.log_term,
             index: message.index,
         };
-        let mut answer = self.message(message.from, MessageType::MsgAppendResponse);
+        let mut response = self.message(message.from, MessageType::MsgAppendResponse);
         if prev.index < self.log.committed() {
             // An old append: what it brings is known up to the commit index.
-            answer.index = self.log.committed();
-            self.send_after_sync(answer);
+            response.index = self.log.committed();
+            self.send_after_sync(response);
             return Ok(());
         }
         let (from, commit) = (message.from, message.commit);
@@ -141,22 +141,22 @@ impl<S: Storage> Replica<S> {
         {
             Ok(last_new) => {
                 self.log.commit_to(commit.min(last_new));
-                answer.index = last_new;
+                response.index = last_new;
             }
             Err(AppendRefusal::PrevMismatch) => {
                 let from = prev.index.min(self.log.last_index());
                 let (hint, term) = self.log.find_conflict_by_term(from, prev.term);
-                answer.index = prev.index;
-                answer.reject = true;
-                answer.reject_hint = hint;
-                answer.log_term = term.unwrap_or(0);
+                response.index = prev.index;
+                response.reject = true;
+                response.reject_hint = hint;
+                response.log_term = term.unwrap_or(0);
             }
             Err(AppendRefusal::ConflictWithCommitted) => {
                 let reason = "entries that conflict with committed ones";
                 return Err(Error::Malformed { from, reason });
             }
         }
-        self.send_after_sync(answer);
+        self.send_after_sync(response);
         Ok(())
     }
 

@@ -68,10 +68,10 @@ impl<S: Storage> Replica<S> {
     /// A snapshot from the leader.
     pub(super) fn on_snapshot(&mut self, message: &mut Message) -> Result<(), Error> {
         self.follow(message);
-        let mut answer = self.message(message.from, MessageType::MsgAppendResponse);
+        let mut response = self.message(message.from, MessageType::MsgAppendResponse);
         self.restore(message)?;
-        answer.index = self.log.committed();
-        self.send_after_sync(answer);
+        response.index = self.log.committed();
+        self.send_after_sync(response);
         Ok(())
     }
 

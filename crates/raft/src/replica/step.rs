@@ -212,7 +212,7 @@ impl<S: Storage> Replica<S> {
 
     /// Tells a sender of an earlier term what the term is, where that helps it.
     fn answer_lower_term(&mut self, message: &Message, msg_type: MessageType) {
-        let answer = match msg_type {
+        let response = match msg_type {
             // An old leader steps down when it sees the term. With pre-vote this is the only
             // way in which a replica that came back with a higher term gets in again.
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
@@ -222,10 +222,10 @@ impl<S: Storage> Replica<S> {
             MessageType::MsgRequestPreVote => MessageType::MsgRequestPreVoteResponse,
             _ => return,
         };
-        let mut answer = self.message(message.from, answer);
-        answer.index = message.index;
-        answer.reject = true;
-        self.send(answer);
+        let mut response = self.message(message.from, response);
+        response.index = message.index;
+        response.reject = true;
+        self.send(response);
     }
 
     /// Follows the leader of the present term, which has sent `message`.

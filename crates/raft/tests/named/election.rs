@@ -4,7 +4,9 @@ use strata_raft::{Config, PeerId, ProgressState, Role, Term};
 
 use crate::network::Network;
 use crate::support::disk::Disk;
-use crate::support::node::{ELECTION_TIMEOUT, Node, append, append_answer, config, vote_answer};
+use crate::support::node::{
+    ELECTION_TIMEOUT, Node, append, append_response, config, vote_response,
+};
 
 /// A node with a log of these terms, whose term is that of its last entry.
 fn with_log(id: PeerId, voters: &[PeerId], terms: &[Term]) -> Option<Node> {
@@ -22,7 +24,7 @@ fn with_log(id: PeerId, voters: &[PeerId], terms: &[Term]) -> Option<Node> {
 fn progress_leader() {
     let mut node = Node::of(1, &[1, 2]);
     node.lead();
-    node.step(append_answer(2, 1, 1, 1));
+    node.step(append_response(2, 1, 1, 1));
     for count in 0..5 {
         let own = node.progress(1);
         assert_eq!(own.matched, count + 1, "own match before proposal {count}");
@@ -50,14 +52,14 @@ fn leader_election() {
         (&[true, false, false, true], Role::Candidate),
         (&[true, false, false, true, true], Role::Leader),
     ];
-    for (answers, wanted) in cases {
-        let voters: Vec<PeerId> = (1..=answers.len() as u64).collect();
-        let nodes = voters.iter().zip(answers);
-        let nodes = nodes.map(|(&id, &answers)| answers.then(|| Node::of(id, &voters)));
+    for (responses, wanted) in cases {
+        let voters: Vec<PeerId> = (1..=responses.len() as u64).collect();
+        let nodes = voters.iter().zip(responses);
+        let nodes = nodes.map(|(&id, &responses)| responses.then(|| Node::of(id, &voters)));
         let mut net = Network::with(nodes.collect());
         net.campaign(1);
-        assert_eq!(net.role(1), wanted, "{answers:?}");
-        assert_eq!(net.nodes[&1].term(), 1, "{answers:?}");
+        assert_eq!(net.role(1), wanted, "{responses:?}");
+        assert_eq!(net.nodes[&1].term(), 1, "{responses:?}");
     }
     // Three of five logs are longer; their owners refuse in the candidate's term.
     let voters = [1, 2, 3, 4, 5];
@@ -80,21 +82,21 @@ fn leader_election_with_pre_vote() {
         (&[true, false, false, true], Role::PreCandidate, 0),
         (&[true, false, false, true, true], Role::Leader, 1),
     ];
-    for (answers, role, term) in cases {
-        let voters: Vec<PeerId> = (1..=answers.len() as u64).collect();
-        let nodes = voters.iter().zip(answers).map(|(&id, &answers)| {
+    for (responses, role, term) in cases {
+        let voters: Vec<PeerId> = (1..=responses.len() as u64).collect();
+        let nodes = voters.iter().zip(responses).map(|(&id, &responses)| {
             let config = Config {
                 pre_vote: true,
                 ..config(id)
             };
-            answers.then(|| Node::new(config, Disk::with_voters(&voters)))
+            responses.then(|| Node::new(config, Disk::with_voters(&voters)))
         });
         let mut net = Network::with(nodes.collect());
         net.campaign(1);
         assert_eq!(
             (net.role(1), net.nodes[&1].term()),
             (role, term),
-            "{answers:?}"
+            "{responses:?}"
         );
     }
 }
@@ -285,19 +287,19 @@ fn split_vote() {
 fn stale_vote_answers_do_not_count() {
     let mut node = Node::at(1, &[1, 2, 3], 4, 0, &[], 0);
     node.campaign();
-    let _ = node.try_step(vote_answer(2, 1, 4, false));
+    let _ = node.try_step(vote_response(2, 1, 4, false));
     assert_eq!(
         node.role(),
         Role::Candidate,
         "a vote of term 4 was counted in term 5"
     );
-    let _ = node.try_step(vote_answer(9, 1, 5, false));
+    let _ = node.try_step(vote_response(9, 1, 5, false));
     assert_eq!(
         node.role(),
         Role::Candidate,
         "a stranger's vote was counted"
     );
-    node.step(vote_answer(2, 1, 5, false));
+    node.step(vote_response(2, 1, 5, false));
     assert_eq!(node.role(), Role::Leader);
     node.step(append(3, 1, 6, (0, 0), &[], 0));
     assert_eq!((node.role(), node.term()), (Role::Follower, 6));

@@ -8,7 +8,7 @@ use strata_raft::{
 use crate::network::Network;
 use crate::snapshot::{carry, snapshot};
 use crate::support::disk::Disk;
-use crate::support::node::{Node, START, append, append_answer, change, config, message};
+use crate::support::node::{Node, START, append, append_response, change, config, message};
 
 /// `nodes = []` after a restart: the membership must come from the snapshot.
 #[test]
@@ -29,7 +29,12 @@ fn conf_state_restored_from_snapshot() {
     node.campaign();
     assert_eq!(node.role(), Role::Candidate);
     node.sent();
-    node.step(crate::support::node::vote_answer(2, 4, node.term(), false));
+    node.step(crate::support::node::vote_response(
+        2,
+        4,
+        node.term(),
+        false,
+    ));
     assert_eq!(node.role(), Role::Leader);
     assert_eq!(
         node.sent_of(MessageType::MsgAppend)
@@ -80,7 +85,7 @@ fn leader_with_compacted_log() -> Node {
     node.settle();
     node.compact_at_applied();
     node.lead();
-    node.step(append_answer(3, 1, 2, 6));
+    node.step(append_response(3, 1, 2, 6));
     node.sent();
     node
 }
@@ -307,7 +312,7 @@ fn finished_snapshot_goes_on_behind_it() {
     node.raw.report_snapshot(2, SnapshotStatus::Finish);
     assert_eq!(node.progress(2).next, 6);
     // Its answer proves more than the report of its sending.
-    node.step(append_answer(2, 1, node.term(), 5));
+    node.step(append_response(2, 1, node.term(), 5));
     assert_eq!(node.progress(2).state, ProgressState::Replicate);
     assert_eq!(node.progress(2).matched, 5);
 }
@@ -355,7 +360,7 @@ fn leader_applies_nothing_that_is_not_synced_here() {
         node.raw.advance_append_async(ready);
     }
     for from in [2, 3] {
-        node.raw.step(now, append_answer(from, 1, 1, 3)).unwrap();
+        node.raw.step(now, append_response(from, 1, 1, 3)).unwrap();
     }
     let hand_out = |node: &mut Node| {
         let mut indexes = Vec::new();

@@ -52,16 +52,16 @@ fn an_entry_costs_an_append_and_an_answer_for_each_follower() {
     leader.propose("counted").unwrap();
     let appends = leader.sent();
     assert_eq!(appends.len(), 2);
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for append in appends {
         let node = net.node(append.to);
         node.step(append);
-        answers.extend(node.sent());
+        responses.extend(node.sent());
     }
-    assert_eq!(answers.len(), 2);
+    assert_eq!(responses.len(), 2);
     let leader = net.node(1);
-    for answer in answers {
-        leader.step(answer);
+    for response in responses {
+        leader.step(response);
     }
     assert_eq!(leader.applied_data().last().unwrap(), "counted");
     assert!(leader.sent().is_empty(), "nothing is left to be said");
@@ -85,18 +85,18 @@ fn a_follower_whose_read_waits_learns_of_the_commit_at_once() {
     let index = leader.propose("read me").unwrap();
     let appends = leader.sent();
     // Node 2 has the entry, but its answer is slow: the leader commits by that of node 3.
-    let mut answers = pass_on(&mut net, appends);
-    answers.retain(|answer| answer.from == 3);
-    assert!(pass_on(&mut net, answers).is_empty());
+    let mut responses = pass_on(&mut net, appends);
+    responses.retain(|response| response.from == 3);
+    assert!(pass_on(&mut net, responses).is_empty());
     assert_eq!((net.commit(1), net.commit(2)), (index, index - 1));
     let reader = net.node(2);
     reader.raw.read_index("who reads".into()).unwrap();
     let question = reader.sent();
     let round = pass_on(&mut net, question);
     assert!(round.iter().all(|beat| beat.commit < index || beat.to == 3));
-    let answers = pass_on(&mut net, round);
-    let answer = pass_on(&mut net, answers);
-    pass_on(&mut net, answer);
+    let responses = pass_on(&mut net, round);
+    let response = pass_on(&mut net, responses);
+    pass_on(&mut net, response);
     assert_eq!(net.nodes[&2].reads[0].index, index);
     assert_eq!(net.commit(2), index, "the read can be served");
 }

@@ -8,7 +8,7 @@ use strata_raft::{ConfChangeError, Config, Error, ProgressState, Role};
 
 use crate::network::Network;
 use crate::support::disk::Disk;
-use crate::support::node::{Node, append_answer, change, changes, config};
+use crate::support::node::{Node, append_response, change, changes, config};
 
 use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 
@@ -26,7 +26,7 @@ fn add_node() {
 fn add_node_twice_keeps_its_progress() {
     let mut node = Node::of(1, &[1, 2]);
     node.lead();
-    node.step(append_answer(2, 1, 1, 1));
+    node.step(append_response(2, 1, 1, 1));
     node.raw.apply_conf_change(&change(AddNode, 2)).unwrap();
     assert_eq!(node.voters(), [1, 2]);
     assert_eq!(
@@ -47,7 +47,7 @@ fn add_learner_then_promote() {
     // A learner gets the log but is in no quorum.
     assert_eq!(node.propose("alone"), Ok(2));
     assert_eq!(node.commit(), 2);
-    node.step(append_answer(2, 1, 1, 2));
+    node.step(append_response(2, 1, 1, 2));
     node.raw.apply_conf_change(&change(AddNode, 2)).unwrap();
     assert_eq!((node.voters(), node.learners()), (vec![1, 2], vec![]));
     assert_eq!(
@@ -106,7 +106,7 @@ fn commit_after_remove_node() {
     node.propose("hello").unwrap();
     // Node 2 acknowledges its own removal, which commits with both votes; from then on the
     // quorum is node 1 alone, so the command behind it commits too.
-    node.step(append_answer(2, 1, 1, at));
+    node.step(append_response(2, 1, 1, at));
     let applied: Vec<_> = node.applied.iter().map(|e| e.index).collect();
     assert_eq!(applied, [1, 2, 3]);
     assert_eq!(node.applied_data(), ["hello"]);
@@ -155,7 +155,7 @@ fn joint_change_needs_both_majorities_and_leaves_by_itself() {
     node.acknowledge_all();
     let change = changes(&[(RemoveNode, 2), (RemoveNode, 3), (AddNode, 4), (AddNode, 5)]);
     node.propose_change(change).unwrap();
-    node.step(append_answer(2, 1, 1, 2));
+    node.step(append_response(2, 1, 1, 2));
     let joint = node.status().conf_state;
     assert_eq!(
         (joint.voters, joint.voters_outgoing),
@@ -164,10 +164,10 @@ fn joint_change_needs_both_majorities_and_leaves_by_itself() {
     assert!(joint.auto_leave);
     // The leave entry is appended by the leader itself; the old majority is not enough.
     assert_eq!(node.last_index(), 3);
-    node.step(append_answer(2, 1, 1, 3));
-    node.step(append_answer(3, 1, 1, 3));
+    node.step(append_response(2, 1, 1, 3));
+    node.step(append_response(3, 1, 1, 3));
     assert_eq!(node.commit(), 2, "committed without the new majority");
-    node.step(append_answer(4, 1, 1, 3));
+    node.step(append_response(4, 1, 1, 3));
     assert_eq!(node.commit(), 3);
     let left = node.status().conf_state;
     assert_eq!(
@@ -192,7 +192,7 @@ fn joint_membership_confirms_reads_by_both_majorities() {
         let mut enter = changes(&[(RemoveNode, 2), (RemoveNode, 3), (AddNode, 4), (AddNode, 5)]);
         enter.transition = ConfChangeTransition::Explicit.into();
         node.propose_change(enter).unwrap();
-        node.step(append_answer(2, 1, 1, 2));
+        node.step(append_response(2, 1, 1, 2));
         node.sent();
         node.raw.read_index(Bytes::from_static(b"read")).unwrap();
         let round = node.sent_of(MessageType::MsgHeartbeat)[0].index;
@@ -227,7 +227,7 @@ fn explicit_joint_change_stays_until_told_to_leave() {
         "an explicit change was left without being asked"
     );
     node.propose_change(ConfChangeV2::default()).unwrap();
-    node.step(append_answer(2, 1, 1, 3));
+    node.step(append_response(2, 1, 1, 3));
     let left = node.status().conf_state;
     assert_eq!(
         (left.voters, left.voters_outgoing, left.learners),

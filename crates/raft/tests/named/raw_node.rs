@@ -9,7 +9,7 @@ use strata_raft::{Config, EntryId, RawNode, Role, SoftState};
 use crate::snapshot::snapshot;
 use crate::support::disk::Disk;
 use crate::support::node::{
-    ELECTION_TIMEOUT, Node, START, append_answer, change, changes, config, disk_at, entries_of,
+    ELECTION_TIMEOUT, Node, START, append_response, change, changes, config, disk_at, entries_of,
 };
 
 use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
@@ -156,7 +156,7 @@ fn raw_node_propose_add_duplicate_node() {
     assert_eq!(applied, [1, 2, 3, 4]);
     assert_eq!(node.applied[1].data, node.applied[2].data);
     assert_eq!(node.voters(), [1, 2]);
-    node.step(append_answer(2, 1, 1, 4));
+    node.step(append_response(2, 1, 1, 4));
     node.propose_change(change(RemoveNode, 2)).unwrap();
 }
 

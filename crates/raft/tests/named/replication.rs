@@ -4,7 +4,7 @@ use strata_proto::eraftpb::{Message, MessageType};
 use strata_raft::{Error, Index, PeerId, ProgressState, Role, Term};
 
 use crate::network::Network;
-use crate::support::node::{Node, append, append_answer, message};
+use crate::support::node::{Node, append, append_response, message};
 
 #[test]
 fn log_replication() {
@@ -162,7 +162,7 @@ fn old_messages() {
 fn old_messages_answers_of_a_lower_term_are_dropped() {
     let mut node = Node::at(1, &[1, 2, 3], 4, 0, &[4], 0);
     node.lead();
-    let _ = node.try_step(append_answer(2, 1, 4, 2));
+    let _ = node.try_step(append_response(2, 1, 4, 2));
     assert_eq!((node.progress(2).matched, node.commit()), (0, 0));
 }
 
@@ -175,10 +175,10 @@ fn proposal() {
         (&[true, false, false, true], false),
         (&[true, false, false, true, true], true),
     ];
-    for (answers, success) in cases {
-        let voters: Vec<PeerId> = (1..=answers.len() as u64).collect();
-        let nodes = voters.iter().zip(answers);
-        let nodes = nodes.map(|(&id, &answers)| answers.then(|| Node::of(id, &voters)));
+    for (responses, success) in cases {
+        let voters: Vec<PeerId> = (1..=responses.len() as u64).collect();
+        let nodes = voters.iter().zip(responses);
+        let nodes = nodes.map(|(&id, &responses)| responses.then(|| Node::of(id, &voters)));
         let mut net = Network::with(nodes.collect());
         net.campaign(1);
         let proposed = net.node(1).propose("somedata");
@@ -189,7 +189,7 @@ fn proposal() {
             (vec![], 0)
         };
         match proposed {
-            Ok(index) => assert_eq!((index, success), (2, true), "{answers:?}"),
+            Ok(index) => assert_eq!((index, success), (2, true), "{responses:?}"),
             Err(error) => {
                 assert_eq!((error, success), (Error::NotLeader { leader: None }, false));
             }
@@ -198,7 +198,7 @@ fn proposal() {
             assert_eq!(
                 (node.log(), node.commit()),
                 (log.clone(), commit),
-                "{answers:?} node {id}"
+                "{responses:?} node {id}"
             );
         }
         assert_eq!(net.nodes[&1].term(), 1);
@@ -269,7 +269,7 @@ fn leader_increase_next() {
         node.lead();
         match state {
             // Where the logs meet is known: next runs ahead of the answers.
-            ProgressState::Replicate => node.step(append_answer(2, 1, 2, 4)),
+            ProgressState::Replicate => node.step(append_response(2, 1, 2, 4)),
             // It is not: the follower says it may go on from 2 and gets one append.
             _ => node.step(Message {
                 index: 3,

@@ -5,7 +5,7 @@ use strata_raft::{Index, PeerId, ProgressState, Role, Storage as _, Term};
 
 use crate::network::Network;
 use crate::support::disk::Disk;
-use crate::support::node::{Node, append_answer, config, message};
+use crate::support::node::{Node, append_response, config, message};
 
 /// A snapshot of a group of `voters`.
 pub fn snapshot(index: Index, term: Term, voters: &[PeerId]) -> Snapshot {
@@ -39,9 +39,9 @@ fn restore_snapshot() {
     assert_eq!((node.last_index(), node.commit()), (11, 11));
     assert_eq!(node.disk.term(11), Ok(11));
     assert_eq!(node.voters(), [1, 2, 3]);
-    let answers = node.sent_of(MessageType::MsgAppendResponse);
+    let responses = node.sent_of(MessageType::MsgAppendResponse);
     assert_eq!(
-        answers
+        responses
             .iter()
             .map(|m| (m.to, m.index, m.reject))
             .collect::<Vec<_>>(),
@@ -79,8 +79,8 @@ fn restore_ignore_snapshot() {
         (node.installed.len(), node.commit(), node.last_index()),
         (0, 1, 3)
     );
-    let answers = node.sent_of(MessageType::MsgAppendResponse);
-    assert_eq!(answers.iter().map(|m| m.index).collect::<Vec<_>>(), [1]);
+    let responses = node.sent_of(MessageType::MsgAppendResponse);
+    assert_eq!(responses.iter().map(|m| m.index).collect::<Vec<_>>(), [1]);
     // Beyond it, but the log holds an entry of that index and term: the log stays, and all
     // up to there is known to be committed.
     node.step(carry(2, 1, 1, snapshot(2, 1, &[1, 2])));
@@ -161,9 +161,19 @@ fn restore_from_snap_with_overlapping_peers() {
     node.campaign();
     let asked: Vec<PeerId> = node.sent().iter().map(|m| m.to).collect();
     assert_eq!(asked, [2, 4]);
-    let _ = node.try_step(crate::support::node::vote_answer(1, 3, node.term(), false));
+    let _ = node.try_step(crate::support::node::vote_response(
+        1,
+        3,
+        node.term(),
+        false,
+    ));
     assert_eq!(node.role(), Role::Candidate);
-    node.step(crate::support::node::vote_answer(4, 3, node.term(), false));
+    node.step(crate::support::node::vote_response(
+        4,
+        3,
+        node.term(),
+        false,
+    ));
     assert_eq!(node.role(), Role::Leader);
 }
 
@@ -204,7 +214,7 @@ fn follower_keeps_its_log_after_snapshot_and_goes_on_from_it() {
     // A leader takes the same way: entry 12 on the follower counts.
     let mut leader = Node::new(config(1), Disk::with_snapshot(snapshot(11, 1, &[1, 2])));
     leader.lead();
-    leader.step(append_answer(2, 1, leader.term(), 12));
+    leader.step(append_response(2, 1, leader.term(), 12));
     assert_eq!(leader.commit(), 12);
 }
 

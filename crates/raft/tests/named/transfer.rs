@@ -5,7 +5,7 @@ use strata_raft::{Config, Error, PeerId, ProgressState, Role};
 
 use crate::network::Network;
 use crate::support::node::{
-    ELECTION_TICKS, ELECTION_TIMEOUT, Node, TICK, change, config, disk_at, message, vote_answer,
+    ELECTION_TICKS, ELECTION_TIMEOUT, Node, TICK, change, config, disk_at, message, vote_response,
 };
 
 fn led_by_one() -> Network {
@@ -243,8 +243,8 @@ fn transfer_non_member() {
     // A node that is not in its own group's membership, as one that was removed.
     let mut node = Node::of(1, &[2, 3, 4]);
     let _ = node.try_step(message(MessageType::MsgTimeoutNow, 2, 1, 1));
-    let _ = node.try_step(vote_answer(2, 1, 1, false));
-    let _ = node.try_step(vote_answer(3, 1, 1, false));
+    let _ = node.try_step(vote_response(2, 1, 1, false));
+    let _ = node.try_step(vote_response(3, 1, 1, false));
     assert_eq!(node.role(), Role::Follower);
 }
 

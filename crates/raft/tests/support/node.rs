@@ -238,7 +238,7 @@ impl Node {
         for voter in self.voters() {
             if self.role() != Role::Leader && voter != self.id {
                 let term = self.term();
-                self.step(vote_answer(voter, self.id, term, false));
+                self.step(vote_response(voter, self.id, term, false));
             }
         }
         assert_eq!(self.role(), Role::Leader, "node {} did not win", self.id);
@@ -249,7 +249,7 @@ impl Node {
     pub fn acknowledge_all(&mut self) {
         for voter in self.voters() {
             if voter != self.id {
-                self.step(append_answer(
+                self.step(append_response(
                     voter,
                     self.id,
                     self.term(),
@@ -389,7 +389,7 @@ pub fn entries_of(ids: &[(Index, Term)]) -> Vec<Entry> {
 }
 
 /// The answer that `from` holds everything up to `index`.
-pub fn append_answer(from: PeerId, to: PeerId, term: Term, index: Index) -> Message {
+pub fn append_response(from: PeerId, to: PeerId, term: Term, index: Index) -> Message {
     Message {
         index,
         ..message(MessageType::MsgAppendResponse, from, to, term)
@@ -397,7 +397,7 @@ pub fn append_answer(from: PeerId, to: PeerId, term: Term, index: Index) -> Mess
 }
 
 /// The answer to a vote request.
-pub fn vote_answer(from: PeerId, to: PeerId, term: Term, reject: bool) -> Message {
+pub fn vote_response(from: PeerId, to: PeerId, term: Term, reject: bool) -> Message {
     Message {
         reject,
         ..message(MessageType::MsgRequestVoteResponse, from, to, term)

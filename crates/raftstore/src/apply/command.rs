@@ -94,7 +94,7 @@ impl<E: Engine> CommandContext<'_, E> {
             Admission::Execute(admitted) => {
                 let outcome = self.change_data(body)?;
                 let (sessions, mut context) = self.sessions();
-                sessions.record_answer(&mut context, admitted, &outcome);
+                sessions.record_response(&mut context, admitted, &outcome);
                 Ok(outcome)
             }
         }

@@ -52,7 +52,7 @@ use crate::message::apply::{Applied, ApplyOutput, ApplyTask, EntriesTask, Region
 use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::ExecutedWrite;
 use crate::request::serve::ReadFault;
-use crate::request::{Answer, CommandOutcome};
+use crate::request::{CommandOutcome, RegionResponse};
 use crate::system::SystemStateMachine;
 
 /// Effects of a batch on one region.
@@ -206,7 +206,7 @@ impl ApplyShard {
             metrics: &metrics,
             overlay: Overlay::default(),
             changes: Vec::new(),
-            answer_bytes: 0,
+            response_bytes: 0,
             budget,
             output,
         };
@@ -334,14 +334,14 @@ pub(crate) struct ApplyBatch<'a, E> {
     /// Changes of the region whose task is being done.
     pub changes: Vec<RegionChange>,
     /// Bytes of values in the answers.
-    answer_bytes: usize,
+    response_bytes: usize,
     budget: BatchBudget,
     pub output: ApplyOutput,
 }
 
 impl<E: Engine> ApplyBatch<'_, E> {
     fn is_full(&self) -> bool {
-        self.overlay.bytes() + self.answer_bytes >= self.budget.batch_bytes()
+        self.overlay.bytes() + self.response_bytes >= self.budget.batch_bytes()
     }
 
     /// Returns the entries that the batch had no room for.
@@ -445,8 +445,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             return Ok(());
         }
         let outcomes = self.execute_all(peer, entry.index, &command.commands)?;
-        self.answer_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();
-        self.answer(waiting, outcomes, committed);
+        self.response_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();
+        self.response(waiting, outcomes, committed);
         Ok(())
     }
 
@@ -495,7 +495,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             .collect()
     }
 
-    fn answer(
+    fn response(
         &mut self,
         waiting: Vec<Waiting>,
         outcomes: Vec<CommandOutcome>,
@@ -521,7 +521,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
                     if let Some(reply) = reply {
                         let write = ExecutedWrite { times, committed };
                         self.output.writes.push(write);
-                        let result = Ok(Answer::Written(own));
+                        let result = Ok(RegionResponse::Written(own));
                         self.output.replies.push((reply, result));
                     }
                 }
@@ -530,7 +530,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
                         Some(CommandOutcome::System(response)) => response,
                         _ => Bytes::new(),
                     };
-                    let reply = reply.map(|reply| (reply, Ok(Answer::SystemWritten(response))));
+                    let reply =
+                        reply.map(|reply| (reply, Ok(RegionResponse::SystemWritten(response))));
                     self.output.replies.extend(reply);
                 }
                 Waiting::Clock(read) => self.output.reads.push(read),
@@ -545,11 +546,16 @@ impl<E: Engine> ApplyBatch<'_, E> {
     }
 
     /// Answers the sender of a change of region `region_id`.
-    pub(crate) fn answer_admin(&mut self, waiting: Vec<Waiting>, region_id: u64, answer: &Answer) {
+    pub(crate) fn answer_admin(
+        &mut self,
+        waiting: Vec<Waiting>,
+        region_id: u64,
+        response: &RegionResponse,
+    ) {
         for one in waiting {
             match one {
                 Waiting::Admin { reply, .. } => {
-                    let reply = reply.map(|reply| (reply, Ok(answer.clone())));
+                    let reply = reply.map(|reply| (reply, Ok(response.clone())));
                     self.output.replies.extend(reply);
                 }
                 other => panic!("region {region_id}: {other:?} waits for a change of the region"),

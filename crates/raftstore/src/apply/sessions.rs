@@ -50,7 +50,7 @@ use crate::request::serve::ReadFault;
 
 /// Most bytes of answers that the sessions of a region keep, without the latest answer. A split applies this
 /// limit, too. To change it needs a new level (`level`), or replicas would differ.
-pub(crate) const MAX_ANSWERS_BYTES: u64 = 4 << 20;
+pub(crate) const MAX_RESPONSES_BYTES: u64 = 4 << 20;
 
 /// Names a session: region id, index and place in the entry, big-endian.
 pub(crate) type SessionId = [u8; SESSION_ID_BYTES];
@@ -81,7 +81,7 @@ pub(crate) struct SessionContext<'a, E> {
 pub(crate) enum Admission {
     /// Do not execute it: this is its answer, kept from the first time, or its refusal.
     Answered(CommandOutcome),
-    /// It is the session's next operation. Execute it, then call [`SessionTable::record_answer`].
+    /// It is the session's next operation. Execute it, then call [`SessionTable::record_response`].
     Execute(Admitted),
 }
 
@@ -107,7 +107,7 @@ struct Sessions {
     /// The order in which they expire. Same sessions as `by_id`.
     by_expiry: BTreeSet<(Expiry, SessionId)>,
     /// Encoded bytes of all answers.
-    answers_bytes: u64,
+    responses_bytes: u64,
 }
 
 /// When a session expires, by the region's clock, and the entry that used it last.
@@ -121,7 +121,7 @@ struct SessionState {
     last_used_index: u64,
     ttl_ms: u64,
     /// Encoded bytes of its answer.
-    answer_bytes: u64,
+    response_bytes: u64,
 }
 
 impl SessionState {
@@ -131,10 +131,10 @@ impl SessionState {
             last_used_ms: record.last_used_ms,
             last_used_index: record.last_used_index,
             ttl_ms: record.ttl_ms,
-            answer_bytes: record
+            response_bytes: record
                 .last_answer
                 .as_ref()
-                .map_or(0, |answer| answer.encoded_len() as u64),
+                .map_or(0, |response| response.encoded_len() as u64),
         }
     }
 
@@ -234,13 +234,13 @@ impl SessionTable {
     ///
     /// # Panics
     /// If the session is not the one that [`SessionTable::admit`] saw.
-    pub(crate) fn record_answer<E: Engine>(
+    pub(crate) fn record_response<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
         admitted: Admitted,
         outcome: &CommandOutcome,
     ) {
-        let Some(answer) = answer_of(outcome) else {
+        let Some(response) = response_of(outcome) else {
             return;
         };
         let Admitted {
@@ -258,14 +258,14 @@ impl SessionTable {
         );
         let record = ClientSession {
             last_sequence: sequence,
-            last_answer: Some(answer),
+            last_answer: Some(response),
             last_used_ms: at.clock_ms,
             last_used_index: at.index,
             ttl_ms: state.ttl_ms,
         };
         sessions.put(at, id, &record);
         if max_answers_bytes > 0 {
-            sessions.bound_answers(at, max_answers_bytes, Some(id));
+            sessions.bound_responses(at, max_answers_bytes, Some(id));
         }
     }
 
@@ -279,7 +279,7 @@ impl SessionTable {
         at: &mut SessionContext<'_, E>,
     ) -> Result<(), ApplyFault> {
         let sessions = self.sessions(at)?;
-        sessions.bound_answers(at, MAX_ANSWERS_BYTES, None);
+        sessions.bound_responses(at, MAX_RESPONSES_BYTES, None);
         Ok(())
     }
 
@@ -334,7 +334,7 @@ impl Sessions {
             Direction::Forward,
             &mut |key, value| match read_state(region_id, &start, key, value) {
                 Ok((id, state)) => {
-                    sessions.answers_bytes += state.answer_bytes;
+                    sessions.responses_bytes += state.response_bytes;
                     sessions.by_expiry.insert((state.expiry(), id));
                     sessions.by_id.insert(id, state);
                     ControlFlow::Continue(())
@@ -386,10 +386,10 @@ impl Sessions {
     fn put<E>(&mut self, at: &mut SessionContext<'_, E>, id: SessionId, record: &ClientSession) {
         let state = SessionState::of(record);
         if let Some(before) = self.by_id.insert(id, state) {
-            self.answers_bytes -= before.answer_bytes;
+            self.responses_bytes -= before.response_bytes;
             self.by_expiry.remove(&(before.expiry(), id));
         }
-        self.answers_bytes += state.answer_bytes;
+        self.responses_bytes += state.response_bytes;
         self.by_expiry.insert((state.expiry(), id));
         self.check_order(at.region_id);
         let key = keys::session(at.region_id, &id);
@@ -407,7 +407,7 @@ impl Sessions {
         let Some(state) = self.by_id.remove(id) else {
             return;
         };
-        self.answers_bytes -= state.answer_bytes;
+        self.responses_bytes -= state.response_bytes;
         self.by_expiry.remove(&(state.expiry(), *id));
         self.check_order(at.region_id);
         let key = keys::session(at.region_id, id);
@@ -425,7 +425,7 @@ impl Sessions {
 
     /// Removes sessions with answers, in the order of expiry, until the remaining answers have `bytes_max`
     /// bytes. The session `but` stays and does not count.
-    fn bound_answers<E>(
+    fn bound_responses<E>(
         &mut self,
         at: &mut SessionContext<'_, E>,
         bytes_max: u64,
@@ -433,14 +433,14 @@ impl Sessions {
     ) {
         let own = but
             .and_then(|id| self.by_id.get(&id))
-            .map_or(0, |own| own.answer_bytes);
-        let mut left = self.answers_bytes - own;
+            .map_or(0, |own| own.response_bytes);
+        let mut left = self.responses_bytes - own;
         if left <= bytes_max {
             return;
         }
         let mut gone = Vec::new();
         for (_, id) in self.by_expiry.iter().filter(|(_, id)| Some(*id) != but) {
-            let bytes = self.by_id[id].answer_bytes;
+            let bytes = self.by_id[id].response_bytes;
             if left <= bytes_max {
                 break;
             }
@@ -505,7 +505,7 @@ fn reopened<E>(at: &SessionContext<'_, E>, operation: &SessionOperation) -> Clie
 }
 
 /// The answer to keep for an outcome; `None` for a refusal.
-fn answer_of(outcome: &CommandOutcome) -> Option<SessionAnswer> {
+fn response_of(outcome: &CommandOutcome) -> Option<SessionAnswer> {
     let outcome = match outcome.clone() {
         CommandOutcome::Done => Outcome::Executed(Executed {}),
         CommandOutcome::CompareAndSwap {
@@ -530,8 +530,8 @@ fn answer_of(outcome: &CommandOutcome) -> Option<SessionAnswer> {
     })
 }
 
-fn outcome_of(answer: SessionAnswer) -> Option<CommandOutcome> {
-    Some(match answer.outcome? {
+fn outcome_of(response: SessionAnswer) -> Option<CommandOutcome> {
+    Some(match response.outcome? {
         Outcome::Executed(Executed {}) => CommandOutcome::Done,
         Outcome::CompareAndSwap(CompareAndSwapVerdict {
             succeeded,

@@ -100,7 +100,7 @@ fn entry(index: u64, term: u64, clock_ms: u64, version: u64, commands: Vec<DataC
     }
 }
 
-fn waiting(commands: usize) -> (Waiting, Receiver<Result<Answer, Error>>) {
+fn waiting(commands: usize) -> (Waiting, Receiver<Result<RegionResponse, Error>>) {
     let (sender, receiver) = channel();
     let reply = Some(Reply::new(move |result| drop(sender.send(result))));
     (
@@ -152,8 +152,8 @@ fn value(kv: &MemEngine, key: &str) -> Option<Vec<u8>> {
 #[test]
 fn entry_of_another_epoch_changes_nothing_but_the_clock() {
     let (mut shard, kv) = shard();
-    let (first, first_answer) = waiting(1);
-    let (second, second_answer) = waiting(1);
+    let (first, first_response) = waiting(1);
+    let (second, second_response) = waiting(1);
     let commands = vec![put("c", "1", 0), put("d", "2", 0)];
     let applied = drive(
         &mut shard,
@@ -161,8 +161,8 @@ fn entry_of_another_epoch_changes_nothing_but_the_clock() {
         vec![entry(6, 6, 9000, 2, commands)],
         vec![proposal(6, 6, vec![first, second])],
     );
-    for answer in [first_answer, second_answer] {
-        match answer.try_recv().unwrap() {
+    for response in [first_response, second_response] {
+        match response.try_recv().unwrap() {
             Err(Error::EpochNotMatch { current, .. }) => assert_eq!(current[0].id, REGION),
             other => panic!("{other:?}"),
         }
@@ -175,28 +175,30 @@ fn entry_of_another_epoch_changes_nothing_but_the_clock() {
 #[test]
 fn proposal_whose_place_was_taken_is_stale() {
     let (mut shard, kv) = shard();
-    let (lost, lost_answer) = waiting(1);
-    let (kept, kept_answer) = waiting(1);
+    let (lost, lost_response) = waiting(1);
+    let (kept, kept_response) = waiting(1);
     let entries = vec![
         entry(6, 7, 1000, 3, vec![put("c", "theirs", 0)]),
         entry(7, 7, 1000, 3, vec![put("d", "ours", 0)]),
     ];
     let proposals = vec![proposal(6, 6, vec![lost]), proposal(7, 7, vec![kept])];
     drive(&mut shard, &kv, entries, proposals);
-    let lost = lost_answer.try_recv().unwrap();
+    let lost = lost_response.try_recv().unwrap();
     assert!(
         matches!(lost, Err(Error::StaleCommand { region_id: REGION })),
         "{lost:?}"
     );
-    let kept = kept_answer.try_recv().unwrap();
-    assert!(matches!(&kept, Ok(Answer::Written(done)) if done[..] == [CommandOutcome::Done]));
+    let kept = kept_response.try_recv().unwrap();
+    assert!(
+        matches!(&kept, Ok(RegionResponse::Written(done)) if done[..] == [CommandOutcome::Done])
+    );
     assert_eq!(value(&kv, "c").as_deref(), Some(&b"theirs"[..]));
 }
 
 #[test]
 fn command_outside_the_region_does_not_stop_those_after_it() {
     let (mut shard, kv) = shard();
-    let (mine, answer) = waiting(4);
+    let (mine, response) = waiting(4);
     let commands = vec![
         put("c", "1", 0),
         put("z", "2", 0),
@@ -209,7 +211,7 @@ fn command_outside_the_region_does_not_stop_those_after_it() {
         vec![entry(6, 6, 1, 3, commands)],
         vec![proposal(6, 6, vec![mine])],
     );
-    let Ok(Answer::Written(outcomes)) = answer.try_recv().unwrap() else {
+    let Ok(RegionResponse::Written(outcomes)) = response.try_recv().unwrap() else {
         panic!("not written")
     };
     assert_eq!(outcomes[0], CommandOutcome::Done);
@@ -252,10 +254,10 @@ fn region_clock_is_the_maximum_and_judges_expiry() {
             vec![cas("d", None, "5"), cas("c", None, "6")],
         ),
     ];
-    let (last, answer) = waiting(2);
+    let (last, response) = waiting(2);
     let applied = drive(&mut shard, &kv, entries, vec![proposal(7, 9, vec![last])]);
     assert_eq!(applied[0].state.region_clock_ms, 19_999);
-    let Ok(Answer::Written(outcomes)) = answer.try_recv().unwrap() else {
+    let Ok(RegionResponse::Written(outcomes)) = response.try_recv().unwrap() else {
         panic!("not written")
     };
     for outcome in outcomes {
@@ -361,7 +363,7 @@ fn batch_ends_with_the_entry_that_fills_it_and_the_rest_follows() {
     let (mut shard, kv) = shard();
     shard.max_batch_bytes = 100;
     let long = "v".repeat(120);
-    let (first, first_answer) = waiting(1);
+    let (first, first_response) = waiting(1);
     let (last, last_answer) = waiting(1);
     let task = |entries, proposals| {
         ApplyTask::Entries(EntriesTask {
@@ -392,7 +394,7 @@ fn batch_ends_with_the_entry_that_fills_it_and_the_rest_follows() {
         for (reply, result) in output.replies {
             reply.deliver(result);
         }
-        assert!(first_answer.try_recv().is_ok() == (index == 6));
+        assert!(first_response.try_recv().is_ok() == (index == 6));
         assert!(last_answer.try_recv().is_ok() == (index == 8));
         tasks = output.rest;
     }

@@ -17,7 +17,7 @@ use strata_storage::{Durability, Engine, EngineError, WriteBatch};
 use crate::error::Error;
 use crate::metrics::write_stages::{ExecutedWrite, WriteTimes};
 use crate::request::pending::ReadTask;
-use crate::request::{Answer, Reply};
+use crate::request::{RegionResponse, Reply};
 
 /// A task for an apply shard. Those of one region are executed in order.
 #[derive(Debug)]
@@ -131,7 +131,11 @@ pub enum Waiting {
 
 impl Waiting {
     /// Answers with an error that concerns the whole entry.
-    pub(crate) fn refuse(self, error: Error, out: &mut Vec<(Reply, Result<Answer, Error>)>) {
+    pub(crate) fn refuse(
+        self,
+        error: Error,
+        out: &mut Vec<(Reply, Result<RegionResponse, Error>)>,
+    ) {
         let (reply, error) = match (self, error) {
             (
                 Waiting::Write { reply, .. }
@@ -221,7 +225,7 @@ pub struct ApplyOutput {
     /// Synced where an install begins or the peer is removed, else unsynced.
     pub durability: Durability,
     /// Replies with their results.
-    pub replies: Vec<(Reply, Result<Answer, Error>)>,
+    pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
     /// Times of the writes among the replies, to be recorded when these are delivered.
     pub(crate) writes: Vec<ExecutedWrite>,
     /// Reads that waited for a clock entry.

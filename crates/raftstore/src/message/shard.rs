@@ -16,7 +16,7 @@ use crate::message::job::{JobDone, RegionJob};
 use crate::message::store::StoreRequest;
 use crate::region::split::{NewPeer, SplitProposal};
 use crate::request::pending::{PendingRequest, ReadTask};
-use crate::request::{Answer, Reply};
+use crate::request::{RegionResponse, Reply};
 
 /// Everything that can happen to a shard.
 #[derive(Debug)]
@@ -150,7 +150,7 @@ pub enum ShardAction {
         /// Takes the result.
         reply: Reply,
         /// The result.
-        result: Result<Answer, Error>,
+        result: Result<RegionResponse, Error>,
     },
     /// Hand reports to the scheduler; they may be lost. No answer.
     Report(Vec<RegionHeartbeatRequest>),

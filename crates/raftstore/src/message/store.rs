@@ -66,7 +66,7 @@ pub enum StoreRequest {
 
 /// An event for one shard.
 #[derive(Debug)]
-pub struct StoreAnswer {
+pub struct StoreResponse {
     /// The raft shard.
     pub shard: usize,
     /// What it has to take.

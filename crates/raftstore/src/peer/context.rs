@@ -24,7 +24,7 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::region::split::proposal::SplitProposal;
 use crate::request::pending::ReadTask;
-use crate::request::{Answer, Reply};
+use crate::request::{RegionResponse, Reply};
 use crate::throttle::Throttle;
 use crate::time::Now;
 
@@ -51,7 +51,7 @@ pub(crate) struct Outbox {
     pub messages: BTreeMap<u64, Vec<RaftMessage>>,
     /// Most messages to one store in the last flush, as an estimate for the next one.
     pub messages_expected: usize,
-    pub replies: Vec<(Reply, Result<Answer, Error>)>,
+    pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
     pub reads: Vec<ReadTask>,
     /// Filled and emptied within one flush.
     pub fetches: Vec<LogFetch>,

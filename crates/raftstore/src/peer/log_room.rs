@@ -60,8 +60,9 @@ impl<E: Engine> Peer<E> {
     ) {
         let word = LogRoom::of(extra_ctx);
         if self.leads() {
-            let answer = (kind == MessageType::MsgHeartbeatResponse).then_some(word);
-            self.log_gc.heard_from(from, context.now.monotonic, answer);
+            let response = (kind == MessageType::MsgHeartbeatResponse).then_some(word);
+            self.log_gc
+                .heard_from(from, context.now.monotonic, response);
         } else if kind == MessageType::MsgHeartbeat {
             let room = |since_ms| self.own_log_room(context, since_ms);
             self.log_gc.room_asked = word.asks_since_ms.map(room);
@@ -133,11 +134,11 @@ mod tests {
 
     #[test]
     fn a_context_that_speaks_of_something_else_says_nothing() {
-        let answer = LogRoom {
+        let response = LogRoom {
             asks_since_ms: None,
             bytes: Some(0),
         };
-        assert_eq!(LogRoom::of(&answer.to_extra_ctx()), answer);
+        assert_eq!(LogRoom::of(&response.to_extra_ctx()), response);
         assert_eq!(LogRoom::of(&Bytes::new()), LogRoom::default());
         assert_eq!(LogRoom::of(&vec![0xff; 9].into()), LogRoom::default());
     }

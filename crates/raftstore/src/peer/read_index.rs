@@ -200,7 +200,7 @@ impl<E: Engine> Peer<E> {
             shard: context.shard,
             body,
             expiry,
-            answer_bytes_max: context.options.max_answer_bytes,
+            response_bytes_max: context.options.max_response_bytes,
             deadline: header.deadline,
             cancellation: pending.cancellation,
             view: self.view.clone(),

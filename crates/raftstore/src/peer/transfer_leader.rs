@@ -15,7 +15,7 @@ use crate::error::{Error, InvalidRequest};
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::admin::Transfer;
-use crate::request::Answer;
+use crate::request::RegionResponse;
 use crate::request::pending::PendingRequest;
 
 /// Most entries by which the target may lag. The region accepts no writes until the target has caught up.
@@ -39,7 +39,7 @@ impl<E: Engine> Peer<E> {
                 store_id,
             }
             .into()),
-            Some(to) if to == self.leader => Ok(Answer::Done),
+            Some(to) if to == self.leader => Ok(RegionResponse::Done),
             Some(_) if self.transfer.is_some() => Err(Error::ServerIsBusy {
                 reason: "a leadership transfer is in progress",
                 backoff_ms: context.options.park_time.as_millis() as u64,
@@ -77,7 +77,7 @@ impl<E: Engine> Peer<E> {
             return;
         };
         let result = if self.leader == to {
-            Ok(Answer::Done)
+            Ok(RegionResponse::Done)
         } else {
             Err(Error::NotLeader {
                 region_id: self.region.id,

@@ -38,11 +38,11 @@ use strata_storage::{Durability, Engine, PeerStorage, PeerStorageOptions};
 
 use crate::directory::{Directory, PeerView, find_peer, find_peer_on};
 use crate::message::shard::{ShardEvent, shard_of};
-use crate::message::store::{StoreAnswer, StoreRequest};
+use crate::message::store::{StoreRequest, StoreResponse};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
-use crate::region::stale_peer::{expects_reply, tombstone_answer};
+use crate::region::stale_peer::{expects_reply, tombstone_response};
 use crate::shard::Shard;
 use crate::time::Now;
 
@@ -91,7 +91,7 @@ enum Verdict {
     },
     Hold,
     Refuse {
-        answer: Option<Box<RaftMessage>>,
+        response: Option<Box<RaftMessage>>,
     },
 }
 
@@ -160,24 +160,24 @@ impl Creations {
         now: Now,
         covered: Covered<'_>,
         message: Box<RaftMessage>,
-    ) -> Vec<StoreAnswer> {
+    ) -> Vec<StoreResponse> {
         let region_id = message.region_id;
-        let settled = self.answer(region_id, ShardEvent::UnknownHandled);
+        let settled = self.response(region_id, ShardEvent::UnknownHandled);
         let judged = self.judge(now.monotonic, covered, message);
         judged.into_iter().chain([settled]).collect()
     }
 
     /// Decides the held messages again, as a region has changed its range or is gone.
-    pub(crate) fn retry_held(&mut self, now: Now, covered: Covered<'_>) -> Vec<StoreAnswer> {
-        let mut answers = Vec::new();
+    pub(crate) fn retry_held(&mut self, now: Now, covered: Covered<'_>) -> Vec<StoreResponse> {
+        let mut responses = Vec::new();
         for held in std::mem::take(&mut self.held) {
             if held.since + HOLD_TIME <= now.monotonic {
                 self.metrics.messages_dropped_held.increment();
                 continue;
             }
-            answers.extend(self.judge(held.since, covered, held.message));
+            responses.extend(self.judge(held.since, covered, held.message));
         }
-        answers
+        responses
     }
 
     fn judge(
@@ -185,11 +185,11 @@ impl Creations {
         since: Duration,
         covered: Covered<'_>,
         message: Box<RaftMessage>,
-    ) -> Option<StoreAnswer> {
+    ) -> Option<StoreResponse> {
         let region_id = message.region_id;
         if covered.directory.get(region_id).is_some() || self.created.contains_key(&region_id) {
             // It was created meanwhile.
-            return Some(self.answer(region_id, ShardEvent::Message(message)));
+            return Some(self.response(region_id, ShardEvent::Message(message)));
         }
         match self.verdict(covered, &message) {
             Verdict::Create {
@@ -211,21 +211,21 @@ impl Creations {
                     view,
                     message,
                 };
-                Some(self.answer(region_id, event))
+                Some(self.response(region_id, event))
             }
             Verdict::Hold => {
                 self.hold(message, since);
                 None
             }
-            Verdict::Refuse { answer } => {
+            Verdict::Refuse { response } => {
                 self.metrics.messages_dropped_unknown.increment();
-                answer.map(|message| self.answer(region_id, ShardEvent::SendMessage(message)))
+                response.map(|message| self.response(region_id, ShardEvent::SendMessage(message)))
             }
         }
     }
 
     fn verdict(&self, covered: Covered<'_>, message: &RaftMessage) -> Verdict {
-        let refuse = Verdict::Refuse { answer: None };
+        let refuse = Verdict::Refuse { response: None };
         let (Some(from), Some(to)) = (message.from_peer, message.to_peer) else {
             return refuse;
         };
@@ -238,8 +238,8 @@ impl Creations {
             let older = epoch.conf_ver < gone.conf_ver;
             let removed = knows_members(&tombstone) && find_peer(&tombstone, from.id).is_none();
             if older && removed && expects_reply(message) {
-                let answer = tombstone_answer(message, gone).map(Box::new);
-                return Verdict::Refuse { answer };
+                let response = tombstone_response(message, gone).map(Box::new);
+                return Verdict::Refuse { response };
             }
             let own = find_peer_on(&tombstone, self.store_id).map_or(0, |own| own.id);
             if epoch.conf_ver <= gone.conf_ver || to.id <= own {
@@ -293,8 +293,8 @@ impl Creations {
         self.held.push_back(Held { message, since });
     }
 
-    pub(crate) fn answer(&self, region_id: u64, event: ShardEvent) -> StoreAnswer {
-        StoreAnswer {
+    pub(crate) fn response(&self, region_id: u64, event: ShardEvent) -> StoreResponse {
+        StoreResponse {
             shard: shard_of(region_id, self.raft_shards),
             event,
         }

@@ -55,7 +55,7 @@ pub(crate) fn expects_reply(message: &RaftMessage) -> bool {
 }
 
 /// A message that tells the sender of `message` that the membership of this epoch does not have it.
-pub(crate) fn tombstone_answer(message: &RaftMessage, epoch: RegionEpoch) -> Option<RaftMessage> {
+pub(crate) fn tombstone_response(message: &RaftMessage, epoch: RegionEpoch) -> Option<RaftMessage> {
     Some(RaftMessage {
         region_id: message.region_id,
         from_peer: Some(message.to_peer?),
@@ -84,8 +84,8 @@ impl<E: Engine> Peer<E> {
             && find_peer(&self.region, from.id).is_none();
         if removed {
             context.metrics.messages_dropped_removed.increment();
-            let answer = tombstone_answer(message, own).filter(|_| expects_reply(message));
-            context.out.send_to(from.store_id, answer);
+            let response = tombstone_response(message, own).filter(|_| expects_reply(message));
+            context.out.send_to(from.store_id, response);
         }
         removed
     }

@@ -28,7 +28,7 @@ use crate::options::StoreOptions;
 use crate::request::check::{PeerFacts, Route, check_address, check_form, check_store};
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 use crate::request::serve::{ReadFault, Served, serve, serve_raw};
-use crate::request::{Answer, ReadCommand, Reply, Request, RequestBody, RequestToken};
+use crate::request::{ReadCommand, RegionResponse, Reply, Request, RequestBody, RequestToken};
 use crate::time::Now;
 
 /// The driver's next step for a request.
@@ -39,7 +39,7 @@ pub enum GateAction<S> {
         /// Takes the result.
         reply: Reply,
         /// The result.
-        result: Result<Answer, Error>,
+        result: Result<RegionResponse, Error>,
     },
     /// Hand the request to a shard; refuse it as busy where the inbox is full.
     ToShard {
@@ -72,7 +72,7 @@ pub struct Gate<E: Engine> {
 
 /// How a read under the lease went.
 enum LeaseRead<S> {
-    Answer(Answer),
+    RegionResponse(RegionResponse),
     Snapshot(S),
     ClockBehind,
     TooLarge,
@@ -199,11 +199,11 @@ impl<E: Engine> Gate<E> {
                 shard: entry.shard,
                 pending,
             },
-            Ok(LeaseRead::Answer(answer)) => {
+            Ok(LeaseRead::RegionResponse(response)) => {
                 self.metrics.reads_lease.increment();
                 GateAction::Reply {
                     reply: pending.reply,
-                    result: Ok(answer),
+                    result: Ok(response),
                 }
             }
             Ok(LeaseRead::Snapshot(snapshot)) => {
@@ -216,9 +216,9 @@ impl<E: Engine> Gate<E> {
             }
             Ok(LeaseRead::TooLarge) => GateAction::Reply {
                 reply: pending.reply,
-                result: Err(answer_too_large(
+                result: Err(response_too_large(
                     &entry.region,
-                    self.options.max_answer_bytes,
+                    self.options.max_response_bytes,
                 )),
             },
         }
@@ -251,7 +251,7 @@ impl<E: Engine> Gate<E> {
                 || planted!(ReadWithoutSecondCheck)
         };
         let is_cache_miss = match self.get_plain(&entry.region, body) {
-            Ok(Some(answer)) if is_unchanged() => return Ok(LeaseRead::Answer(answer)),
+            Ok(Some(response)) if is_unchanged() => return Ok(LeaseRead::RegionResponse(response)),
             Ok(Some(_)) => return Ok(LeaseRead::ToShard),
             Ok(None) => false,
             Err(fault) if fault.is_cache_miss() => true,
@@ -285,7 +285,7 @@ impl<E: Engine> Gate<E> {
         let expiry = Expiry::Leader {
             time_ms: entry.view.region_time_ms(now),
         };
-        let (region, bytes_max) = (&entry.region, self.options.max_answer_bytes);
+        let (region, bytes_max) = (&entry.region, self.options.max_response_bytes);
         let served = match body {
             ReadBody::Raw(read) => serve_raw(&Cached(snapshot), region, read, expiry, bytes_max),
             ReadBody::System | ReadBody::Snapshot { .. } => {
@@ -293,7 +293,7 @@ impl<E: Engine> Gate<E> {
             }
         };
         Ok(match served? {
-            Served::Answer(answer) => LeaseRead::Answer(answer),
+            Served::RegionResponse(response) => LeaseRead::RegionResponse(response),
             Served::ClockBehind => LeaseRead::ClockBehind,
             Served::TooLarge => LeaseRead::TooLarge,
         })
@@ -314,7 +314,7 @@ impl<E: Engine> Gate<E> {
             expiry: Expiry::Leader {
                 time_ms: entry.view.region_time_ms(now),
             },
-            answer_bytes_max: self.options.max_answer_bytes,
+            response_bytes_max: self.options.max_response_bytes,
             deadline: pending.request.header.deadline,
             cancellation: pending.cancellation,
             view: entry.view.clone(),
@@ -325,13 +325,17 @@ impl<E: Engine> Gate<E> {
 
     /// Fast path for a single key: if it is absent or never expires, no snapshot is needed, because
     /// nothing else has to be consistent with it. `None`: take the ordinary path.
-    fn get_plain(&self, region: &Region, body: &ReadBody) -> Result<Option<Answer>, ReadFault> {
+    fn get_plain(
+        &self,
+        region: &Region,
+        body: &ReadBody,
+    ) -> Result<Option<RegionResponse>, ReadFault> {
         let ReadBody::Raw(ReadCommand::Get { space, key }) = body else {
             return Ok(None);
         };
         let (cf, engine_key) = (keys::raw_cf(*space), keys::raw_key(*space, key));
         let Some(stored) = self.kv.get_cached(cf, &engine_key)? else {
-            return Ok(Some(Answer::Value(None)));
+            return Ok(Some(RegionResponse::Value(None)));
         };
         let decoded = raw_value::decode_bytes(&stored).map_err(|fault| ReadFault::RawValue {
             region_id: region.id,
@@ -340,12 +344,12 @@ impl<E: Engine> Gate<E> {
         Ok(decoded
             .expires_at_ms
             .is_none()
-            .then_some(Answer::Value(Some(decoded.value))))
+            .then_some(RegionResponse::Value(Some(decoded.value))))
     }
 }
 
-fn answer_too_large(region: &Region, bytes_max: usize) -> Error {
-    Error::AnswerTooLarge {
+fn response_too_large(region: &Region, bytes_max: usize) -> Error {
+    Error::ResponseTooLarge {
         region_id: region.id,
         limit_bytes: bytes_max as u64,
     }
@@ -359,7 +363,7 @@ pub enum ReadOutcome {
         /// Takes the result.
         reply: Reply,
         /// The result.
-        result: Result<Answer, Error>,
+        result: Result<RegionResponse, Error>,
     },
     /// Hand the read to its shard, which proposes a clock entry before the read is served again.
     NeedsClockEntry(ReadTask),
@@ -377,16 +381,16 @@ pub fn serve_task<E: Engine>(now: Duration, snapshot: &E::Snapshot, task: ReadTa
             result: Err(error),
         };
     }
-    let bytes_max = task.answer_bytes_max;
+    let bytes_max = task.response_bytes_max;
     match serve::<E>(snapshot, &task.region, &task.body, task.expiry, bytes_max) {
-        Ok(Served::Answer(answer)) => ReadOutcome::Reply {
+        Ok(Served::RegionResponse(response)) => ReadOutcome::Reply {
             reply: task.reply,
-            result: Ok(answer),
+            result: Ok(response),
         },
         Ok(Served::ClockBehind) => ReadOutcome::NeedsClockEntry(task),
         Ok(Served::TooLarge) => ReadOutcome::Reply {
             reply: task.reply,
-            result: Err(answer_too_large(&task.region, bytes_max)),
+            result: Err(response_too_large(&task.region, bytes_max)),
         },
         Err(fault) => ReadOutcome::Fatal(fault),
     }

@@ -5,7 +5,7 @@
 
 use strata_proto::stratapb::{DataCommand, data_command::Body};
 
-use crate::apply::sessions::MAX_ANSWERS_BYTES;
+use crate::apply::sessions::MAX_RESPONSES_BYTES;
 use crate::level::SPLIT_LEVEL;
 use crate::options::StoreOptions;
 
@@ -17,11 +17,15 @@ const SESSION_LIMITS_BYTES_MAX: usize = 1 + 10 + 2;
 
 /// Writes the leader's limits into commands that are about to be proposed.
 pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions) {
-    let bounds_answers = options.cluster_level.get() >= SPLIT_LEVEL;
+    let bounds_responses = options.cluster_level.get() >= SPLIT_LEVEL;
     for command in commands {
         if let Some(operation) = &mut command.session {
             // Overwrites the client's value: earlier versions ignore the field.
-            operation.max_answers_bytes = if bounds_answers { MAX_ANSWERS_BYTES } else { 0 };
+            operation.max_answers_bytes = if bounds_responses {
+                MAX_RESPONSES_BYTES
+            } else {
+                0
+            };
         }
         match &mut command.body {
             Some(Body::OpenSession(open)) => {

@@ -1,6 +1,6 @@
 //! Requests to a region and their answers.
 //!
-//! A [`Request`] comes with a [`Reply`], which the driver delivers exactly once, with an [`Answer`] or
+//! A [`Request`] comes with a [`Reply`], which the driver delivers exactly once, with an [`RegionResponse`] or
 //! an [`Error`]. Dropping the [`RequestToken`] cancels the request if it is not proposed yet.
 
 pub(crate) mod changes;
@@ -57,27 +57,27 @@ pub enum RequestBody {
     /// Reads raw data, linearizably.
     Read(ReadCommand),
     /// Executes the commands in order, all in one entry, which other requests may share.
-    /// Answer: [`Answer::Written`] with one outcome per command.
+    /// Answer: [`RegionResponse::Written`] with one outcome per command.
     Write(Vec<DataCommand>),
-    /// Takes a snapshot on the leader. Answer: [`Answer::Snapshot`].
+    /// Takes a snapshot on the leader. Answer: [`RegionResponse::Snapshot`].
     Snapshot,
-    /// Replicates changes that were computed from a snapshot. Answer: [`Answer::Written`].
+    /// Replicates changes that were computed from a snapshot. Answer: [`RegionResponse::Written`].
     Changes(Box<Changes>),
-    /// Transfers the leadership to the peer on a store. Answer: [`Answer::Done`] when that peer leads.
+    /// Transfers the leadership to the peer on a store. Answer: [`RegionResponse::Done`] when that peer leads.
     TransferLeader {
         /// Store of the new leader.
         to_store_id: u64,
     },
     /// Changes the peers of the region: one change in one step, several through a joint membership, which
     /// the leader leaves by itself. Both parts of the header's epoch must match. Answer:
-    /// [`Answer::Region`] when the change is applied; for several changes, when the joint membership is
+    /// [`RegionResponse::Region`] when the change is applied; for several changes, when the joint membership is
     /// entered.
     ChangePeers {
         /// The changes; each peer and each store once.
         changes: Vec<PeerChange>,
     },
     /// Splits the region in front of each key. Both parts of the header's epoch must match. Answer:
-    /// [`Answer::Regions`] with all parts, when the split is applied.
+    /// [`RegionResponse::Regions`] with all parts, when the split is applied.
     Split {
         /// Keys in the form of boundaries, ascending, inside the region.
         keys: Vec<Bytes>,
@@ -85,10 +85,10 @@ pub enum RequestBody {
         /// [`split_ids`](crate::split_ids) tells how many.
         ids: std::ops::Range<u64>,
     },
-    /// Reads the system region, linearizably. Answer: [`Answer::System`].
+    /// Reads the system region, linearizably. Answer: [`RegionResponse::System`].
     SystemRead,
     /// Executes one command of the system region's state machine.
-    /// Answer: [`Answer::SystemWritten`].
+    /// Answer: [`RegionResponse::SystemWritten`].
     SystemWrite(Bytes),
 }
 
@@ -115,14 +115,14 @@ pub enum PeerChangeKind {
 /// A read of raw data. Ranges are clipped to the region.
 #[derive(Clone, Debug)]
 pub enum ReadCommand {
-    /// The value of a key. Answer: [`Answer::Value`].
+    /// The value of a key. Answer: [`RegionResponse::Value`].
     Get {
         /// Column family and comparison of the key.
         space: RawSpace,
         /// The key as the client sent it.
         key: Bytes,
     },
-    /// The remaining time to live of a key. Answer: [`Answer::Ttl`].
+    /// The remaining time to live of a key. Answer: [`RegionResponse::Ttl`].
     Ttl {
         /// Column family and comparison of the key.
         space: RawSpace,
@@ -130,14 +130,14 @@ pub enum ReadCommand {
         key: Bytes,
     },
     /// The values of several keys, in the order of the request; keys without a value are left out.
-    /// Answer: [`Answer::Pairs`].
+    /// Answer: [`RegionResponse::Pairs`].
     BatchGet {
         /// Column family and comparison of the keys.
         space: RawSpace,
         /// The keys as the client sent them.
         keys: Vec<Bytes>,
     },
-    /// Pairs of a range in order. Answer: [`Answer::Pairs`].
+    /// Pairs of a range in order. Answer: [`RegionResponse::Pairs`].
     Scan {
         /// Column family and comparison of the keys.
         space: RawSpace,
@@ -152,7 +152,7 @@ pub enum ReadCommand {
         /// True: descending order.
         reverse: bool,
     },
-    /// Pairs of several ranges, in the order of the ranges. Answer: [`Answer::Pairs`].
+    /// Pairs of several ranges, in the order of the ranges. Answer: [`RegionResponse::Pairs`].
     BatchScan {
         /// Column family and comparison of the keys.
         space: RawSpace,
@@ -166,14 +166,14 @@ pub enum ReadCommand {
         reverse: bool,
     },
     /// CRC-64/XZ over key then value of each pair, all XORed, by the region's clock.
-    /// Answer: [`Answer::Checksum`].
+    /// Answer: [`RegionResponse::Checksum`].
     Checksum {
         /// Column family and comparison of the keys.
         space: RawSpace,
         /// Half-open ranges `(start, end)`; an empty end is unbounded.
         ranges: Vec<(Bytes, Bytes)>,
     },
-    /// The first pairs of a range, with their expiry times. Answer: [`Answer::Page`].
+    /// The first pairs of a range, with their expiry times. Answer: [`RegionResponse::Page`].
     Dump {
         /// Column family of the keys.
         space: RawSpace,
@@ -186,7 +186,7 @@ pub enum ReadCommand {
 
 /// Result of a request that succeeded.
 #[derive(Clone)]
-pub enum Answer {
+pub enum RegionResponse {
     /// The value of a key; `None`: there is none, or it has expired.
     Value(Option<Bytes>),
     /// Remaining seconds, 0 for a value that never expires; `None`: there is no value.
@@ -220,14 +220,14 @@ pub enum Answer {
     Done,
 }
 
-impl fmt::Debug for Answer {
+impl fmt::Debug for RegionResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Answer::Value(value) => f.debug_tuple("Value").field(value).finish(),
-            Answer::Ttl(seconds) => f.debug_tuple("Ttl").field(seconds).finish(),
-            Answer::Pairs(pairs) => f.debug_tuple("Pairs").field(pairs).finish(),
-            Answer::Page(page) => page.fmt(f),
-            Answer::Checksum {
+            RegionResponse::Value(value) => f.debug_tuple("Value").field(value).finish(),
+            RegionResponse::Ttl(seconds) => f.debug_tuple("Ttl").field(seconds).finish(),
+            RegionResponse::Pairs(pairs) => f.debug_tuple("Pairs").field(pairs).finish(),
+            RegionResponse::Page(page) => page.fmt(f),
+            RegionResponse::Checksum {
                 crc64,
                 pairs,
                 bytes,
@@ -237,13 +237,15 @@ impl fmt::Debug for Answer {
                 .field("pairs", pairs)
                 .field("bytes", bytes)
                 .finish(),
-            Answer::Written(outcomes) => f.debug_tuple("Written").field(outcomes).finish(),
-            Answer::Snapshot(snapshot) => write!(f, "Snapshot(term {})", snapshot.term),
-            Answer::System(_) => f.write_str("System"),
-            Answer::SystemWritten(bytes) => f.debug_tuple("SystemWritten").field(bytes).finish(),
-            Answer::Region(region) => f.debug_tuple("Region").field(region).finish(),
-            Answer::Regions(regions) => f.debug_tuple("Regions").field(regions).finish(),
-            Answer::Done => f.write_str("Done"),
+            RegionResponse::Written(outcomes) => f.debug_tuple("Written").field(outcomes).finish(),
+            RegionResponse::Snapshot(snapshot) => write!(f, "Snapshot(term {})", snapshot.term),
+            RegionResponse::System(_) => f.write_str("System"),
+            RegionResponse::SystemWritten(bytes) => {
+                f.debug_tuple("SystemWritten").field(bytes).finish()
+            }
+            RegionResponse::Region(region) => f.debug_tuple("Region").field(region).finish(),
+            RegionResponse::Regions(regions) => f.debug_tuple("Regions").field(regions).finish(),
+            RegionResponse::Done => f.write_str("Done"),
         }
     }
 }
@@ -320,11 +322,11 @@ pub struct Reply {
 }
 
 /// Callback for the result of a request. It is called once and must not block.
-pub type ReplyFn = Box<dyn FnOnce(Result<Answer, Error>) + Send>;
+pub type ReplyFn = Box<dyn FnOnce(Result<RegionResponse, Error>) + Send>;
 
 impl Reply {
     /// Wraps the callback for the result, which must not block.
-    pub fn new(deliver: impl FnOnce(Result<Answer, Error>) + Send + 'static) -> Self {
+    pub fn new(deliver: impl FnOnce(Result<RegionResponse, Error>) + Send + 'static) -> Self {
         Reply {
             deliver: Some(Box::new(deliver)),
             proposed_to: None,
@@ -339,7 +341,7 @@ impl Reply {
     }
 
     /// Hands the result to the sender of the request.
-    pub fn deliver(mut self, result: Result<Answer, Error>) {
+    pub fn deliver(mut self, result: Result<RegionResponse, Error>) {
         if let Some(deliver) = self.deliver.take() {
             deliver(result);
         }

@@ -116,7 +116,7 @@ pub struct ReadTask {
     /// How expiry is judged.
     pub expiry: Expiry,
     /// Most bytes of keys and values in the answer. A single pair may have more.
-    pub answer_bytes_max: usize,
+    pub response_bytes_max: usize,
     /// Deadline by the driver's clock.
     pub deadline: Duration,
     /// Set when the sender cancels the request.

@@ -23,7 +23,7 @@ use strata_storage::{
 use crate::request::changes::RegionSnapshot;
 use crate::request::dump::dump;
 use crate::request::pending::{Expiry, ReadBody};
-use crate::request::{Answer, ReadCommand};
+use crate::request::{ReadCommand, RegionResponse};
 use crate::system::SnapshotSystemView;
 
 static CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
@@ -37,7 +37,7 @@ const COPIES_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub enum Served {
     /// The answer.
-    Answer(Answer),
+    RegionResponse(RegionResponse),
     /// A value has expired by the leader's time and not by the region's clock: a clock entry has to
     /// be applied first.
     ClockBehind,
@@ -90,13 +90,17 @@ pub fn serve<E: Engine>(
     match body {
         ReadBody::System => {
             let view = SnapshotSystemView::new(snapshot.clone());
-            Ok(Served::Answer(Answer::System(Arc::new(view))))
+            Ok(Served::RegionResponse(RegionResponse::System(Arc::new(
+                view,
+            ))))
         }
-        ReadBody::Snapshot { term } => Ok(Served::Answer(Answer::Snapshot(RegionSnapshot {
-            view: Arc::new(snapshot.clone()),
-            region: region.clone(),
-            term: *term,
-        }))),
+        ReadBody::Snapshot { term } => Ok(Served::RegionResponse(RegionResponse::Snapshot(
+            RegionSnapshot {
+                view: Arc::new(snapshot.clone()),
+                region: region.clone(),
+                term: *term,
+            },
+        ))),
         ReadBody::Raw(command) => serve_raw(snapshot, region, command, expiry, bytes_max),
     }
 }
@@ -117,10 +121,10 @@ pub(crate) fn serve_raw(
         clock_behind: Cell::new(false),
         bytes_max,
     };
-    let answer = reader.answer(command)?;
-    Ok(match answer {
+    let response = reader.response(command)?;
+    Ok(match response {
         _ if reader.clock_behind.get() => Served::ClockBehind,
-        Some(answer) => Served::Answer(answer),
+        Some(response) => Served::RegionResponse(response),
         None => Served::TooLarge,
     })
 }
@@ -190,30 +194,30 @@ impl Pairs {
         ControlFlow::Continue(())
     }
 
-    fn into_answer(self) -> Option<Answer> {
-        (!self.overflowed).then_some(Answer::Pairs(self.found))
+    fn into_response(self) -> Option<RegionResponse> {
+        (!self.overflowed).then_some(RegionResponse::Pairs(self.found))
     }
 }
 
 impl<V: ReadView> Reader<'_, V> {
     /// `None`: the answer is too large.
-    fn answer(&self, command: &ReadCommand) -> Result<Option<Answer>, ReadFault> {
+    fn response(&self, command: &ReadCommand) -> Result<Option<RegionResponse>, ReadFault> {
         let mut pairs = Pairs::default();
         match command {
             ReadCommand::Get { space, key } => {
                 let value = self.get(*space, key)?.map(|(value, _)| value);
-                return Ok(Some(Answer::Value(value)));
+                return Ok(Some(RegionResponse::Value(value)));
             }
             ReadCommand::Ttl { space, key } => {
                 let ttl = self.get(*space, key)?.map(|(_, ttl)| ttl);
-                return Ok(Some(Answer::Ttl(ttl)));
+                return Ok(Some(RegionResponse::Ttl(ttl)));
             }
             ReadCommand::Checksum { space, ranges } => {
                 return self.checksum(*space, ranges).map(Some);
             }
             ReadCommand::Dump { space, start, end } => {
                 let page = dump(self.view, self.region, *space, (start, end))?;
-                return Ok(Some(Answer::Page(page)));
+                return Ok(Some(RegionResponse::Page(page)));
             }
             ReadCommand::BatchGet { space, keys } => self.batch_get(*space, keys, &mut pairs)?,
             ReadCommand::Scan {
@@ -251,7 +255,7 @@ impl<V: ReadView> Reader<'_, V> {
                 }
             }
         }
-        Ok(pairs.into_answer())
+        Ok(pairs.into_response())
     }
 
     fn batch_get(
@@ -322,7 +326,11 @@ impl<V: ReadView> Reader<'_, V> {
         })
     }
 
-    fn checksum(&self, space: RawSpace, ranges: &[(Bytes, Bytes)]) -> Result<Answer, ReadFault> {
+    fn checksum(
+        &self,
+        space: RawSpace,
+        ranges: &[(Bytes, Bytes)],
+    ) -> Result<RegionResponse, ReadFault> {
         let (mut crc64, mut pairs, mut bytes) = (0u64, 0u64, 0u64);
         for (start, end) in ranges {
             let Some((lower, upper)) = clip(self.region, space, start, end) else {
@@ -344,7 +352,7 @@ impl<V: ReadView> Reader<'_, V> {
                 },
             )?;
         }
-        Ok(Answer::Checksum {
+        Ok(RegionResponse::Checksum {
             crc64,
             pairs,
             bytes,

@@ -117,7 +117,7 @@ mod tests {
     use super::super::mailbox::Wakes;
     use super::*;
     use crate::request::pending::{Expiry, ReadBody};
-    use crate::request::{Answer, Cancellation, ReadCommand, Reply};
+    use crate::request::{Cancellation, ReadCommand, RegionResponse, Reply};
 
     fn read(reply: Reply) -> ReadTask {
         ReadTask {
@@ -128,7 +128,7 @@ mod tests {
                 keys: Vec::new(),
             }),
             expiry: Expiry::RegionClock,
-            answer_bytes_max: 0,
+            response_bytes_max: 0,
             deadline: Duration::ZERO,
             cancellation: Cancellation::default(),
             view: Arc::default(),
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn reads_that_ask_for_a_clock_are_bounded_by_the_inbox() {
         let (inbox, mails) = Inbox::new(2);
-        let (results, answers) = channel::<Result<Answer, Error>>();
+        let (results, responses) = channel::<Result<RegionResponse, Error>>();
         for _ in 0..3 {
             let results = results.clone();
             let reply = Reply::new(move |result| drop(results.send(result)));
@@ -171,9 +171,9 @@ mod tests {
         let mut taken = Vec::new();
         mails.take(&mut taken);
         assert_eq!(taken.len(), 2);
-        let refused = answers.try_recv().unwrap().unwrap_err();
+        let refused = responses.try_recv().unwrap().unwrap_err();
         assert!(matches!(refused, Error::ServerIsBusy { .. }), "{refused}");
-        assert!(answers.try_recv().is_err(), "the others wait");
+        assert!(responses.try_recv().is_err(), "the others wait");
         let waiting = inbox.waiting.load(Ordering::Relaxed);
         assert_eq!(waiting, 2, "what was refused takes no room");
     }

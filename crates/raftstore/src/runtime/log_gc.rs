@@ -173,7 +173,7 @@ mod tests {
         dir: tempfile::TempDir,
         engines: Engines<DiskEngine>,
         jobs: Sender<RegionJob>,
-        answers: MailReceiver<ShardMail>,
+        responses: MailReceiver<ShardMail>,
         thread: std::thread::JoinHandle<()>,
     }
 
@@ -191,7 +191,7 @@ mod tests {
         let kv = open(EngineKind::Kv, "kv").unwrap();
         let engines = Engines::new(kv, open(EngineKind::Raft, "raft").unwrap());
         let (jobs, taken) = unbounded();
-        let (inbox, answers) = Inbox::new(16);
+        let (inbox, responses) = Inbox::new(16);
         let shared = engines.clone();
         let thread = std::thread::spawn(move || {
             let logger = Logger::root(Discard, o!());
@@ -201,7 +201,7 @@ mod tests {
             dir,
             engines,
             jobs,
-            answers,
+            responses,
             thread,
         };
         // Growth counts from the worker's first measurement, which must precede the test's writes.
@@ -262,7 +262,7 @@ mod tests {
 
         /// Jobs that were answered within a time, or as many as are waited for.
         fn answered(&self, wanted: usize, time: Duration) -> usize {
-            self.answers.take_within(wanted, time).len()
+            self.responses.take_within(wanted, time).len()
         }
 
         fn log_bytes(&self) -> u64 {

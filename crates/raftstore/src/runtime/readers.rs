@@ -194,7 +194,7 @@ mod tests {
 
     use super::*;
     use crate::request::pending::{Expiry, ReadBody};
-    use crate::request::{Answer, Cancellation, ReadCommand, Reply};
+    use crate::request::{Cancellation, ReadCommand, RegionResponse, Reply};
 
     /// The lease, or the read index, held when the snapshot was taken, and may not hold any more.
     #[test]
@@ -209,7 +209,7 @@ mod tests {
         put(b"before");
         let snapshot = kv.snapshot();
         put(b"after");
-        let (results, answers) = channel();
+        let (results, responses) = channel();
         let task = ReadTask {
             region: Arc::default(),
             shard: 0,
@@ -218,7 +218,7 @@ mod tests {
                 keys: vec!["k".into()],
             }),
             expiry: Expiry::RegionClock,
-            answer_bytes_max: 1 << 20,
+            response_bytes_max: 1 << 20,
             deadline: Duration::MAX,
             cancellation: Cancellation::default(),
             view: Arc::default(),
@@ -231,8 +231,8 @@ mod tests {
             &[],
             &Logger::root(Discard, o!()),
         );
-        match answers.recv().unwrap().unwrap() {
-            Answer::Pairs(pairs) => assert_eq!(pairs, [("k".into(), "before".into())]),
+        match responses.recv().unwrap().unwrap() {
+            RegionResponse::Pairs(pairs) => assert_eq!(pairs, [("k".into(), "before".into())]),
             other => panic!("{other:?}"),
         }
     }

@@ -220,7 +220,7 @@ mod tests {
     /// The thread, on an engine that holds one region.
     struct Running {
         jobs: Sender<RegionJob>,
-        answers: MailReceiver<ShardMail>,
+        responses: MailReceiver<ShardMail>,
         thread: std::thread::JoinHandle<()>,
     }
 
@@ -253,7 +253,7 @@ mod tests {
         let directory = Arc::new(DirectoryCell::default());
         let worker = RegionWorker::new(&StoreOptions::default(), kv, snapshots, directory);
         let (jobs, taken) = unbounded();
-        let (inbox, answers) = Inbox::new(16);
+        let (inbox, responses) = Inbox::new(16);
         let thread = std::thread::spawn(move || {
             let (metrics, logger) = (StoreMetrics::default(), Logger::root(Discard, o!()));
             let pace = SnapshotPace::new(bytes_per_second);
@@ -261,7 +261,7 @@ mod tests {
         });
         Running {
             jobs,
-            answers,
+            responses,
             thread,
         }
     }
@@ -298,13 +298,13 @@ mod tests {
                 };
                 matches!(event, ShardEvent::JobDone(JobDone::Generating { .. }))
             };
-            let (began, mut answers) = (std::time::Instant::now(), 0);
-            while answers < wanted && began.elapsed() < time {
+            let (began, mut responses) = (std::time::Instant::now(), 0);
+            while responses < wanted && began.elapsed() < time {
                 let left = time.saturating_sub(began.elapsed());
-                let mails = self.answers.take_within(1, left);
-                answers += mails.iter().filter(|mail| !is_news(mail)).count();
+                let mails = self.responses.take_within(1, left);
+                responses += mails.iter().filter(|mail| !is_news(mail)).count();
             }
-            answers
+            responses
         }
 
         fn stop(self) {

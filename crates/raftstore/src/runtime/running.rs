@@ -273,8 +273,8 @@ impl<E: SnapshotEngine> Running<E> {
         let (inboxes, clock) = (self.inboxes.clone(), self.clock.clone());
         self.spawn("store".to_owned(), move || {
             while let Ok(request) = requests.recv() {
-                for answer in fsm.handle(clock.now(), request) {
-                    inboxes[answer.shard].event(answer.event);
+                for response in fsm.handle(clock.now(), request) {
+                    inboxes[response.shard].event(response.event);
                 }
             }
         })

@@ -31,7 +31,7 @@ pub(crate) struct LogQueue {
 
 impl LogQueue {
     /// Panics if batch `number` is not in flight.
-    pub(crate) fn check_answer(&self, number: u64) {
+    pub(crate) fn check_response(&self, number: u64) {
         let first = self.in_flight.front().map(|(first, _)| *first);
         assert!(
             first.is_some_and(|first| first <= number) && number <= self.last_number,

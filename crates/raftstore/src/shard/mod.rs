@@ -389,7 +389,7 @@ impl<E: Engine> Shard<E> {
     }
 
     fn on_log_persisted(&mut self, now: Now, number: u64) {
-        self.log.check_answer(number);
+        self.log.check_response(number);
         while self
             .log
             .in_flight

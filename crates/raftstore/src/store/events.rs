@@ -27,7 +27,7 @@ use crate::message::job::{JobDone, RegionJob};
 use crate::message::shard::LogBatch;
 use crate::region::split::SplitProposal;
 use crate::request::pending::ReadTask;
-use crate::request::{Answer, Reply, Request};
+use crate::request::{RegionResponse, Reply, Request};
 
 /// Everything that can happen to a store.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ pub enum StoreEffect {
         /// Takes the result.
         reply: Reply,
         /// The result.
-        result: Result<Answer, Error>,
+        result: Result<RegionResponse, Error>,
     },
     /// Hand reports to the scheduler.
     Report(Vec<RegionHeartbeatRequest>),

@@ -34,7 +34,7 @@ use crate::directory::{
 };
 use crate::held_logs::HeldLogs;
 use crate::message::shard::{ShardEvent, apply_shard_of, shard_of};
-use crate::message::store::{StoreAnswer, StoreRequest};
+use crate::message::store::{StoreRequest, StoreResponse};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
@@ -128,7 +128,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     }
 
     /// Handles a request and returns its answers.
-    pub fn handle(&mut self, now: Now, request: StoreRequest) -> Vec<StoreAnswer> {
+    pub fn handle(&mut self, now: Now, request: StoreRequest) -> Vec<StoreResponse> {
         match request {
             StoreRequest::Reserve { region, message } => {
                 let region_id = region.id;
@@ -140,10 +140,10 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 };
                 let withdraw = |region_id| {
                     let event = ShardEvent::Withdraw { region_id };
-                    self.creations.answer(region_id, event)
+                    self.creations.response(region_id, event)
                 };
                 let reserved = ShardEvent::Reserved { message, result };
-                let reserved = self.creations.answer(region_id, reserved);
+                let reserved = self.creations.response(region_id, reserved);
                 within.into_iter().map(withdraw).chain([reserved]).collect()
             }
             StoreRequest::EndReservation { region_id } => {
@@ -155,9 +155,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 created,
                 campaign,
             } => {
-                let mut answers = self.split(region, created, campaign);
-                answers.extend(self.retry_held(now));
-                answers
+                let mut responses = self.split(region, created, campaign);
+                responses.extend(self.retry_held(now));
+                responses
             }
             StoreRequest::Withdrawn { region_id } => {
                 // The peer may have reserved a range for a snapshot that is not installed.
@@ -177,9 +177,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                     directory: &directory,
                     reserved: &reserved,
                 };
-                let answers = self.creations.on_unknown(now, covered, message);
+                let responses = self.creations.on_unknown(now, covered, message);
                 self.publish_creating(&directory);
-                answers
+                responses
             }
             StoreRequest::Destroyed { region } => {
                 self.reservations.release(region.id);
@@ -193,15 +193,15 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     }
 
     /// Decides held messages again, as ranges may have become free.
-    fn retry_held(&mut self, now: Now) -> Vec<StoreAnswer> {
+    fn retry_held(&mut self, now: Now) -> Vec<StoreResponse> {
         let (directory, reserved) = (self.directory.load(), self.reservations.regions());
         let covered = Covered {
             directory: &directory,
             reserved: &reserved,
         };
-        let answers = self.creations.retry_held(now, covered);
+        let responses = self.creations.retry_held(now, covered);
         self.publish_creating(&directory);
-        answers
+        responses
     }
 
     /// Puts all parts of a split region into the directory in one change, and has the new peers created.
@@ -210,7 +210,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         region: Arc<Region>,
         created: Vec<(Arc<Region>, PeerRecord)>,
         campaign: bool,
-    ) -> Vec<StoreAnswer> {
+    ) -> Vec<StoreResponse> {
         let directory = self.directory.load();
         let old = directory.get(region.id);
         let old = old.unwrap_or_else(|| panic!("region {}: split, and not here", region.id));
@@ -222,7 +222,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             view: old.view.clone(),
             split_off: split_off.collect(),
         }];
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (part, peer) in created {
             let mut others = directory.overlapping(&part).map(|other| other.id);
             let overlapping = others.find(|other| *other != region.id);
@@ -248,11 +248,11 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 view,
                 campaign,
             });
-            answers.push(StoreAnswer { shard, event });
+            responses.push(StoreResponse { shard, event });
         }
         let next = directory.with(directory.generation + 1, entries);
         self.directory.swap(next);
-        answers
+        responses
     }
 
     /// Publishes the peers that wait for their first snapshot, if they have changed.

@@ -11,7 +11,7 @@ use crate::common::{EPOCH_MS, Journal, Outcome, get, text, write};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_raftstore::{
-    Answer, Error, LogBatch, Now, Reply, Request, RequestBody, RequestHeader, StoreCore,
+    Error, LogBatch, Now, RegionResponse, Reply, Request, RequestBody, RequestHeader, StoreCore,
     StoreEffect, StoreEvent, StoreOptions, SystemStateMachine, write_log,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
@@ -319,7 +319,7 @@ struct Client {
     write: Option<Receiver<Outcome>>,
     /// The read with what was acknowledged or seen when it began.
     read: Option<(Receiver<Outcome>, u64)>,
-    answers: usize,
+    responses: usize,
 }
 
 impl Client {
@@ -327,9 +327,9 @@ impl Client {
         if let Some(receiver) = &self.write {
             match receiver.try_recv() {
                 Err(TryRecvError::Empty) => {}
-                Ok(Ok(Answer::Written(_))) => {
+                Ok(Ok(RegionResponse::Written(_))) => {
                     self.acknowledged = self.sent;
-                    self.answers += 1;
+                    self.responses += 1;
                     self.write = None;
                 }
                 Ok(Ok(other)) => panic!("{other:?}"),
@@ -340,7 +340,7 @@ impl Client {
         if let Some((receiver, floor)) = &self.read {
             match receiver.try_recv() {
                 Err(TryRecvError::Empty) => {}
-                Ok(Ok(Answer::Value(value))) => {
+                Ok(Ok(RegionResponse::Value(value))) => {
                     let value = value.map_or(0, |value| text(&value).parse().unwrap());
                     assert!(
                         value >= *floor && value <= self.sent,
@@ -350,7 +350,7 @@ impl Client {
                     );
                     self.seen = self.seen.max(value);
                     self.read = None;
-                    self.answers += 1;
+                    self.responses += 1;
                 }
                 Ok(Ok(other)) => panic!("{other:?}"),
                 Ok(Err(error)) => {
@@ -412,7 +412,7 @@ fn run(seed: u64) -> usize {
                 seen: 0,
                 write: None,
                 read: None,
-                answers: 0,
+                responses: 0,
             }
         })
         .collect();
@@ -456,13 +456,13 @@ fn run(seed: u64) -> usize {
             client.key
         );
     }
-    clients.iter().map(|client| client.answers).sum()
+    clients.iter().map(|client| client.responses).sum()
 }
 
 #[test]
 fn reads_follow_acknowledged_writes() {
     for seed in 0..6 {
-        let answers = run(seed);
-        assert!(answers > 100, "seed {seed}: only {answers} answers");
+        let responses = run(seed);
+        assert!(responses > 100, "seed {seed}: only {responses} answers");
     }
 }

@@ -8,7 +8,7 @@ use strata_proto::stratapb::{
     DataCommand, OpenSessionCommand, RawSpace, SessionOperation, data_command::Body,
 };
 use strata_raftstore::{
-    Answer, ClusterLevel, EMPTY_KEY_LEVEL, Error, InvalidRequest, ReadCommand, RequestBody,
+    ClusterLevel, EMPTY_KEY_LEVEL, Error, InvalidRequest, ReadCommand, RegionResponse, RequestBody,
     StoreOptions,
 };
 
@@ -21,8 +21,8 @@ fn request_for_another_store_comes_first() {
         store_id: 9,
         ..Peer::default()
     });
-    let answer = cluster.send_with(1, header, get("a"));
-    let error = refused(cluster.wait(&answer));
+    let response = cluster.send_with(1, header, get("a"));
+    let error = refused(cluster.wait(&response));
     assert_eq!(
         error,
         Error::StoreNotMatch {
@@ -35,9 +35,9 @@ fn request_for_another_store_comes_first() {
 #[test]
 fn unknown_region_is_not_found() {
     let mut cluster = elected(1);
-    let answer = cluster.send(1, 4711, get("a"));
+    let response = cluster.send(1, 4711, get("a"));
     assert_eq!(
-        refused(cluster.wait(&answer)),
+        refused(cluster.wait(&response)),
         Error::RegionNotFound { region_id: 4711 }
     );
 }
@@ -68,8 +68,8 @@ fn follower_names_the_leader() {
     let leader = cluster.leader(region_id).unwrap();
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     for body in [write(&[("a", Some("1"), 0)]), get("a")] {
-        let answer = cluster.send(follower, region_id, body);
-        match refused(cluster.wait(&answer)) {
+        let response = cluster.send(follower, region_id, body);
+        match refused(cluster.wait(&response)) {
             Error::NotLeader {
                 region_id: id,
                 leader: Some(peer),
@@ -90,9 +90,9 @@ fn follower_names_the_leader() {
         conf_ver: 9,
         version: 9,
     });
-    let answer = cluster.send_with(follower, header, get("a"));
+    let response = cluster.send_with(follower, header, get("a"));
     assert!(matches!(
-        refused(cluster.wait(&answer)),
+        refused(cluster.wait(&response)),
         Error::NotLeader { .. }
     ));
 }
@@ -113,20 +113,23 @@ fn empty_key_is_absent_at_the_leader_of_the_first_region_alone() {
                     space,
                     key: key.clone(),
                 },
-                Answer::Value(None),
+                RegionResponse::Value(None),
             ),
-            (ReadCommand::Ttl { space, key }, Answer::Ttl(None)),
-            (ReadCommand::BatchGet { space, keys }, Answer::Pairs(vec![])),
+            (ReadCommand::Ttl { space, key }, RegionResponse::Ttl(None)),
+            (
+                ReadCommand::BatchGet { space, keys },
+                RegionResponse::Pairs(vec![]),
+            ),
         ]
     };
     for (read, absent) in reads() {
-        let answer = cluster.call(first, RequestBody::Read(read)).unwrap();
-        assert_eq!(format!("{answer:?}"), format!("{absent:?}"));
+        let response = cluster.call(first, RequestBody::Read(read)).unwrap();
+        assert_eq!(format!("{response:?}"), format!("{absent:?}"));
     }
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     for (read, _) in reads() {
-        let answer = cluster.send(follower, first, RequestBody::Read(read));
-        let error = refused(cluster.wait(&answer));
+        let response = cluster.send(follower, first, RequestBody::Read(read));
+        let error = refused(cluster.wait(&response));
         assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
     }
     let last = cluster.region_of(b"\xff\xff\xff\xff\xff");
@@ -152,8 +155,8 @@ fn wrong_peer_term_and_epoch_are_told_in_this_order() {
         version: 9,
     });
     let ask = |cluster: &mut Cluster, header: &strata_raftstore::RequestHeader| {
-        let answer = cluster.send_with(1, header.clone(), get("a"));
-        cluster.wait(&answer)
+        let response = cluster.send_with(1, header.clone(), get("a"));
+        cluster.wait(&response)
     };
     let actual = entry.peer.id;
     assert_eq!(
@@ -181,7 +184,7 @@ fn wrong_peer_term_and_epoch_are_told_in_this_order() {
     });
     assert!(matches!(
         ask(&mut cluster, &header),
-        Ok(Answer::Value(None))
+        Ok(RegionResponse::Value(None))
     ));
 }
 
@@ -245,7 +248,7 @@ fn scan_that_begins_in_another_region_is_told_with_its_boundaries() {
         let of_many = cluster.call(region_id, RequestBody::Read(many));
         assert_eq!(of_one.is_ok(), of_many.is_ok());
         match of_one {
-            Ok(Answer::Pairs(_)) => true,
+            Ok(RegionResponse::Pairs(_)) => true,
             Err(Error::KeyNotInRegion {
                 region_id: told, ..
             }) if told == region_id => false,
@@ -380,7 +383,7 @@ fn entry_over_the_limit_is_refused() {
 #[test]
 fn answer_over_the_limit_is_refused_and_never_shortened() {
     let options = StoreOptions {
-        max_answer_bytes: 22,
+        max_response_bytes: 22,
         ..StoreOptions::default()
     };
     let mut cluster = Cluster::new(1, options);
@@ -427,23 +430,25 @@ fn answer_over_the_limit_is_refused_and_never_shortened() {
     for (read, expected) in rows {
         let shown = format!("{read:?}");
         match (cluster.call(region_id, RequestBody::Read(read)), expected) {
-            (Ok(Answer::Pairs(pairs)), Some(count)) => assert_eq!(pairs.len(), count, "{shown}"),
+            (Ok(RegionResponse::Pairs(pairs)), Some(count)) => {
+                assert_eq!(pairs.len(), count, "{shown}")
+            }
             (Err(error), None) => assert_eq!(
                 error,
-                Error::AnswerTooLarge {
+                Error::ResponseTooLarge {
                     region_id,
                     limit_bytes: 22
                 },
                 "{shown}"
             ),
-            (answer, _) => panic!("{shown}: {answer:?}"),
+            (response, _) => panic!("{shown}: {response:?}"),
         }
     }
     // What could be written can be read: one pair always goes.
     let long = "v".repeat(100);
     written(cluster.put("b", &long));
     let one = cluster.call(region_id, RequestBody::Read(batch_get(&["b"])));
-    let Ok(Answer::Pairs(pairs)) = one else {
+    let Ok(RegionResponse::Pairs(pairs)) = one else {
         panic!("{one:?}");
     };
     assert_eq!(pairs, [(bytes("b"), bytes(&long))]);
@@ -509,7 +514,7 @@ fn empty_key_is_written_from_the_level_on_that_knows_it() {
         reverse: false,
     };
     let found = cluster.call(region_id, RequestBody::Read(scan));
-    let Ok(Answer::Pairs(pairs)) = found else {
+    let Ok(RegionResponse::Pairs(pairs)) = found else {
         panic!("{found:?}");
     };
     let keys: Vec<&[u8]> = pairs.iter().map(|(key, _)| &key[..]).collect();

@@ -47,8 +47,8 @@ fn operation_repeated_at_the_next_leader_is_executed_once() {
     let region_id = cluster.region_of(b"a");
     let session = opened(cluster.call(region_id, open()));
     let leader = cluster.leader(region_id).unwrap();
-    let answer = cluster.send(leader, region_id, append(&session, 1, "x"));
-    let before = answer.try_recv().ok();
+    let response = cluster.send(leader, region_id, append(&session, 1, "x"));
+    let before = response.try_recv().ok();
     cluster.cut.insert(leader);
     cluster.until("another leader", |cluster| {
         (1..=3).any(|id| id != leader && cluster.leader(region_id) == Some(id))

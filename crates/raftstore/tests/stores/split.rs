@@ -11,7 +11,7 @@ use strata_proto::stratapb::{
     AppendCommand, DataCommand, OpenSessionCommand, RawSpace, SessionOperation, data_command::Body,
 };
 use strata_raftstore::{
-    Answer, ClusterLevel, CommandOutcome, Error, InvalidRequest, KNOWN_LEVEL, RequestBody,
+    ClusterLevel, CommandOutcome, Error, InvalidRequest, KNOWN_LEVEL, RegionResponse, RequestBody,
     SplitFault, StoreEvent, StoreOptions,
 };
 use strata_storage::{
@@ -44,7 +44,7 @@ fn at(keys: &[&str], ids: Range<u64>) -> RequestBody {
 fn split(cluster: &mut Cluster, keys: &[&str]) -> Vec<Region> {
     let region_id = cluster.region_of(keys[0].as_bytes());
     let parts = match cluster.call(region_id, at(keys, IDS)) {
-        Ok(Answer::Regions(parts)) => parts,
+        Ok(RegionResponse::Regions(parts)) => parts,
         other => panic!("not split: {other:?}"),
     };
     cluster.regions.retain(|region| region.id != region_id);
@@ -97,8 +97,8 @@ fn split_region_serves_all_its_keys_in_parts() {
         epoch.version -= 2;
         epoch
     });
-    let answer = cluster.send_with(leader, header, get("a"));
-    let Err(Error::EpochNotMatch { region_id, current }) = cluster.wait(&answer) else {
+    let response = cluster.send_with(leader, header, get("a"));
+    let Err(Error::EpochNotMatch { region_id, current }) = cluster.wait(&response) else {
         panic!("served in a region that has changed");
     };
     assert_eq!(region_id, old);
@@ -190,7 +190,10 @@ fn writes_wait_while_their_region_is_split() {
     cluster.tick();
     assert!(right.try_recv().is_err() && left.try_recv().is_err());
     cluster.release_apply(leader);
-    assert!(matches!(cluster.wait(&splits), Ok(Answer::Regions(_))));
+    assert!(matches!(
+        cluster.wait(&splits),
+        Ok(RegionResponse::Regions(_))
+    ));
     assert_eq!(written(cluster.wait(&right)), [CommandOutcome::Done]);
     let error = refused(cluster.wait(&left));
     assert!(matches!(error, Error::KeyNotInRegion { .. }), "{error:?}");
@@ -230,7 +233,7 @@ fn crash_rule_split_that_is_synced_is_decided_by_a_later_leader() {
         } else {
             cluster.cut.insert(leader);
         }
-        let answer = cluster.send(leader, region_id, at(&["d"], IDS));
+        let response = cluster.send(leader, region_id, at(&["d"], IDS));
         let last = |cluster: &Cluster, id: u64| {
             let state = read_raft_state(&cluster.nodes[&id].engines.raft, region_id);
             state.unwrap().unwrap().last_index
@@ -241,7 +244,7 @@ fn crash_rule_split_that_is_synced_is_decided_by_a_later_leader() {
         );
         cluster.cut.insert(leader);
         cluster.release_disk(follower);
-        assert!(answer.try_recv().is_err(), "nobody has heard of its end");
+        assert!(response.try_recv().is_err(), "nobody has heard of its end");
         cluster.no_entries_to.clear();
         let engines = cluster.power_cut(leader);
         cluster.until("another store leads", |cluster| {
@@ -315,11 +318,11 @@ fn crash_rule_split_region_without_raft_state_begins_at_the_bootstraps_index() {
     // The new peer's candidacy does not reach the disk.
     let node = cluster.nodes.get_mut(&1).unwrap();
     node.data_works = false;
-    let answer = cluster.send(1, region_id, at(&["d"], IDS));
+    let response = cluster.send(1, region_id, at(&["d"], IDS));
     cluster.tick();
     cluster.nodes.get_mut(&1).unwrap().disk_works = false;
     cluster.release_data(1);
-    assert!(answer.try_recv().is_ok());
+    assert!(response.try_recv().is_ok());
     cluster.nodes[&1].engines.kv.make_durable().unwrap();
     let engines = cluster.power_cut(1);
     let new = IDS.start;
@@ -519,8 +522,8 @@ fn region_that_grows_is_split_into_parts_that_are_small_enough() {
             };
             ids.start += count;
             let leader = cluster.leader(split.region_id).unwrap();
-            let answer = cluster.send_with(leader, header, body);
-            let Ok(Answer::Regions(parts)) = cluster.wait(&answer) else {
+            let response = cluster.send_with(leader, header, body);
+            let Ok(RegionResponse::Regions(parts)) = cluster.wait(&response) else {
                 panic!("not split");
             };
             cluster

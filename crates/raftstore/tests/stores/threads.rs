@@ -13,8 +13,8 @@ use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{DataCommand, Mutation, RawSpace, WriteCommand, data_command::Body};
 use strata_raftstore::{
-    Answer, Dependencies, Error, InvalidRequest, PeerChange, PeerChangeFault, PeerChangeKind,
-    ReadCommand, ReportSink, Request, RequestBody, RequestHeader, Store, StoreOptions,
+    Dependencies, Error, InvalidRequest, PeerChange, PeerChangeFault, PeerChangeKind, ReadCommand,
+    RegionResponse, ReportSink, Request, RequestBody, RequestHeader, Store, StoreOptions,
     SystemStateMachine, SystemView, SystemViewError, SystemWrites, wall_offset,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
@@ -146,12 +146,16 @@ impl Cluster {
     }
 
     /// Asks the leader until there is one that answers.
-    fn call(&self, region_id: u64, body: &RequestBody) -> Answer {
+    fn call(&self, region_id: u64, body: &RequestBody) -> RegionResponse {
         self.try_call(region_id, body).unwrap()
     }
 
     /// As [`Self::call`], but returns the reason if a membership change is refused.
-    fn try_call(&self, region_id: u64, body: &RequestBody) -> Result<Answer, PeerChangeFault> {
+    fn try_call(
+        &self,
+        region_id: u64,
+        body: &RequestBody,
+    ) -> Result<RegionResponse, PeerChangeFault> {
         let end = Instant::now() + PATIENCE;
         let mut last = None;
         while Instant::now() < end {
@@ -172,7 +176,7 @@ impl Cluster {
                 let result = receiver.recv_timeout(PATIENCE).unwrap();
                 token.detach();
                 match result {
-                    Ok(answer) => return Ok(answer),
+                    Ok(response) => return Ok(response),
                     Err(Error::Invalid(InvalidRequest::PeerChange { fault, .. })) => {
                         return Err(fault);
                     }
@@ -224,15 +228,15 @@ fn put_and_get(stores: u64) {
         }
         assert!(matches!(
             cluster.call(region.id, &put(&key, "v")),
-            Answer::Written(_)
+            RegionResponse::Written(_)
         ));
         match cluster.call(region.id, &get(&key)) {
-            Answer::Value(Some(value)) => assert_eq!(&value[..], b"v"),
+            RegionResponse::Value(Some(value)) => assert_eq!(&value[..], b"v"),
             other => panic!("{other:?}"),
         }
     }
     let echo = cluster.call(1, &RequestBody::SystemWrite(Bytes::from_static(b"hello")));
-    assert!(matches!(echo, Answer::SystemWritten(text) if &text[..] == b"hello"));
+    assert!(matches!(echo, RegionResponse::SystemWritten(text) if &text[..] == b"hello"));
     cluster.shutdown();
 }
 
@@ -284,9 +288,9 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
                     for number in 0..WRITES {
                         let (key, text) = (format!("k{writer}"), value(writer, number));
                         let written = cluster.call(region_id, &put(&key, &text));
-                        assert!(matches!(written, Answer::Written(_)), "{written:?}");
+                        assert!(matches!(written, RegionResponse::Written(_)), "{written:?}");
                         match cluster.call(region_id, &get(&key)) {
-                            Answer::Value(Some(found)) => assert!(found == text),
+                            RegionResponse::Value(Some(found)) => assert!(found == text),
                             other => panic!("{other:?}"),
                         }
                     }
@@ -381,7 +385,7 @@ fn an_engine_that_holds_writers_up_is_left_to_the_thread() {
         let text = number.to_string();
         cluster.call(region_id, &put("k", &text));
         match cluster.call(region_id, &get("k")) {
-            Answer::Value(Some(found)) => assert_eq!(found, text),
+            RegionResponse::Value(Some(found)) => assert_eq!(found, text),
             other => panic!("{other:?}"),
         }
     }
@@ -408,7 +412,7 @@ fn an_engine_that_holds_writers_up_is_left_to_the_thread() {
 fn peer_destroyed_on_threads() {
     let cluster = Cluster::start(3);
     let region_id = cluster.region_of(b"k");
-    let Answer::Written(_) = cluster.call(region_id, &put("k", "v")) else {
+    let RegionResponse::Written(_) = cluster.call(region_id, &put("k", "v")) else {
         panic!("not written");
     };
     let handle = cluster.stores[0].handle();
@@ -421,7 +425,7 @@ fn peer_destroyed_on_threads() {
         let kind = PeerChangeKind::Remove;
         let changes = vec![PeerChange { kind, peer }];
         match cluster.try_call(region_id, &RequestBody::ChangePeers { changes }) {
-            Ok(Answer::Region(region)) => assert_eq!(region.peers.len(), 2),
+            Ok(RegionResponse::Region(region)) => assert_eq!(region.peers.len(), 2),
             // An earlier attempt succeeded, but a leader change left its outcome unknown.
             Err(PeerChangeFault::NoSuchPeer { .. }) => {}
             // The peer has been elected in the meantime.
@@ -437,7 +441,7 @@ fn peer_destroyed_on_threads() {
     assert_eq!(store.regions().len(), cluster.regions.len() - 1);
     assert_eq!(store.metrics().peers_destroyed.get(), 1);
     match cluster.call(region_id, &get("k")) {
-        Answer::Value(Some(value)) => assert_eq!(&value[..], b"v"),
+        RegionResponse::Value(Some(value)) => assert_eq!(&value[..], b"v"),
         other => panic!("{other:?}"),
     }
     cluster.shutdown();
@@ -483,7 +487,7 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
     // The others may be away now: it holds the data.
     cluster.call(region_id, &put("b", "after"));
     match cluster.call(region_id, &get("a59")) {
-        Answer::Value(Some(value)) => assert_eq!(&value[..], b"value"),
+        RegionResponse::Value(Some(value)) => assert_eq!(&value[..], b"value"),
         other => panic!("{other:?}"),
     }
     let handle = cluster.stores[away as usize - 1].handle();
@@ -501,14 +505,14 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
         };
         let reply = Box::new(move |result| drop(sender.send(result)));
         handle.execute(request, reply).detach();
-        let answer = receiver.recv_timeout(PATIENCE).unwrap();
-        match &answer {
-            Ok(Answer::Value(Some(value))) => assert_eq!(&value[..], b"value"),
+        let response = receiver.recv_timeout(PATIENCE).unwrap();
+        match &response {
+            Ok(RegionResponse::Value(Some(value))) => assert_eq!(&value[..], b"value"),
             // An election is in progress.
             Err(Error::NotLeader { .. } | Error::DeadlineExceeded) => {}
             other => panic!("{other:?}"),
         }
-        answer.is_ok()
+        response.is_ok()
     });
     cluster.shutdown();
 }

@@ -19,12 +19,12 @@ fn request_without_a_leader_parks_and_is_refused() {
     cluster.run(Duration::from_secs(2));
     let begin = cluster.now;
     let body = write(&[("a", Some("1"), 0)]);
-    let answer = cluster.send(old, region_id, body);
+    let response = cluster.send(old, region_id, body);
     assert!(
-        answer.try_recv().is_err(),
+        response.try_recv().is_err(),
         "answered without waiting for a leader"
     );
-    let error = refused(cluster.wait(&answer));
+    let error = refused(cluster.wait(&response));
     assert_eq!(
         error,
         Error::NotLeader {
@@ -53,8 +53,8 @@ fn parked_request_is_served_when_a_leader_comes_up() {
         .iter()
         .find(|region| region.id == region_id)
         .unwrap();
-    let answer = cluster.send(first.peers[0].store_id, region_id, body);
-    assert_eq!(written(cluster.wait(&answer)).len(), 1);
+    let response = cluster.send(first.peers[0].store_id, region_id, body);
+    assert_eq!(written(cluster.wait(&response)).len(), 1);
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
@@ -65,8 +65,8 @@ fn proposed_write_without_a_quorum_is_undetermined() {
     let region_id = cluster.region_of(b"a");
     let old = cluster.leader(region_id).unwrap();
     cluster.cut.insert(old);
-    let answer = cluster.send(old, region_id, write(&[("a", Some("1"), 0)]));
-    let error = refused(cluster.wait(&answer));
+    let response = cluster.send(old, region_id, write(&[("a", Some("1"), 0)]));
+    let error = refused(cluster.wait(&response));
     assert!(matches!(error, Error::Undetermined { .. }), "{error:?}");
 }
 
@@ -80,8 +80,8 @@ fn proposed_write_is_answered_at_its_deadline() {
         cluster.nodes.get_mut(&id).unwrap().disk_works = false;
     }
     let begin = cluster.now;
-    let answer = cluster.send(leader, region_id, write(&[("a", Some("1"), 0)]));
-    let error = refused(cluster.wait(&answer));
+    let response = cluster.send(leader, region_id, write(&[("a", Some("1"), 0)]));
+    let error = refused(cluster.wait(&response));
     assert!(matches!(error, Error::Undetermined { .. }), "{error:?}");
     assert!(cluster.now - begin <= Duration::from_secs(2));
     for id in 1..=3 {
@@ -102,8 +102,8 @@ fn passed_deadline_and_cancellation_are_refused_before_they_propose() {
     let leader = cluster.leader(region_id).unwrap();
     let mut header = cluster.header(region_id);
     header.deadline = cluster.now;
-    let answer = cluster.send_with(leader, header, write(&[("a", Some("1"), 0)]));
-    assert_eq!(refused(cluster.wait(&answer)), Error::DeadlineExceeded);
+    let response = cluster.send_with(leader, header, write(&[("a", Some("1"), 0)]));
+    assert_eq!(refused(cluster.wait(&response)), Error::DeadlineExceeded);
 
     // A request that is parked, and given up meanwhile.
     cluster.cut.insert(leader);
@@ -141,11 +141,11 @@ fn writes_beyond_the_uncommitted_limit_are_busy() {
         cluster.nodes.get_mut(&id).unwrap().disk_works = false;
     }
     let value = "v".repeat(900);
-    let answers: Vec<_> = (0..6)
+    let responses: Vec<_> = (0..6)
         .map(|_| cluster.send(leader, region_id, write(&[("a", Some(&value), 0)])))
         .collect();
     cluster.run(Duration::from_millis(400));
-    let results: Vec<_> = answers
+    let results: Vec<_> = responses
         .iter()
         .filter_map(|one| one.try_recv().ok())
         .collect();
@@ -179,16 +179,16 @@ fn write_spike_during_a_short_disk_stall_is_not_refused() {
     for node in cluster.nodes.values_mut() {
         node.disk_works = false;
     }
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..8 {
-        answers.extend((0..200).map(|_| send_put(&mut cluster, "a")));
+        responses.extend((0..200).map(|_| send_put(&mut cluster, "a")));
         cluster.run(Duration::from_millis(100));
     }
     for id in 1..=3 {
         cluster.release_disk(id);
     }
-    for answer in &answers {
-        written(cluster.wait(answer));
+    for response in &responses {
+        written(cluster.wait(response));
     }
 }
 
@@ -219,8 +219,8 @@ fn queued_write_is_refused_after_max_write_wait_and_never_executed() {
     for id in 1..=3 {
         cluster.release_disk(id);
     }
-    for answer in &proposed {
-        written(cluster.wait(answer));
+    for response in &proposed {
+        written(cluster.wait(response));
     }
     assert_eq!(cluster.get("a2"), None);
 }
@@ -273,7 +273,7 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
         let body = write(&[("a", Some(&value.to_string()), 0)]);
         cluster.send_with(old, header, body)
     };
-    let answers: Vec<_> = (1..=3).map(|value| put(&mut cluster, value)).collect();
+    let responses: Vec<_> = (1..=3).map(|value| put(&mut cluster, value)).collect();
     // The rest elects a leader, whose first entry reaches the old one alone.
     cluster.cut = [old, keeper].into();
     cluster.no_entries_to.extend(&elsewhere);
@@ -290,8 +290,8 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
     while behind(&cluster) {
         cluster.tick();
     }
-    for answer in &answers {
-        let early = answer.try_recv();
+    for response in &responses {
+        let early = response.try_recv();
         assert!(
             early.is_err(),
             "before the old leader leads again: {early:?}"
@@ -304,12 +304,12 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
     cluster.wait(&handed_over).unwrap();
     cluster.cut = others.iter().copied().collect();
     let late: Vec<_> = (4..=6).map(|value| put(&mut cluster, value)).collect();
-    let overwritten = refused(answers[2].try_recv().unwrap());
+    let overwritten = refused(responses[2].try_recv().unwrap());
     assert!(
         matches!(overwritten, Error::Undetermined { .. }),
         "{overwritten:?}"
     );
-    assert!(late.iter().all(|answer| answer.try_recv().is_err()));
+    assert!(late.iter().all(|response| response.try_recv().is_err()));
     // The one that kept the old entries wins and commits them.
     cluster.cut = [old, new].into();
     cluster.no_entries_to.clear();

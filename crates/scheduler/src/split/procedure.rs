@@ -13,8 +13,8 @@ use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{
-    Answer, Error, InvalidRequest, MAX_SPLIT_KEYS, Request, RequestBody, RequestHeader, SplitFault,
-    split_ids,
+    Error, InvalidRequest, MAX_SPLIT_KEYS, RegionResponse, Request, RequestBody, RequestHeader,
+    SplitFault, split_ids,
 };
 use strata_storage::memcomparable::is_encoding;
 
@@ -121,7 +121,7 @@ impl Split {
     }
 
     /// Takes the result of the last request.
-    pub fn on_response(&mut self, result: Result<Answer, Error>) {
+    pub fn on_response(&mut self, result: Result<RegionResponse, Error>) {
         let is_check = self.checked < self.keys.len();
         match result {
             Err(error) if lacks_ids(&error) && is_check => {
@@ -129,7 +129,7 @@ impl Split {
             }
             Err(error) if lacks_ids(&error) && self.attempt < ATTEMPTS => self.attempt += 1,
             Err(error) => self.failure = Some(error),
-            Ok(Answer::Regions(parts)) if !is_check => {
+            Ok(RegionResponse::Regions(parts)) if !is_check => {
                 self.parts.pop();
                 self.parts.extend(parts);
                 self.done += self.group(self.done).len();
@@ -238,7 +238,10 @@ mod tests {
                     split.on_response(match keys.iter().find(|key| *key == "outside") {
                         Some(key) => refusal(SplitFault::NotInside { key: key.clone() }),
                         None if ids.is_empty() => refusal(SplitFault::Ids),
-                        None => Ok(Answer::Regions(vec![region.clone(); keys.len() + 1])),
+                        None => Ok(RegionResponse::Regions(vec![
+                            region.clone();
+                            keys.len() + 1
+                        ])),
                     });
                 }
                 SplitStep::AllocateIds(_) => {

@@ -116,7 +116,7 @@ async fn serves(cluster: &Cluster, store_id: u64, time: Duration) -> bool {
     };
     let mut client = HealthClient::new(channel);
     match timeout(time, client.check(HealthCheckRequest::default())).await {
-        Ok(Ok(answer)) => answer.into_inner().status() == ServingStatus::Serving,
+        Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,
         // An earlier version, which lives and cannot say more.
         Ok(Err(status)) => status.code() == Code::Unimplemented,
         Err(_) => false,

@@ -87,7 +87,7 @@ pub(crate) fn store_options(
         max_parked_requests: store.max_parked_requests as usize,
         max_queued_write_bytes: store.max_queued_write_size.bytes(),
         max_write_wait: store.max_write_wait,
-        max_answer_bytes: store.max_answer_size.bytes(),
+        max_response_bytes: store.max_answer_size.bytes(),
         expiry_interval: store.expiry_interval,
         flush_interval: config.storage.flush_interval,
         flush_log_bytes: config.storage.flush_log_size.0,

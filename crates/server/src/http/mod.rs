@@ -110,7 +110,7 @@ pub(crate) async fn unknown(request: axum::extract::Request) -> Response {
     refuse(StatusCode::NOT_FOUND, "page not found")
 }
 
-fn answer(value: Value) -> Response {
+fn response(value: Value) -> Response {
     (
         [(header::CONTENT_TYPE, "application/json")],
         format!("{value}\n"),
@@ -126,7 +126,7 @@ fn refuse(code: StatusCode, reason: &str) -> Response {
 /// 200 once the store takes part in its cluster, until it begins to stop.
 async fn health(State(state): Shared) -> Response {
     match state.health.fault() {
-        None => answer(json!({ "health": "ok" })),
+        None => response(json!({ "health": "ok" })),
         Some(reason) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
     }
 }
@@ -146,7 +146,7 @@ async fn ready(State(state): Shared) -> Response {
         .or_else(leaderless)
         .or_else(|| state.tools.reports.lag())
     {
-        None => answer(json!({ "ready": true })),
+        None => response(json!({ "ready": true })),
         Some(reason) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
     }
 }
@@ -158,7 +158,7 @@ async fn why(State(state): Shared) -> Response {
     }
     let (known, now) = state.overview.state();
     let there = known.nodes.values().filter(|node| node.is_there(now));
-    answer(json!({
+    response(json!({
         "store_id": state.store_id,
         "known": known.is_ready,
         "nodes": known.nodes.len(),
@@ -171,7 +171,7 @@ async fn why(State(state): Shared) -> Response {
 async fn replicas(State(state): Shared) -> Response {
     let regions = state.store.regions();
     let replicas: Vec<ReplicaReport> = regions.iter().map(report).collect();
-    answer(json!(replicas))
+    response(json!(replicas))
 }
 
 async fn status(State(state): Shared) -> Response {
@@ -191,7 +191,7 @@ async fn status(State(state): Shared) -> Response {
         .count();
     let disk = state.disk.usage();
     let decisions = state.cluster.decisions().known();
-    answer(json!({
+    response(json!({
         "store_id": state.store_id,
         "cluster_id": Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
         "address": state.address,
@@ -230,7 +230,7 @@ async fn region_state(State(state): Shared, Path(id): Path<String>) -> Response 
         return refuse(StatusCode::BAD_REQUEST, "the region ID must be a number");
     };
     match state.store.region_state(region_id) {
-        Some(region) => answer(json::region_state(
+        Some(region) => response(json::region_state(
             &region,
             &state.snapshots.of_region(region_id),
             &state.store.metrics().write_stages.samples_of(region_id),
@@ -249,7 +249,7 @@ async fn regions(State(state): Shared) -> Response {
         .scan_regions(Request::new(ScanRegionsRequest::default()))
         .await
     {
-        Ok(found) => answer(json::regions(&found.into_inner())),
+        Ok(found) => response(json::regions(&found.into_inner())),
         Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }
 }
@@ -257,14 +257,14 @@ async fn regions(State(state): Shared) -> Response {
 async fn stores(State(state): Shared) -> Response {
     let deadline = tokio::time::Instant::now() + state.config.scheduler.forward_time;
     match state.tools.status_of_cluster(deadline, false).await {
-        Ok(found) => answer(json::stores(&found)),
+        Ok(found) => response(json::stores(&found)),
         Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }
 }
 
 async fn members(State(state): Shared) -> Response {
     match state.pd.get_members(state.members_request()).await {
-        Ok(found) => answer(json::members(&found.into_inner())),
+        Ok(found) => response(json::members(&found.into_inner())),
         Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }
 }

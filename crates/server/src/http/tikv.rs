@@ -11,13 +11,13 @@ use strata_proto::stratapb::StatusResponse;
 use tokio::time::Instant;
 use tonic::Request;
 
-use super::{Shared, answer, refuse};
+use super::{Shared, refuse, response};
 use crate::config::{Config, Setting, Size};
 use crate::pd::TIKV_VERSION;
 
 /// `/pd/api/v1/version`
 pub(super) async fn version() -> Response {
-    answer(json!({ "version": format!("v{TIKV_VERSION}") }))
+    response(json!({ "version": format!("v{TIKV_VERSION}") }))
 }
 
 /// `/pd/api/v1/health`: a member that reports is healthy.
@@ -29,7 +29,7 @@ pub(super) async fn health(State(state): Shared) -> Response {
     match tokio::join!(members, status) {
         (Ok(members), Ok(status)) => {
             let down_ms = scheduler.store_down_time.as_millis() as u64;
-            answer(members_health(
+            response(members_health(
                 &members.into_inner().members,
                 &status,
                 down_ms,
@@ -76,7 +76,7 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
                 .stores
                 .as_ref()
                 .map_or(peers, |list| list.replicas as usize);
-            answer(json!({
+            response(json!({
                 "cluster-version": TIKV_VERSION,
                 "replication": { "max-replicas": replicas },
             }))
@@ -87,7 +87,7 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
 
 /// `/config` of a store.
 pub(super) async fn store_config(State(state): Shared) -> Response {
-    answer(store_settings(&state.address, &state.config))
+    response(store_settings(&state.address, &state.config))
 }
 
 fn store_settings(address: &str, config: &Config) -> Value {

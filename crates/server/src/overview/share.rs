@@ -49,7 +49,7 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
     let mut request = Request::new(summary);
     request.set_timeout(SHARE_TIME);
     let mut client = StoreTransportClient::new(channel);
-    let answer = match tokio::time::timeout(SHARE_TIME, client.share(request)).await {
+    let response = match tokio::time::timeout(SHARE_TIME, client.share(request)).await {
         Ok(Ok(_)) => Ok(()),
         // A released version does not know the call.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
@@ -57,7 +57,7 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
         Err(_) => Err(format!("no response within {} s", SHARE_TIME.as_secs())),
     };
     let (mut state, now) = overview.state();
-    state.answered(now, store_id, answer);
+    state.answered(now, store_id, response);
 }
 
 /// The root cause of a failure; the errors around it only say that there was one.

@@ -131,9 +131,9 @@ impl State {
     }
 
     /// A node took a summary of this one, or did not.
-    pub(super) fn answered(&mut self, now: Duration, store_id: u64, answer: Result<(), String>) {
+    pub(super) fn answered(&mut self, now: Duration, store_id: u64, response: Result<(), String>) {
         let known = self.nodes.entry(store_id).or_default();
-        match answer {
+        match response {
             Ok(()) => {
                 known.reached = Some(now);
                 known.fault = None;

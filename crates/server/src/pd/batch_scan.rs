@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use strata_proto::pdpb::{BatchScanRegionsResponse, ErrorType, KeyRange, Region};
 
-use super::answer;
+use super::response;
 
 /// Regions found so far.
 pub(super) struct FoundRegions {
@@ -75,12 +75,12 @@ pub(super) fn response(cluster_id: u64, gathered: FoundRegions) -> BatchScanRegi
         let kind = ErrorType::RegionsNotContainAllKeyRange;
         let words = "the regions found do not contain all key ranges; try again".to_owned();
         return BatchScanRegionsResponse {
-            header: answer::error_header(cluster_id, kind, words),
+            header: response::error_header(cluster_id, kind, words),
             regions: Vec::new(),
         };
     }
     BatchScanRegionsResponse {
-        header: answer::header(cluster_id),
+        header: response::header(cluster_id),
         regions: gathered.regions,
     }
 }
@@ -111,8 +111,8 @@ mod tests {
         }
     }
 
-    fn ids(answer: &BatchScanRegionsResponse) -> Vec<u64> {
-        let regions = answer
+    fn ids(response: &BatchScanRegionsResponse) -> Vec<u64> {
+        let regions = response
             .regions
             .iter()
             .filter_map(|found| found.region.as_ref());
@@ -130,9 +130,9 @@ mod tests {
             &range("c", ""),
             vec![region(3, "b", "d"), region(4, "d", "")],
         );
-        let answer = response(9, gathered);
-        assert_eq!(answer.header.as_ref().unwrap().error, None);
-        assert_eq!(ids(&answer), [2, 3, 4]);
+        let result = response(9, gathered);
+        assert_eq!(result.header.as_ref().unwrap().error, None);
+        assert_eq!(ids(&result), [2, 3, 4]);
     }
 
     #[test]
@@ -146,9 +146,9 @@ mod tests {
             vec![region(3, "c", "d"), region(4, "d", "e")],
         );
         assert_eq!(gathered.next_limit(), None);
-        let answer = response(9, gathered);
-        assert_eq!(answer.header.as_ref().unwrap().error, None, "cut, no gap");
-        assert_eq!(ids(&answer), [2, 3]);
+        let result = response(9, gathered);
+        assert_eq!(result.header.as_ref().unwrap().error, None, "cut, no gap");
+        assert_eq!(ids(&result), [2, 3]);
     }
 
     #[test]

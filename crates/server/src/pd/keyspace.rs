@@ -12,8 +12,8 @@ use strata_proto::keyspacepb::{
 use strata_proto::pdpb::ErrorType;
 use tonic::{Request, Response, Status};
 
-use super::answer;
 use super::locate::Locator;
+use super::response;
 
 /// The keyspace of clients that name none. Its id is 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
@@ -36,10 +36,10 @@ impl Keyspace for KeyspaceService {
             .wait_for_client_cluster_id(deadline)
             .await?;
         let LoadKeyspaceRequest { header, name } = request.into_inner();
-        answer::check_header(header.as_ref(), cluster_id)?;
+        response::check_header(header.as_ref(), cluster_id)?;
         let response = if name == DEFAULT_KEYSPACE {
             LoadKeyspaceResponse {
-                header: answer::header(cluster_id),
+                header: response::header(cluster_id),
                 keyspace: Some(KeyspaceMeta {
                     name,
                     state: KeyspaceState::Enabled.into(),
@@ -50,7 +50,7 @@ impl Keyspace for KeyspaceService {
             // Never without the error: a Go client reads a keyspace that is not there.
             let words = format!("keyspace {name:?} does not exist; use {DEFAULT_KEYSPACE}");
             LoadKeyspaceResponse {
-                header: answer::error_header(cluster_id, ErrorType::EntryNotFound, words),
+                header: response::error_header(cluster_id, ErrorType::EntryNotFound, words),
                 keyspace: None,
             }
         };

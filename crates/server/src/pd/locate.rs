@@ -231,15 +231,15 @@ impl Locator {
                     }),
                     count,
                 };
-                let answer = PdClient::new(channel)
+                let response = PdClient::new(channel)
                     .alloc_id(forwarding(message, time))
                     .await;
-                let answer = answer?.into_inner();
+                let response = response?.into_inner();
                 // The answer names the last id.
                 let first =
-                    (answer.id.checked_add(1)).and_then(|end| end.checked_sub(count.into()));
+                    (response.id.checked_add(1)).and_then(|end| end.checked_sub(count.into()));
                 first.ok_or_else(|| {
-                    Status::internal(format!("{} cannot be the last of {count} IDs", answer.id))
+                    Status::internal(format!("{} cannot be the last of {count} IDs", response.id))
                 })
             },
         )
@@ -274,8 +274,8 @@ impl Locator {
             match self.candidate().filter(|id| *id != own) {
                 Some(leader) if forwarded => return Err(not_leading(Some(leader))),
                 Some(leader) => {
-                    if let Some(answer) = self.ask(leader, deadline, &remote).await {
-                        return answer;
+                    if let Some(response) = self.ask(leader, deadline, &remote).await {
+                        return response;
                     }
                 }
                 None => {}
@@ -317,9 +317,9 @@ impl Locator {
             () = self.another_leads(leader) => return None,
         };
         match asked {
-            Ok(Ok(answer)) => {
+            Ok(Ok(response)) => {
                 *self.answered.lock() = Some(leader);
-                Some(Ok(answer))
+                Some(Ok(response))
             }
             Ok(Err(status)) if answers_the_call(status.code()) => Some(Err(status)),
             Ok(Err(status)) => {
@@ -465,7 +465,7 @@ pub(crate) async fn confirm(leader: u64, channel: Channel, time: Duration) -> Re
     };
     let mut client = PdClient::new(channel);
     match timeout(time, client.get_store(forwarding(message, time))).await {
-        Ok(answer) => answer.map(|_| ()),
+        Ok(response) => response.map(|_| ()),
         Err(_) => Err(Status::unavailable("the store is not responding")),
     }
 }

@@ -8,12 +8,12 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::answer;
 use super::leadership::Leadership;
 use super::locate::is_forwarded;
+use super::response;
 
 /// Looks the region up on the leader of region 1.
-pub(super) async fn region_answer(
+pub(super) async fn region_response(
     cluster_id: u64,
     leadership: &Leadership,
     deadline: Instant,
@@ -24,7 +24,7 @@ pub(super) async fn region_answer(
     let report = found
         .as_ref()
         .and_then(|(region, _)| leadership.region_report(region.id));
-    Ok(answer::region(cluster_id, found, report))
+    Ok(response::region(cluster_id, found, report))
 }
 
 /// Fills in a missing leader on the node that the client called. See [`substitute_leader`].

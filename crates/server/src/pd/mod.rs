@@ -11,7 +11,6 @@
 //!          (`query_region`); `keyspacepb.Keyspace` (`keyspace`).
 //! GC       The leader coordinates transactions (`coordinate`); clients move safe points (`safe_points`, `etcd`).
 
-mod answer;
 mod batch_scan;
 mod coordinate;
 mod etcd;
@@ -21,6 +20,7 @@ mod locate;
 mod lookup;
 mod query_region;
 mod reporter;
+mod response;
 mod restore;
 mod safe_points;
 mod scatter;

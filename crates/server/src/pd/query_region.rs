@@ -23,9 +23,9 @@ use tokio_stream::Stream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::answer;
 use super::leadership::Leadership;
 use super::locate::{Locator, forwarding};
+use super::response;
 
 /// Answers of one stream.
 pub(crate) type QueryRegionStream =
@@ -65,14 +65,14 @@ pub(super) fn serve(
     requests: Streaming<QueryRegionRequest>,
 ) -> QueryRegionStream {
     let mut stopping = locator.stopping();
-    let answers = stream::try_unfold((locator, requests), |(locator, mut requests)| async move {
+    let responses = stream::try_unfold((locator, requests), |(locator, mut requests)| async move {
         let Some(request) = requests.message().await? else {
             return Ok(None);
         };
         let response = respond(&locator, request).await?;
         Ok(Some((response, (locator, requests))))
     });
-    Box::pin(answers.take_until(async move {
+    Box::pin(responses.take_until(async move {
         // An error is a sender that is gone: the node has stopped.
         let _ = stopping.wait_for(|stopping| *stopping).await;
     }))
@@ -84,7 +84,7 @@ async fn respond(
 ) -> Result<QueryRegionResponse, Status> {
     let deadline = Instant::now() + locator.config.forward_time;
     let cluster_id = locator.cluster.wait_for_client_cluster_id(deadline).await?;
-    answer::check_header(request.header.as_ref(), cluster_id)?;
+    response::check_header(request.header.as_ref(), cluster_id)?;
     let (keys, previous) = (request.keys.len(), request.prev_keys.len());
     let asked = keys + previous + request.ids.len();
     if asked > LOOK_UPS_MAX {
@@ -130,7 +130,7 @@ fn response(
         .map(|found| (id_of(&found), found))
         .collect();
     QueryRegionResponse {
-        header: answer::header(cluster_id),
+        header: response::header(cluster_id),
         key_id_map,
         prev_key_id_map,
         regions_by_id,
@@ -192,7 +192,7 @@ async fn ask_for_one(
         };
         forwarding(message, CALL_TIME)
     };
-    let answer = match look_up {
+    let response = match look_up {
         LookUp::Key(key) => client.get_region(by_key(key)).await?,
         LookUp::Before(key) => client.get_prev_region(by_key(key)).await?,
         LookUp::Id(region_id) => {
@@ -210,7 +210,7 @@ async fn ask_for_one(
         down_peers,
         pending_peers,
         ..
-    } = answer.into_inner();
+    } = response.into_inner();
     Ok(region.is_some().then_some(RegionResponse {
         region,
         leader,
@@ -236,11 +236,11 @@ mod tests {
 
     #[test]
     fn each_key_has_its_place_and_each_region_comes_once() {
-        let answers = vec![found(2), None, found(2), None, found(3), found(4), None];
-        let answer = response(9, answers, 3, 2);
-        assert_eq!(answer.key_id_map, [2, 0, 2]);
-        assert_eq!(answer.prev_key_id_map, [0, 3]);
-        let mut ids: Vec<_> = answer.regions_by_id.keys().copied().collect();
+        let responses = vec![found(2), None, found(2), None, found(3), found(4), None];
+        let result = response(9, responses, 3, 2);
+        assert_eq!(result.key_id_map, [2, 0, 2]);
+        assert_eq!(result.prev_key_id_map, [0, 3]);
+        let mut ids: Vec<_> = result.regions_by_id.keys().copied().collect();
         ids.sort_unstable();
         assert_eq!(ids, [2, 3, 4]);
     }

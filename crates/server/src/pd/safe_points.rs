@@ -7,8 +7,8 @@ use strata_proto::stratapb::{self, ServiceSafePoint, UpdateGc};
 use strata_txn::SystemHost;
 use tonic::Status;
 
-use super::answer;
 use super::leadership::Leadership;
+use super::response;
 
 /// Longest time of a call, which may write to region 1.
 pub(super) const CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(3);
@@ -24,8 +24,8 @@ async fn read(leadership: &Leadership) -> Result<stratapb::GcState, Status> {
 
 fn header(leadership: &Leadership, error: Option<String>) -> Option<ResponseHeader> {
     match error {
-        None => answer::header(leadership.cluster.client_cluster_id()),
-        Some(message) => answer::error_header(
+        None => response::header(leadership.cluster.client_cluster_id()),
+        Some(message) => response::error_header(
             leadership.cluster.client_cluster_id(),
             ErrorType::Unknown,
             message,

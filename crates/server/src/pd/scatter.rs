@@ -3,8 +3,8 @@
 use strata_proto::pdpb::{ErrorType, GetOperatorResponse, OperatorStatus, ScatterRegionResponse};
 use tonic::Status;
 
-use super::answer;
 use super::leadership::Leadership;
+use super::response;
 use crate::pd::splitter::KEYS_MAX;
 
 /// # Errors
@@ -27,16 +27,16 @@ pub(super) fn scatter(
     let accepted = ids.iter().filter(|id| lead.scatter(now, **id)).count();
     // Clients retry on this error, and often call before a new region's first report.
     let header = match ids.iter().find(|id| lead.directory().by_id(**id).is_none()) {
-        Some(id) if accepted == 0 => answer::error_header(
+        Some(id) if accepted == 0 => response::error_header(
             cluster_id,
             ErrorType::RegionNotFound,
             format!("region {id} not found"),
         ),
-        _ => answer::header(cluster_id),
+        _ => response::header(cluster_id),
     };
     Ok(ScatterRegionResponse {
         header,
-        finished_percentage: answer::percentage(accepted, ids.len()),
+        finished_percentage: response::percentage(accepted, ids.len()),
     })
 }
 
@@ -44,14 +44,14 @@ pub(super) fn operator(leadership: &Leadership, region_id: u64) -> GetOperatorRe
     let cluster_id = leadership.cluster.client_cluster_id();
     match leadership.lead.lock().operator_reason(region_id) {
         Some(reason) => GetOperatorResponse {
-            header: answer::header(cluster_id),
+            header: response::header(cluster_id),
             region_id,
             desc: reason.into(),
             status: OperatorStatus::Running.into(),
         },
         // As in PD. Clients take it for the end of the operator.
         None => GetOperatorResponse {
-            header: answer::error_header(
+            header: response::error_header(
                 cluster_id,
                 ErrorType::RegionNotFound,
                 format!("region {region_id} has no operator"),

@@ -18,18 +18,18 @@ use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::answer;
 use super::batch_scan::{self, FoundRegions};
 use super::leadership::Leadership;
 use super::locate::{Locator, confirm, forwarding, is_forwarded, marked, not_leading};
-use super::lookup::{Substitution, region_answer};
+use super::lookup::{Substitution, region_response};
 use super::query_region::{self, QueryRegionStream};
+use super::response;
 use super::timestamps::{self, TsoStream};
 use super::{safe_points, scatter, split};
 use crate::rpc::deadline::scheduler_time;
 
 /// Largest answer that a node takes from the leader to pass it on, in bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Names the leader that a client cannot reach itself, and so permits forwarding. The value is ignored: it
 /// may be outdated, and this node knows the leader.
@@ -65,7 +65,7 @@ impl PdService {
         deadline: Instant,
     ) -> Result<(), Status> {
         let cluster = &self.locator.cluster;
-        answer::check_header(header, cluster.wait_for_client_cluster_id(deadline).await?)
+        response::check_header(header, cluster.wait_for_client_cluster_id(deadline).await?)
     }
 
     /// Runs a call at the leader of region 1: `local` here, `remote` there. It takes at most `time_max`.
@@ -91,9 +91,9 @@ impl PdService {
         self.check_header(header(&message), deadline).await?;
         self.check_not_removed()?;
         let pass_on = |_, channel: Channel, time: Duration| {
-            let client = PdClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-            let answer = remote(client, forwarding(message.clone(), time));
-            async move { answer.await.map(Response::into_inner) }
+            let client = PdClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            let response = remote(client, forwarding(message.clone(), time));
+            async move { response.await.map(Response::into_inner) }
         };
         self.locator
             .with_leader(
@@ -122,14 +122,14 @@ impl PdService {
         let members: Vec<_> = cluster
             .client_addresses()
             .iter()
-            .map(|(id, address)| answer::member(*id, cluster.url(address)))
+            .map(|(id, address)| response::member(*id, cluster.url(address)))
             .collect();
         let leader = members
             .iter()
             .find(|member| Some(member.member_id) == leader)
             .cloned();
         GetMembersResponse {
-            header: answer::header(self.cluster_id()),
+            header: response::header(self.cluster_id()),
             etcd_leader: leader.clone(),
             leader,
             members,
@@ -149,9 +149,14 @@ impl PdService {
         if let Some(ends_at) = ends_at {
             request.set_timeout(ends_at.saturating_duration_since(Instant::now()));
         }
-        let answers = PdClient::new(channel).tso(request).await?.into_inner();
+        let responses = PdClient::new(channel).tso(request).await?.into_inner();
         let logger = self.logger.clone();
-        Ok(timestamps::pass_on(&self.locator, answers, ends_at, logger))
+        Ok(timestamps::pass_on(
+            &self.locator,
+            responses,
+            ends_at,
+            logger,
+        ))
     }
 }
 
@@ -223,7 +228,7 @@ impl Pd for PdService {
                 let count = message.count.max(1);
                 let first = leadership.allocate_ids(count, deadline).await?;
                 Ok(AllocIdResponse {
-                    header: answer::header(self.cluster_id()),
+                    header: response::header(self.cluster_id()),
                     id: first + u64::from(count) - 1,
                     count,
                 })
@@ -243,7 +248,7 @@ impl Pd for PdService {
             |message| message.header.as_ref(),
             |leadership, message, _| async move {
                 let (header, store) =
-                    answer::store(self.cluster_id(), leadership.stores(), message.store_id);
+                    response::store(self.cluster_id(), leadership.stores(), message.store_id);
                 let lead = leadership.lead.lock();
                 let stats =
                     (lead.reports().store(message.store_id)).and_then(|report| report.stats);
@@ -271,7 +276,7 @@ impl Pd for PdService {
                 let mut stores = leadership.stores();
                 stores.retain(|store| !message.exclude_tombstone_stores || store.state != gone);
                 Ok(GetAllStoresResponse {
-                    header: answer::header(self.cluster_id()),
+                    header: response::header(self.cluster_id()),
                     stores,
                 })
             },
@@ -290,7 +295,7 @@ impl Pd for PdService {
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
-                region_answer(self.cluster_id(), &leadership, deadline, |directory| {
+                region_response(self.cluster_id(), &leadership, deadline, |directory| {
                     directory.find(&message.region_key).cloned()
                 })
                 .await
@@ -311,7 +316,7 @@ impl Pd for PdService {
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
-                region_answer(self.cluster_id(), &leadership, deadline, |directory| {
+                region_response(self.cluster_id(), &leadership, deadline, |directory| {
                     directory.previous(&message.region_key).cloned()
                 })
                 .await
@@ -332,7 +337,7 @@ impl Pd for PdService {
             request,
             |message| message.header.as_ref(),
             |leadership, message, deadline| async move {
-                region_answer(self.cluster_id(), &leadership, deadline, |directory| {
+                region_response(self.cluster_id(), &leadership, deadline, |directory| {
                     directory.by_id(message.region_id).cloned()
                 })
                 .await
@@ -366,7 +371,7 @@ impl Pd for PdService {
                             .collect()
                     })
                     .await;
-                Ok(answer::regions(self.cluster_id(), found, |id| {
+                Ok(response::regions(self.cluster_id(), found, |id| {
                     leadership.region_report(id)
                 }))
             },
@@ -605,7 +610,7 @@ impl Pd for PdService {
         let header = request.into_inner().header;
         self.check_header(header.as_ref(), deadline).await?;
         Ok(Response::new(GetClusterInfoResponse {
-            header: answer::header(self.cluster_id()),
+            header: response::header(self.cluster_id()),
             service_modes: vec![ServiceMode::PdSvcMode.into()],
             tso_urls: Vec::new(),
         }))

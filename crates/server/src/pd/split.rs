@@ -17,9 +17,9 @@ use strata_raftstore::MAX_SPLIT_KEYS;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Status};
 
-use super::answer;
 use super::leadership::Leadership;
 use super::locate::{forwarding, not_leading};
+use super::response;
 use crate::pd::splitter::KEYS_MAX;
 
 /// Longest time of a call, as in PD.
@@ -72,8 +72,8 @@ pub(super) async fn split(
     let regions_id = ending_at(leadership, &new_keys);
     let done = keys.len() - new_keys.len() + regions_id.len();
     Ok(SplitRegionsResponse {
-        header: answer::header(leadership.cluster.client_cluster_id()),
-        finished_percentage: answer::percentage(done, keys.len()),
+        header: response::header(leadership.cluster.client_cluster_id()),
+        finished_percentage: response::percentage(done, keys.len()),
         regions_id,
     })
 }

@@ -18,19 +18,19 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::answer;
 use super::leadership::{Leadership, WRITE_TIME};
 use super::locate::{Locator, not_leading};
+use super::response;
 use crate::rpc::store_call::{call, system_request};
 
 /// Answers of one stream.
 pub(crate) type TsoStream = Pin<Box<dyn Stream<Item = Result<TsoResponse, Status>> + Send>>;
-type AnswerSender = mpsc::Sender<Result<TsoResponse, Status>>;
+type ResponseSender = mpsc::Sender<Result<TsoResponse, Status>>;
 
 /// Requests that share one check of the lease.
 const REQUESTS_TOGETHER: usize = 256;
 /// Answers that wait for a slow client before its requests are no longer read.
-const ANSWERS_WAITING: usize = 64;
+const RESPONSES_WAITING: usize = 64;
 
 /// Serves one stream until it ends or leadership is lost.
 pub(super) fn serve(
@@ -42,7 +42,7 @@ pub(super) fn serve(
 ) -> TsoStream {
     let held = leadership.clone();
     stream(
-        |answers| async move { answer_all(&held, requests, &answers).await },
+        |responses| async move { answer_all(&held, requests, &responses).await },
         async move { lead_lost(&locator, &leadership).await },
         ends_at,
         logger,
@@ -58,10 +58,10 @@ pub(super) fn pass_on(
 ) -> TsoStream {
     let mut stopping = locator.stopping();
     stream(
-        |answers| async move {
+        |responses| async move {
             loop {
                 match from_leader.message().await {
-                    Ok(Some(answer)) => answers.send(Ok(answer)).await.ok()?,
+                    Ok(Some(response)) => responses.send(Ok(response)).await.ok()?,
                     Ok(None) => return None,
                     Err(status) => return Some(status),
                 }
@@ -76,10 +76,10 @@ pub(super) fn pass_on(
     )
 }
 
-/// A stream that `answer` fills until it returns (`None`: all requests are answered), `lost` completes or
+/// A stream that `response` fills until it returns (`None`: all requests are answered), `lost` completes or
 /// the time is up.
 fn stream<F>(
-    answer: impl FnOnce(AnswerSender) -> F,
+    response: impl FnOnce(ResponseSender) -> F,
     lost: impl Future<Output = ()> + Send + 'static,
     ends_at: Option<Instant>,
     logger: Logger,
@@ -87,18 +87,18 @@ fn stream<F>(
 where
     F: Future<Output = Option<Status>> + Send + 'static,
 {
-    let (answers, stream) = mpsc::channel(ANSWERS_WAITING);
-    let answering = answer(answers.clone());
+    let (responses, stream) = mpsc::channel(RESPONSES_WAITING);
+    let answering = response(responses.clone());
     tokio::spawn(async move {
         let status = tokio::select! {
             status = answering => status,
             () = lost => Some(not_leading(None)),
             () = time_up(ends_at) => Some(Status::unavailable("no timestamp in time; try again")),
-            () = answers.closed() => None,
+            () = responses.closed() => None,
         };
         if let Some(status) = status {
             debug!(logger, "timestamp stream ended"; "reason" => status.message());
-            let _ = answers.send(Err(status)).await;
+            let _ = responses.send(Err(status)).await;
         }
     });
     Box::pin(ReceiverStream::new(stream))
@@ -130,7 +130,7 @@ async fn lead_lost(locator: &Locator, leadership: &Leadership) {
 async fn answer_all(
     leadership: &Leadership,
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
-    answers: &AnswerSender,
+    responses: &ResponseSender,
 ) -> Option<Status> {
     let cluster_id = leadership.cluster.client_cluster_id();
     let mut together = requests.ready_chunks(REQUESTS_TOGETHER);
@@ -141,7 +141,7 @@ async fn answer_all(
                 Ok(request) => request,
                 Err(status) => return Some(status),
             };
-            if let Err(status) = answer::check_header(request.header.as_ref(), cluster_id) {
+            if let Err(status) = response::check_header(request.header.as_ref(), cluster_id) {
                 return Some(status);
             }
             let timestamp = match grant(leadership, &mut round, request.count).await {
@@ -150,11 +150,11 @@ async fn answer_all(
                 Err(error) => return Some(Status::invalid_argument(error.to_string())),
             };
             let response = TsoResponse {
-                header: answer::header(cluster_id),
+                header: response::header(cluster_id),
                 count: request.count,
                 timestamp: Some(timestamp),
             };
-            if answers.send(Ok(response)).await.is_err() {
+            if responses.send(Ok(response)).await.is_err() {
                 return None;
             }
         }
@@ -282,8 +282,8 @@ mod tests {
         };
         let (store, leadership) = leading(0).await;
         let (requests, stream) = mpsc::channel(4);
-        let (answers, mut answered) = mpsc::channel(4);
-        let answering = answer_all(&leadership, ReceiverStream::new(stream), &answers);
+        let (responses, mut answered) = mpsc::channel(4);
+        let answering = answer_all(&leadership, ReceiverStream::new(stream), &responses);
         let metrics = leadership.store.metrics();
         let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
         let asking = async {

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_raftstore::{
-    Answer, Error, Request, RequestBody, RequestHeader, StoreHandle, SystemView,
+    Error, RegionResponse, Request, RequestBody, RequestHeader, StoreHandle, SystemView,
 };
 use strata_scheduler::SYSTEM_REGION_ID;
 use tokio::sync::oneshot;
 
 /// Executes a request and waits for its result.
-pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<Answer, Error> {
-    let (reply, answer) = oneshot::channel();
+pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<RegionResponse, Error> {
+    let (reply, response) = oneshot::channel();
     let token = store.execute(
         request,
         Box::new(move |result| {
@@ -22,7 +22,7 @@ pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<Answer
             let _ = reply.send(result);
         }),
     );
-    let result = answer
+    let result = response
         .await
         .unwrap_or_else(|_| Err(Error::Stopping("the request was dropped".to_owned())));
     token.detach();
@@ -47,7 +47,7 @@ pub(crate) async fn read_system(
     time: Duration,
 ) -> Result<Arc<dyn SystemView>, Error> {
     match call(store, system_request(store, RequestBody::SystemRead, time)).await? {
-        Answer::System(view) => Ok(view),
+        RegionResponse::System(view) => Ok(view),
         other => Err(unexpected(&other)),
     }
 }
@@ -60,12 +60,12 @@ pub(crate) async fn write_system(
 ) -> Result<Bytes, Error> {
     let request = system_request(store, RequestBody::SystemWrite(command), time);
     match call(store, request).await? {
-        Answer::SystemWritten(response) => Ok(response),
+        RegionResponse::SystemWritten(response) => Ok(response),
         other => Err(unexpected(&other)),
     }
 }
 
 /// The error for an answer of the wrong kind, which the store never gives.
-pub(crate) fn unexpected(answer: &Answer) -> Error {
-    Error::Stopping(format!("unexpected response type: {answer:?}"))
+pub(crate) fn unexpected(response: &RegionResponse) -> Error {
+    Error::Stopping(format!("unexpected response type: {response:?}"))
 }

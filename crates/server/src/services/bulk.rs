@@ -6,7 +6,7 @@ use strata_proto::stratapb::bulk_server::Bulk;
 use strata_proto::stratapb::{
     DataCommand, DumpRequest, DumpResponse, LoadRequest, LoadResponse, RawSpace, data_command::Body,
 };
-use strata_raftstore::{Answer, ReadCommand, RequestBody};
+use strata_raftstore::{ReadCommand, RegionResponse, RequestBody};
 use tonic::{Request, Response, Status};
 
 use crate::tikv::TikvService;
@@ -40,9 +40,9 @@ impl RawCall for DumpRequest {
         })))
     }
 
-    fn response(answer: Answer) -> Result<DumpResponse, Refusal> {
-        match answer {
-            Answer::Page(page) => Ok(DumpResponse {
+    fn response(response: RegionResponse) -> Result<DumpResponse, Refusal> {
+        match response {
+            RegionResponse::Page(page) => Ok(DumpResponse {
                 page: Some(page),
                 ..Default::default()
             }),
@@ -64,7 +64,7 @@ impl RawCall for LoadRequest {
         }])))
     }
 
-    fn response(answer: Answer) -> Result<LoadResponse, Refusal> {
-        done(answer)
+    fn response(response: RegionResponse) -> Result<LoadResponse, Refusal> {
+        done(response)
     }
 }

@@ -13,7 +13,9 @@ use strata_proto::stratapb::{
     OpenSessionCommand, OpenSessionRequest, OpenSessionResponse, SequenceMismatch, SessionAnswer,
     SessionExpired, ValueTooLarge, data_command::Body, execute_response, session_answer,
 };
-use strata_raftstore::{Answer, CommandOutcome, Request as StoreRequest, RequestBody, StoreHandle};
+use strata_raftstore::{
+    CommandOutcome, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle,
+};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -49,11 +51,11 @@ impl ClerkService {
             header: convert::header(context, deadline),
             body: RequestBody::Write(vec![command]),
         };
-        let answer = call(&self.store, request)
+        let response = call(&self.store, request)
             .await
             .map_err(|error| refuse(error, self.store_id))?;
-        match answer {
-            Answer::Written(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
+        match response {
+            RegionResponse::Written(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
             other => Err(refuse(unexpected(&other), self.store_id)),
         }
     }
@@ -147,24 +149,24 @@ fn refuse_in(context: Option<&Context>, outcome: CommandOutcome) -> Refusal {
 /// An outcome as the wire has it; `Err`: it is none of an operation in a session.
 fn outcome_message(outcome: CommandOutcome) -> Result<execute_response::Outcome, CommandOutcome> {
     use execute_response::Outcome;
-    let answer = |outcome| {
+    let response = |outcome| {
         Outcome::Answer(SessionAnswer {
             outcome: Some(outcome),
         })
     };
     Ok(match outcome {
-        CommandOutcome::Done => answer(session_answer::Outcome::Executed(Executed {})),
+        CommandOutcome::Done => response(session_answer::Outcome::Executed(Executed {})),
         CommandOutcome::CompareAndSwap {
             succeeded,
             previous,
-        } => answer(session_answer::Outcome::CompareAndSwap(
+        } => response(session_answer::Outcome::CompareAndSwap(
             CompareAndSwapVerdict {
                 succeeded,
                 previous,
             },
         )),
         CommandOutcome::ValueTooLarge { bytes, limit_bytes } => {
-            answer(session_answer::Outcome::ValueTooLarge(ValueTooLarge {
+            response(session_answer::Outcome::ValueTooLarge(ValueTooLarge {
                 bytes,
                 limit_bytes,
             }))

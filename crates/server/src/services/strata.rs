@@ -168,8 +168,8 @@ impl ToolService {
                 },
                 |_, channel, time| async move {
                     let request = forwarding(StatusRequest {}, time);
-                    let answer = StrataClient::new(channel).status(request).await?;
-                    Ok(answer.into_inner())
+                    let response = StrataClient::new(channel).status(request).await?;
+                    Ok(response.into_inner())
                 },
             )
             .await
@@ -213,7 +213,7 @@ impl ToolService {
         if let Some(leader) = own {
             return Ok(leader.store_id);
         }
-        let answer = self
+        let response = self
             .locator
             .with_leader(
                 deadline,
@@ -231,14 +231,14 @@ impl ToolService {
                         region_id,
                         ..Default::default()
                     };
-                    let answer = strata_proto::pdpb::pd_client::PdClient::new(channel)
+                    let response = strata_proto::pdpb::pd_client::PdClient::new(channel)
                         .get_region_by_id(forwarding(message, time))
                         .await?;
-                    Ok(answer.into_inner().leader)
+                    Ok(response.into_inner().leader)
                 },
             )
             .await?;
-        answer.map(|leader| leader.store_id).ok_or_else(|| {
+        response.map(|leader| leader.store_id).ok_or_else(|| {
             Status::not_found(format!(
                 "region {region_id} does not exist or has no leader"
             ))
@@ -305,8 +305,8 @@ impl Strata for ToolService {
                 },
                 |_, channel: Channel, _| async move {
                     let request = marked(WatchRegionsRequest {});
-                    let answer = StrataClient::new(channel).watch_regions(request).await?;
-                    let stream: Boxed<WatchRegionsResponse> = Box::pin(answer.into_inner());
+                    let response = StrataClient::new(channel).watch_regions(request).await?;
+                    let stream: Boxed<WatchRegionsResponse> = Box::pin(response.into_inner());
                     Ok(stream)
                 },
             )
@@ -395,8 +395,8 @@ impl Strata for ToolService {
                 |leadership| async move { leadership.forget(message.store_id, deadline).await },
                 |_, channel, time| async move {
                     let mut client = StrataClient::new(channel);
-                    let answer = client.forget_store(forwarding(message, time)).await;
-                    answer.map(|_| ())
+                    let response = client.forget_store(forwarding(message, time)).await;
+                    response.map(|_| ())
                 },
             )
             .await?;

@@ -22,7 +22,7 @@ use std::time::Duration;
 use strata_proto::kvrpcpb::*;
 use strata_proto::tikvpb::tikv_server::Tikv;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
-use strata_raftstore::{Answer, Error, Request as StoreRequest, RequestBody, StoreHandle};
+use strata_raftstore::{Error, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle};
 use strata_txn::TxnService;
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
@@ -105,31 +105,31 @@ impl TikvService {
         &self,
         request: StoreRequest,
         held: &mut Option<Held>,
-    ) -> Result<Answer, Error> {
+    ) -> Result<RegionResponse, Error> {
         let deadline = request.header.deadline;
         let left = || deadline.saturating_sub(self.store.now());
         if !matches!(request.body, RequestBody::Read(_)) {
             return call(&self.store, request).await;
         }
-        let answer = call(&self.store, request.clone()).await?;
-        let bytes = match &answer {
-            Answer::Pairs(pairs) => pairs
+        let response = call(&self.store, request.clone()).await?;
+        let bytes = match &response {
+            RegionResponse::Pairs(pairs) => pairs
                 .iter()
                 .map(|(key, value)| key.len() + value.len())
                 .sum(),
-            Answer::Page(page) => page
+            RegionResponse::Page(page) => page
                 .pairs
                 .iter()
                 .map(|pair| pair.key.len() + pair.value.len())
                 .sum(),
-            Answer::Value(Some(value)) => value.len(),
+            RegionResponse::Value(Some(value)) => value.len(),
             _ => 0,
         };
         if let Ok(free) = self.responses.try_hold(bytes) {
             *held = free;
-            return Ok(answer);
+            return Ok(response);
         }
-        drop(answer);
+        drop(response);
         *held = Some(Box::pin(self.responses.hold(bytes, left())).await?);
         call(&self.store, request).await
     }
@@ -137,12 +137,12 @@ impl TikvService {
 
 /// The response for the store's result. A write that was applied without effect is an error.
 fn to_response<C: RawCall>(
-    result: Result<Answer, Error>,
+    result: Result<RegionResponse, Error>,
     region_id: u64,
     store_id: u64,
 ) -> Result<C::Response, Refusal> {
-    let answer = result.map_err(|error| refuse(error, store_id))?;
-    if let Answer::Written(outcomes) = &answer {
+    let response = result.map_err(|error| refuse(error, store_id))?;
+    if let RegionResponse::Written(outcomes) = &response {
         let refusal = match outcomes.first() {
             Some(outcome) => refuse_outcome(outcome.clone(), region_id),
             None => Some(Refusal::text("the store returned no result")),
@@ -151,7 +151,7 @@ fn to_response<C: RawCall>(
             return Err(refusal);
         }
     }
-    C::response(answer)
+    C::response(response)
 }
 
 type Answered<T> = Result<Response<T>, Status>;

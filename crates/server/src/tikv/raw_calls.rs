@@ -5,7 +5,7 @@
 
 use strata_proto::kvrpcpb::*;
 use strata_proto::stratapb::DataCommand;
-use strata_raftstore::{Answer, CommandOutcome, ReadCommand, RequestBody};
+use strata_raftstore::{CommandOutcome, ReadCommand, RegionResponse, RequestBody};
 
 use super::convert;
 use super::refusal::{Refusal, refuse};
@@ -31,7 +31,7 @@ pub(crate) trait RawCall: Send + 'static {
     ///
     /// # Errors
     /// The answer belongs to another kind of call.
-    fn response(answer: Answer) -> Result<Self::Response, Refusal>;
+    fn response(response: RegionResponse) -> Result<Self::Response, Refusal>;
 
     /// The response that carries an error.
     fn error_response(refusal: Refusal) -> Self::Response;
@@ -85,22 +85,22 @@ fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
 }
 
 /// The refusal for an answer of the wrong kind, which the store never gives.
-pub(crate) fn wrong(answer: &Answer) -> Refusal {
+pub(crate) fn wrong(response: &RegionResponse) -> Refusal {
     // The store's id matters to writes whose outcome is not known.
-    refuse(unexpected(answer), 0)
+    refuse(unexpected(response), 0)
 }
 
 /// The default response for an executed command.
-pub(crate) fn done<R: Default>(answer: Answer) -> Result<R, Refusal> {
-    match answer {
-        Answer::Written(_) => Ok(R::default()),
+pub(crate) fn done<R: Default>(response: RegionResponse) -> Result<R, Refusal> {
+    match response {
+        RegionResponse::Written(_) => Ok(R::default()),
         other => Err(wrong(&other)),
     }
 }
 
-fn pairs(answer: Answer) -> Result<Vec<KvPair>, Refusal> {
-    match answer {
-        Answer::Pairs(pairs) => Ok(convert::pairs(pairs)),
+fn pairs(response: RegionResponse) -> Result<Vec<KvPair>, Refusal> {
+    match response {
+        RegionResponse::Pairs(pairs) => Ok(convert::pairs(pairs)),
         other => Err(wrong(&other)),
     }
 }
@@ -116,9 +116,9 @@ impl RawCall for RawGetRequest {
         })
     }
 
-    fn response(answer: Answer) -> Result<RawGetResponse, Refusal> {
-        match answer {
-            Answer::Value(value) => Ok(RawGetResponse {
+    fn response(response: RegionResponse) -> Result<RawGetResponse, Refusal> {
+        match response {
+            RegionResponse::Value(value) => Ok(RawGetResponse {
                 not_found: value.is_none(),
                 value: value.unwrap_or_default(),
                 ..Default::default()
@@ -139,9 +139,9 @@ impl RawCall for RawGetKeyTtlRequest {
         })
     }
 
-    fn response(answer: Answer) -> Result<RawGetKeyTtlResponse, Refusal> {
-        match answer {
-            Answer::Ttl(seconds) => Ok(RawGetKeyTtlResponse {
+    fn response(response: RegionResponse) -> Result<RawGetKeyTtlResponse, Refusal> {
+        match response {
+            RegionResponse::Ttl(seconds) => Ok(RawGetKeyTtlResponse {
                 not_found: seconds.is_none(),
                 ttl: seconds.unwrap_or(0),
                 ..Default::default()
@@ -161,9 +161,9 @@ impl RawCall for RawBatchGetRequest {
         read(ReadCommand::BatchGet { space, keys })
     }
 
-    fn response(answer: Answer) -> Result<RawBatchGetResponse, Refusal> {
+    fn response(response: RegionResponse) -> Result<RawBatchGetResponse, Refusal> {
         Ok(RawBatchGetResponse {
-            pairs: pairs(answer)?,
+            pairs: pairs(response)?,
             ..Default::default()
         })
     }
@@ -193,9 +193,9 @@ impl RawCall for RawScanRequest {
         })
     }
 
-    fn response(answer: Answer) -> Result<RawScanResponse, Refusal> {
+    fn response(response: RegionResponse) -> Result<RawScanResponse, Refusal> {
         Ok(RawScanResponse {
-            kvs: pairs(answer)?,
+            kvs: pairs(response)?,
             ..Default::default()
         })
     }
@@ -214,9 +214,9 @@ impl RawCall for RawBatchScanRequest {
         })
     }
 
-    fn response(answer: Answer) -> Result<RawBatchScanResponse, Refusal> {
+    fn response(response: RegionResponse) -> Result<RawBatchScanResponse, Refusal> {
         Ok(RawBatchScanResponse {
-            kvs: pairs(answer)?,
+            kvs: pairs(response)?,
             ..Default::default()
         })
     }
@@ -231,8 +231,8 @@ impl RawCall for RawPutRequest {
         write(convert::write(space, vec![put]))
     }
 
-    fn response(answer: Answer) -> Result<RawPutResponse, Refusal> {
-        done(answer)
+    fn response(response: RegionResponse) -> Result<RawPutResponse, Refusal> {
+        done(response)
     }
 }
 
@@ -248,8 +248,8 @@ impl RawCall for RawBatchPutRequest {
         write(convert::write(space, puts))
     }
 
-    fn response(answer: Answer) -> Result<RawBatchPutResponse, Refusal> {
-        done(answer)
+    fn response(response: RegionResponse) -> Result<RawBatchPutResponse, Refusal> {
+        done(response)
     }
 }
 
@@ -261,8 +261,8 @@ impl RawCall for RawDeleteRequest {
         write(convert::write(space, vec![convert::delete(self.key)]))
     }
 
-    fn response(answer: Answer) -> Result<RawDeleteResponse, Refusal> {
-        done(answer)
+    fn response(response: RegionResponse) -> Result<RawDeleteResponse, Refusal> {
+        done(response)
     }
 }
 
@@ -278,8 +278,8 @@ impl RawCall for RawBatchDeleteRequest {
         write(convert::write(space, deletes))
     }
 
-    fn response(answer: Answer) -> Result<RawBatchDeleteResponse, Refusal> {
-        done(answer)
+    fn response(response: RegionResponse) -> Result<RawBatchDeleteResponse, Refusal> {
+        done(response)
     }
 }
 
@@ -291,8 +291,8 @@ impl RawCall for RawDeleteRangeRequest {
         write(convert::delete_range(space, self.start_key, self.end_key)?)
     }
 
-    fn response(answer: Answer) -> Result<RawDeleteRangeResponse, Refusal> {
-        done(answer)
+    fn response(response: RegionResponse) -> Result<RawDeleteRangeResponse, Refusal> {
+        done(response)
     }
 }
 
@@ -304,9 +304,9 @@ impl RawCall for RawCompareAndSwapRequest {
         write(convert::compare_and_swap(space, self))
     }
 
-    fn response(answer: Answer) -> Result<RawCompareAndSwapResponse, Refusal> {
-        let Answer::Written(mut outcomes) = answer else {
-            return Err(wrong(&answer));
+    fn response(response: RegionResponse) -> Result<RawCompareAndSwapResponse, Refusal> {
+        let RegionResponse::Written(mut outcomes) = response else {
+            return Err(wrong(&response));
         };
         match outcomes.pop() {
             Some(CommandOutcome::CompareAndSwap {
@@ -318,7 +318,7 @@ impl RawCall for RawCompareAndSwapRequest {
                 previous_value: previous.unwrap_or_default(),
                 ..Default::default()
             }),
-            other => Err(wrong(&Answer::Written(other.into_iter().collect()))),
+            other => Err(wrong(&RegionResponse::Written(other.into_iter().collect()))),
         }
     }
 }
@@ -338,9 +338,9 @@ impl RawCall for RawChecksumRequest {
         read(ReadCommand::Checksum { space, ranges })
     }
 
-    fn response(answer: Answer) -> Result<RawChecksumResponse, Refusal> {
-        match answer {
-            Answer::Checksum {
+    fn response(response: RegionResponse) -> Result<RawChecksumResponse, Refusal> {
+        match response {
+            RegionResponse::Checksum {
                 crc64,
                 pairs,
                 bytes,

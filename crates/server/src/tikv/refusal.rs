@@ -175,7 +175,7 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 entry_size: entry_bytes,
             });
         }),
-        Error::AnswerTooLarge {
+        Error::ResponseTooLarge {
             region_id,
             limit_bytes,
         } => region(message, |e| {
@@ -330,7 +330,7 @@ mod tests {
                 entry_bytes: 9 << 20,
                 limit_bytes: 8 << 20,
             },
-            Error::AnswerTooLarge {
+            Error::ResponseTooLarge {
                 region_id: 2,
                 limit_bytes: 32 << 20,
             },

@@ -30,7 +30,7 @@ pub(super) fn gc() -> GcResponse {
 }
 
 /// The response in the request's own type; `None` for a command that is served.
-pub(super) fn answer(request: &Request) -> Option<Response> {
+pub(super) fn response(request: &Request) -> Option<Response> {
     const COPROCESSOR: &str = "the coprocessor";
     const FLASHBACK: &str = "flashback";
     const PIPELINING: &str = "pipelining of transactions";
@@ -94,7 +94,7 @@ mod tests {
         let mut answered = 0;
         for number in NUMBERS {
             let request = batch_commands_request::Request::decode(&message(number)[..]).unwrap();
-            let Some(response) = request.cmd.as_ref().and_then(answer) else {
+            let Some(response) = request.cmd.as_ref().and_then(response) else {
                 // Served, or none.
                 continue;
             };

@@ -122,9 +122,9 @@ impl ExchangeServer {
         if accepted && hello.wall_ms > 0 {
             self.wall_clocks.hear(hello.store_id, hello.wall_ms);
         }
-        let mut answer = Vec::new();
-        put_frame(&mut answer, &reply);
-        socket.write_all(&answer).await?;
+        let mut response = Vec::new();
+        put_frame(&mut response, &reply);
+        socket.write_all(&response).await?;
         socket.flush().await?;
         Ok(accepted.then_some(Greeted {
             store_id: hello.store_id,

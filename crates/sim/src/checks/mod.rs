@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, PeerRole};
-use strata_raftstore::Answer;
+use strata_raftstore::RegionResponse;
 
 use crate::checks::acknowledged::check_acknowledged;
 use crate::checks::replicas::{check_log_limits, check_logs, check_released, check_replicas};
@@ -55,7 +55,7 @@ const CLIENTS_MAX: Duration = Duration::from_secs(30);
 /// Time in which the replicas of a healed cluster without clients must converge.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(5);
 /// Time in which stores must answer the last requests: longer than any deadline.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_MAX: Duration = Duration::from_secs(5);
 
 /// Summary of a run without violations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,7 +128,7 @@ impl Cluster {
         }
         let unconverged = self.wait_out(CONVERGENCE_MAX, Cluster::why_unconverged);
         found.extend(unconverged.map(Violation::NoProgress));
-        if !self.run_until(ANSWER_MAX, |cluster| cluster.unanswered.is_empty()) {
+        if !self.run_until(RESPONSE_MAX, |cluster| cluster.unanswered.is_empty()) {
             let never = self.unanswered.iter();
             found.extend(never.map(|(call, store)| Violation::NeverAnswered {
                 store_id: *store,
@@ -246,12 +246,12 @@ impl Cluster {
                 None => ClientOperation::Get(key.clone()),
             };
             match self.execute(operation, CLIENTS_MAX) {
-                Some(Answer::Value(value)) => {
+                Some(RegionResponse::Value(value)) => {
                     values.insert(key, value);
                 }
-                answer => {
+                response => {
                     let key = key.escape_ascii();
-                    let detail = format!("key \"{key}\" cannot be read: {answer:?}");
+                    let detail = format!("key \"{key}\" cannot be read: {response:?}");
                     return Err(Violation::NoProgress(detail));
                 }
             }

@@ -373,5 +373,5 @@ pub enum Violation {
     RunStopped(String),
     /// A client got an answer that a correct store never gives.
     #[error("unexpected response: {0}")]
-    UnexpectedAnswer(String),
+    UnexpectedResponse(String),
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rand::Rng;
 use strata_proto::metapb::RegionEpoch;
 use strata_raftstore::{
-    Answer, Error, Reply, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
+    Error, RegionResponse, Reply, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
 };
 
 use crate::checks::violation::Violation;
@@ -95,7 +95,7 @@ impl Default for CallOptions {
     }
 }
 
-fn lock(mailbox: &Mailbox) -> MutexGuard<'_, Vec<(u64, Result<Answer, Error>)>> {
+fn lock(mailbox: &Mailbox) -> MutexGuard<'_, Vec<(u64, Result<RegionResponse, Error>)>> {
     mailbox
         .lock()
         .unwrap_or_else(|poisoned| poisoned.into_inner())
@@ -185,7 +185,7 @@ impl Cluster {
     ) -> u64 {
         let id = self.next_call;
         self.next_call += 1;
-        let waits = timeout + self.options.answer_margin;
+        let waits = timeout + self.options.response_margin;
         let (hold, timeout) = match client {
             Some(_) => self.draw_hold(timeout),
             None => (Duration::ZERO, timeout),
@@ -221,7 +221,7 @@ impl Cluster {
             call.request = None;
         }
         if client.is_some() {
-            self.queue.push(waits, Event::AnswerTimeout { call: id });
+            self.queue.push(waits, Event::ResponseTimeout { call: id });
         }
         id
     }
@@ -336,13 +336,13 @@ impl Cluster {
             self.unanswered.remove(&id);
             let arrived_at = self.calls.get(&id).and_then(|call| call.arrived_at);
             let waited = arrived_at.is_none_or(|at| at < self.queue.now());
-            self.counters.add_answer(&result, waited);
+            self.counters.add_response(&result, waited);
             let Some(call) = self.calls.get_mut(&id) else {
                 continue;
             };
             assert!(!call.answered, "call {id} got two responses");
             call.answered = true;
-            if let (Some(epoch), Ok(Answer::Region(region))) = (call.next_epoch, &result)
+            if let (Some(epoch), Ok(RegionResponse::Region(region))) = (call.next_epoch, &result)
                 && region.region_epoch != Some(epoch)
             {
                 let detail = format!("a step that should lead to {epoch:?} has led to {region:?}");
@@ -368,8 +368,8 @@ impl Cluster {
                 }
             }
             let result = match (&call.record, result) {
-                (Some(record), Ok(Answer::System(view))) => match view.get(record) {
-                    Ok(value) => Ok(Answer::Value(value)),
+                (Some(record), Ok(RegionResponse::System(view))) => match view.get(record) {
+                    Ok(value) => Ok(RegionResponse::Value(value)),
                     Err(error) => {
                         // The store ends before it has sent an answer.
                         call.answered = false;
@@ -383,7 +383,8 @@ impl Cluster {
             if to_test || !self.draw_loss() {
                 let delay = self.draw_time(TRAVEL);
                 let result = Box::new(result);
-                self.queue.push(delay, Event::Answer { call: id, result });
+                self.queue
+                    .push(delay, Event::RegionResponse { call: id, result });
             }
         }
         for (store, reason) in failed {
@@ -410,14 +411,14 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn on_answer(&mut self, id: u64, result: Result<Answer, Error>) {
+    pub(crate) fn on_response(&mut self, id: u64, result: Result<RegionResponse, Error>) {
         let now = self.queue.now();
         self.trace
             .note(now, "answer", [id, u64::from(result.is_ok()), 0, 0]);
         self.finish_call(id, AttemptResult::of(result));
     }
 
-    pub(crate) fn on_answer_timeout(&mut self, id: u64) {
+    pub(crate) fn on_response_timeout(&mut self, id: u64) {
         let waits = self
             .calls
             .get(&id)
@@ -441,7 +442,7 @@ impl Cluster {
         };
         if call.abandoned || call.result_ignored {
             let region_id = call.region_id;
-            let moved = matches!(result, AttemptResult::Answered(Answer::Region(_)));
+            let moved = matches!(result, AttemptResult::Answered(RegionResponse::Region(_)));
             let cut = moved && self.is_cut_within(region_id);
             self.counters.conf_changes_in_partition += u64::from(cut);
             if let Some(token) = self.calls.remove(&id).and_then(|call| call.token) {

@@ -10,7 +10,7 @@ use strata_client::clerk::course::{Course, Met, Step};
 use strata_proto::stratapb::{
     DataCommand, OpenSessionCommand, SessionOperation, data_command::Body,
 };
-use strata_raftstore::{Answer, CommandOutcome, RequestBody};
+use strata_raftstore::{CommandOutcome, RegionResponse, RequestBody};
 
 use crate::checks::violation::Violation;
 use crate::clients::client::{Attempt, AttemptResult, Client, ClientId, HistoryEntry, Next};
@@ -51,7 +51,7 @@ impl Cluster {
     /// # Panics
     /// If there is no such client.
     #[must_use]
-    pub fn last_answer(&self, client: ClientId) -> Option<&Answer> {
+    pub fn last_answer(&self, client: ClientId) -> Option<&RegionResponse> {
         self.clients[&client].last_answer.as_ref()
     }
 
@@ -68,7 +68,7 @@ impl Cluster {
             && self.is_surprising(error)
         {
             let detail = format!("clerk {}: {operation:?}: {error}", client.id);
-            self.checker.report(Violation::UnexpectedAnswer(detail));
+            self.checker.report(Violation::UnexpectedResponse(detail));
         }
         let region_id = attempt.region_id;
         // A clerk follows leaders and backs off as other clients do.
@@ -81,7 +81,7 @@ impl Cluster {
             .as_mut()
             .expect("only a clerk has attempts in sessions");
         if attempt.step == Some(Step::Open) {
-            if let AttemptResult::Answered(Answer::Written(outcomes)) = result
+            if let AttemptResult::Answered(RegionResponse::Written(outcomes)) = result
                 && let [CommandOutcome::SessionOpened(id)] = &outcomes[..]
             {
                 sessions.on_opened(region_id, id.clone());
@@ -101,7 +101,7 @@ impl Cluster {
             Course::Unknown => Next::GiveUp,
             Course::Broken => {
                 let detail = format!("clerk {}: {operation:?}: {result:?}", client.id);
-                self.checker.report(Violation::UnexpectedAnswer(detail));
+                self.checker.report(Violation::UnexpectedResponse(detail));
                 Next::GiveUp
             }
         }
@@ -166,7 +166,7 @@ fn in_session(body: RequestBody, operation: SessionOperation) -> RequestBody {
 
 fn met(result: &AttemptResult) -> Met {
     match result {
-        AttemptResult::Answered(Answer::Written(outcomes)) => match &outcomes[..] {
+        AttemptResult::Answered(RegionResponse::Written(outcomes)) => match &outcomes[..] {
             [CommandOutcome::SessionExpired] => Met::Expired,
             [CommandOutcome::SequenceMismatch { .. }] => Met::OutOfOrder,
             _ => Met::Executed,

@@ -15,7 +15,7 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use strata_client::clerk::course::{Sessions, Step};
 use strata_proto::metapb::Region;
-use strata_raftstore::{Answer, Error};
+use strata_raftstore::{Error, RegionResponse};
 
 use crate::clients::operation::ClientOperation;
 use crate::clients::workload::Workload;
@@ -32,7 +32,7 @@ pub type ClientId = u64;
 #[derive(Clone, Debug)]
 pub enum AttemptResult {
     /// The store answered.
-    Answered(Answer),
+    Answered(RegionResponse),
     /// The store refused. The request has no effect, now or later.
     Refused(Error),
     /// The store was down. The request has no effect, now or later.
@@ -44,9 +44,9 @@ pub enum AttemptResult {
 impl AttemptResult {
     /// The result that a store's reply means.
     #[must_use]
-    pub fn of(result: Result<Answer, Error>) -> Self {
+    pub fn of(result: Result<RegionResponse, Error>) -> Self {
         match result {
-            Ok(answer) => AttemptResult::Answered(answer),
+            Ok(response) => AttemptResult::Answered(response),
             Err(error @ Error::Undetermined { .. }) => AttemptResult::Unknown(Some(error)),
             Err(error) => AttemptResult::Refused(error),
         }
@@ -103,7 +103,7 @@ pub(crate) struct Client {
     /// Number of acknowledged operations.
     pub acknowledged: u64,
     /// Answer to the last acknowledged operation.
-    pub last_answer: Option<Answer>,
+    pub last_answer: Option<RegionResponse>,
     /// True: gives up half of the operations with unknown outcome. False: retries every operation until it
     /// is acknowledged.
     pub gives_up: bool,
@@ -204,7 +204,7 @@ impl Client {
                 | Error::StoreNotMatch { .. }
                 | Error::MismatchPeerId { .. }
                 | Error::RaftEntryTooLarge { .. }
-                | Error::AnswerTooLarge { .. }
+                | Error::ResponseTooLarge { .. }
                 | Error::DiskFull { .. }
                 | Error::Undetermined { .. }
                 | Error::Invalid(_)

@@ -13,7 +13,9 @@ use bytes::Bytes;
 use rand::Rng;
 use strata_client::clerk::course::Step;
 use strata_proto::metapb::Region;
-use strata_raftstore::{Answer, Error, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
+use strata_raftstore::{
+    Error, RegionResponse, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID,
+};
 
 use crate::checks::violation::Violation;
 use crate::clients::clerk::needs_session;
@@ -71,7 +73,11 @@ impl Cluster {
 
     /// Executes one operation through a client of its own, with retries, until it is
     /// acknowledged. `None` if it was not within `limit`.
-    pub fn execute(&mut self, operation: ClientOperation, limit: Duration) -> Option<Answer> {
+    pub fn execute(
+        &mut self,
+        operation: ClientOperation,
+        limit: Duration,
+    ) -> Option<RegionResponse> {
         let client = self.new_client(None);
         self.execute_by(client, operation, limit)
     }
@@ -83,7 +89,7 @@ impl Cluster {
         store: u64,
         operation: ClientOperation,
         limit: Duration,
-    ) -> Option<Answer> {
+    ) -> Option<RegionResponse> {
         let mut client = self.new_client(None);
         client.leaders.insert(self.region_for(&operation).id, store);
         self.execute_by(client, operation, limit)
@@ -94,7 +100,7 @@ impl Cluster {
         mut client: Client,
         operation: ClientOperation,
         limit: Duration,
-    ) -> Option<Answer> {
+    ) -> Option<RegionResponse> {
         client.queue.push_back(operation);
         let id = self.start_client(client);
         let done = |cluster: &Cluster| cluster.clients[&id].is_idle();
@@ -123,7 +129,7 @@ impl Cluster {
     /// If there was no answer.
     pub fn get(&mut self, key: &str) -> Option<Bytes> {
         match self.must(ClientOperation::Get(key.to_owned().into())) {
-            Answer::Value(value) => value,
+            RegionResponse::Value(value) => value,
             other => panic!("{other:?} is not a response to a get"),
         }
     }
@@ -132,7 +138,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If it was not acknowledged.
-    pub fn must(&mut self, operation: ClientOperation) -> Answer {
+    pub fn must(&mut self, operation: ClientOperation) -> RegionResponse {
         let shown = format!("{operation:?}");
         self.execute(operation, Duration::from_secs(20))
             .unwrap_or_else(|| panic!("{shown} was not acknowledged\n{}", self.trace))
@@ -299,10 +305,10 @@ impl Cluster {
             Next::Done | Next::GiveUp => {
                 client.operation = None;
                 if next == Next::Done
-                    && let AttemptResult::Answered(answer) = result
+                    && let AttemptResult::Answered(response) = result
                 {
                     client.acknowledged += 1;
-                    client.last_answer = Some(answer.clone());
+                    client.last_answer = Some(response.clone());
                 }
                 let pause = client.workload.as_ref().map(|w| w.pause(&mut self.rng));
                 pause.unwrap_or(Duration::ZERO)
@@ -311,7 +317,7 @@ impl Cluster {
         if let (
             Some(workload),
             ClientOperation::Get(key),
-            AttemptResult::Answered(Answer::Value(value)),
+            AttemptResult::Answered(RegionResponse::Value(value)),
         ) = (&mut client.workload, operation, result)
         {
             workload.seen = Some((key.clone(), value.clone()));
@@ -330,7 +336,7 @@ impl Cluster {
         let now = self.queue.now().as_micros() as u64;
         let entry = &attempt.entry;
         match result {
-            AttemptResult::Answered(answer) => match operation.outcomes(&entry.keys, answer) {
+            AttemptResult::Answered(response) => match operation.outcomes(&entry.keys, response) {
                 Ok(outcomes) => {
                     if let Some(id) = entry.operation {
                         self.history.complete_all(id, outcomes, now);
@@ -338,13 +344,13 @@ impl Cluster {
                 }
                 Err(detail) => {
                     let detail = format!("client {}: {detail}", client.id);
-                    self.checker.report(Violation::UnexpectedAnswer(detail));
+                    self.checker.report(Violation::UnexpectedResponse(detail));
                 }
             },
             AttemptResult::Refused(error) => {
                 if self.is_surprising(error) {
                     let detail = format!("client {}: {operation:?}: {error}", client.id);
-                    self.checker.report(Violation::UnexpectedAnswer(detail));
+                    self.checker.report(Violation::UnexpectedResponse(detail));
                 }
                 self.retract(entry);
             }
@@ -394,7 +400,7 @@ fn is_surprising(error: &Error) -> bool {
         | Error::StoreNotMatch { .. }
         | Error::MismatchPeerId { .. }
         | Error::RaftEntryTooLarge { .. }
-        | Error::AnswerTooLarge { .. }
+        | Error::ResponseTooLarge { .. }
         | Error::DiskFull { .. }
         | Error::Invalid(_) => true,
     }

@@ -16,7 +16,7 @@ use strata_proto::stratapb::{
     AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, Mutation, RawSpace,
     WriteCommand, data_command::Body,
 };
-use strata_raftstore::{Answer, CommandOutcome, ReadCommand, RequestBody};
+use strata_raftstore::{CommandOutcome, ReadCommand, RegionResponse, RequestBody};
 use strata_storage::keys;
 
 use crate::cluster::system::SystemMachine;
@@ -224,14 +224,14 @@ impl ClientOperation {
     pub fn outcomes(
         &self,
         keys: &[Bytes],
-        answer: &Answer,
+        response: &RegionResponse,
     ) -> Result<Vec<Option<Outcome>>, String> {
-        match (self, answer) {
-            (Self::Get(_) | Self::SystemGet(_), Answer::Value(value)) => {
+        match (self, response) {
+            (Self::Get(_) | Self::SystemGet(_), RegionResponse::Value(value)) => {
                 Ok(vec![Some(Outcome::Value(value.clone()))])
             }
-            (Self::BatchGet(_), Answer::Pairs(pairs)) => seen(keys, pairs, |_| true),
-            (Self::Scan { limit, reverse, .. }, Answer::Pairs(pairs)) => {
+            (Self::BatchGet(_), RegionResponse::Pairs(pairs)) => seen(keys, pairs, |_| true),
+            (Self::Scan { limit, reverse, .. }, RegionResponse::Pairs(pairs)) => {
                 if pairs.len() > *limit as usize {
                     return Err(format!("{} pairs for a limit of {limit}", pairs.len()));
                 }
@@ -248,9 +248,11 @@ impl ClientOperation {
                     None => true,
                 })
             }
-            (Self::SystemPut(..), Answer::SystemWritten(_)) => Ok(vec![Some(Outcome::Done)]),
-            (_, Answer::Written(outcomes)) => self.written(keys, outcomes),
-            (operation, answer) => Err(format!("{answer:?} answers {operation:?}")),
+            (Self::SystemPut(..), RegionResponse::SystemWritten(_)) => {
+                Ok(vec![Some(Outcome::Done)])
+            }
+            (_, RegionResponse::Written(outcomes)) => self.written(keys, outcomes),
+            (operation, response) => Err(format!("{response:?} answers {operation:?}")),
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use strata_raftstore::{Answer, CommandOutcome, Directory, Error};
+use strata_raftstore::{CommandOutcome, Directory, Error, RegionResponse};
 use strata_storage::{Engines, MemEngine, read_apply_state, read_raft_state};
 
 macro_rules! counters {
@@ -118,10 +118,10 @@ impl Counters {
     }
 
     /// Counts an answer. `waited`: the request arrived earlier than now.
-    pub(crate) fn add_answer(&mut self, result: &Result<Answer, Error>, waited: bool) {
+    pub(crate) fn add_response(&mut self, result: &Result<RegionResponse, Error>, waited: bool) {
         match result {
             Err(Error::DeadlineExceeded) => self.deadline_drops += u64::from(waited),
-            Ok(Answer::Written(outcomes)) => {
+            Ok(RegionResponse::Written(outcomes)) => {
                 let failed = |outcome: &&CommandOutcome| {
                     matches!(
                         outcome,

@@ -494,9 +494,9 @@ impl Cluster {
             Event::Request { call } => self.store_of_call(*call),
             Event::SnapshotFrame { stream, .. } => self.stream_ends(*stream).map(|(_, to)| to),
             Event::SnapshotReply { stream, .. } => self.stream_ends(*stream).map(|(from, _)| from),
-            Event::Answer { .. }
+            Event::RegionResponse { .. }
             | Event::Client { .. }
-            | Event::AnswerTimeout { .. }
+            | Event::ResponseTimeout { .. }
             | Event::Cancel { .. }
             | Event::Restart { .. }
             | Event::Resume { .. }

@@ -32,7 +32,7 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};
 use strata_raftstore::{
-    Answer, ClusterLevel, DirectoryEntry, Error, KNOWN_LEVEL, ReadTask, SYSTEM_REGION_ID,
+    ClusterLevel, DirectoryEntry, Error, KNOWN_LEVEL, ReadTask, RegionResponse, SYSTEM_REGION_ID,
     StoreEvent, StoreOptions, SystemStateMachine,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
@@ -89,14 +89,14 @@ pub(crate) enum Event {
     /// A request arrives at its store.
     Request { call: u64 },
     /// An answer arrives at its client.
-    Answer {
+    RegionResponse {
         call: u64,
-        result: Box<Result<Answer, Error>>,
+        result: Box<Result<RegionResponse, Error>>,
     },
     /// A client starts its next attempt.
     Client { client: ClientId },
     /// A client stops waiting for an answer.
-    AnswerTimeout { call: u64 },
+    ResponseTimeout { call: u64 },
     /// A client cancels a request.
     Cancel { call: u64 },
     /// A store restarts, unless it already has.
@@ -163,7 +163,7 @@ pub(crate) enum ProcessEvent {
 }
 
 /// Results that stores have delivered and the cluster has not yet sent to clients, by call.
-pub(crate) type Mailbox = Arc<Mutex<Vec<(u64, Result<Answer, Error>)>>>;
+pub(crate) type Mailbox = Arc<Mutex<Vec<(u64, Result<RegionResponse, Error>)>>>;
 
 /// A simulated cluster.
 pub struct Cluster {
@@ -466,9 +466,9 @@ impl Cluster {
                 }
             }
             Event::Request { call } => self.on_request(call),
-            Event::Answer { call, result } => self.on_answer(call, *result),
+            Event::RegionResponse { call, result } => self.on_response(call, *result),
             Event::Client { client } => self.on_client(client),
-            Event::AnswerTimeout { call } => self.on_answer_timeout(call),
+            Event::ResponseTimeout { call } => self.on_response_timeout(call),
             Event::Cancel { call } => self.on_cancel(call),
             Event::Restart { store, life } => {
                 if self.store(store).life == life && !self.store(store).is_up() {

@@ -38,7 +38,7 @@ pub struct ClusterOptions {
     /// True: the members of regions change, so that clients may ask a store without a peer of the region.
     pub membership_changes: bool,
     /// How long clients wait for an answer after `attempt_time` has passed.
-    pub answer_margin: Duration,
+    pub response_margin: Duration,
     /// Share of requests with a deadline of a few milliseconds.
     pub short_deadlines: f64,
     /// Share of requests that the network delays past their deadline, with the shortest and longest delay.
@@ -68,7 +68,7 @@ impl ClusterOptions {
             attempt_time: Duration::from_secs(2),
             client_loss: 0.0,
             membership_changes: false,
-            answer_margin: Duration::from_millis(250),
+            response_margin: Duration::from_millis(250),
             short_deadlines: 0.0,
             held_requests: None,
             scheduler: false,

@@ -17,7 +17,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, RegionReportsReply, StoreCondition, Version1Use,
 };
-use strata_raftstore::{Answer, KNOWN_LEVEL, RequestBody, SYSTEM_REGION_ID, StoreEvent};
+use strata_raftstore::{KNOWN_LEVEL, RegionResponse, RequestBody, SYSTEM_REGION_ID, StoreEvent};
 use strata_scheduler::{
     Action, Agent, Directory, Lead, SystemState, Update, read_response, set_level,
 };
@@ -138,7 +138,7 @@ impl Cluster {
         for id in self.store_ids() {
             if up(self, &id) {
                 self.follow_lead(id);
-                self.take_answers(id);
+                self.take_responses(id);
                 self.tick_lead(id);
             }
         }
@@ -190,7 +190,7 @@ impl Cluster {
     }
 
     /// Handles the answers to the calls of a lead.
-    fn take_answers(&mut self, id: u64) {
+    fn take_responses(&mut self, id: u64) {
         let Some(mut leading) = self.scheduler.leading.remove(&id) else {
             return;
         };
@@ -202,7 +202,7 @@ impl Cluster {
                 continue;
             };
             match (update, result) {
-                (None, AttemptResult::Answered(Answer::System(view))) => {
+                (None, AttemptResult::Answered(RegionResponse::System(view))) => {
                     match SystemState::load(&*view, &self.layout) {
                         Ok(state) => {
                             self.open_timestamps(id, leading.term, state.reserved_until_ms);
@@ -214,7 +214,7 @@ impl Cluster {
                 (None, _) => leading.calls.push((self.read_records(id), None)),
                 (Some(update), result) => {
                     let response = match result {
-                        AttemptResult::Answered(Answer::SystemWritten(response)) => {
+                        AttemptResult::Answered(RegionResponse::SystemWritten(response)) => {
                             read_response(response).ok()
                         }
                         _ => None,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{
-    Answer, Error, MAX_SPLIT_KEYS, RequestBody, RequestHeader, SYSTEM_REGION_ID, SplitCause,
-    SplitProposal,
+    Error, MAX_SPLIT_KEYS, RegionResponse, RequestBody, RequestHeader, SYSTEM_REGION_ID,
+    SplitCause, SplitProposal,
 };
 use strata_scheduler::{AutoSplits, IdBlock, Split, SplitStep, allocate_ids, read_response};
 use strata_storage::keys;
@@ -212,7 +212,7 @@ impl Cluster {
             Wait::Until(until) => return now >= until,
             Wait::Response(call) => running.split.on_response(match self.take_result(call) {
                 None => return false,
-                Some(AttemptResult::Answered(answer)) => Ok(answer),
+                Some(AttemptResult::Answered(reply)) => Ok(reply),
                 Some(AttemptResult::Refused(error)) => Err(error),
                 Some(_) => Err(Error::Undetermined {
                     region_id,
@@ -221,7 +221,7 @@ impl Cluster {
             }),
             Wait::Ids(call) => match self.take_result(call) {
                 None => return false,
-                Some(AttemptResult::Answered(Answer::SystemWritten(response))) => {
+                Some(AttemptResult::Answered(RegionResponse::SystemWritten(response))) => {
                     let first = read_response(response).ok().map(|ids| ids.first_id);
                     running.split.on_ids(first, &mut self.splits_of(id).ids);
                 }

@@ -99,7 +99,7 @@ impl Cluster {
         if let Some(call) = request.call {
             let response = match self.take_result(call) {
                 None => return true,
-                Some(AttemptResult::Answered(answer)) => Some(answer),
+                Some(AttemptResult::Answered(reply)) => Some(reply),
                 Some(_) => None,
             };
             let entry = self.store(stream.store).entry(SYSTEM_REGION_ID);

@@ -491,7 +491,7 @@ struct List {
     previous: Vec<usize>,
     /// The nodes of each item's invocation and return.
     invocation: Vec<usize>,
-    answer: Vec<usize>,
+    response: Vec<usize>,
     nodes: Vec<Node>,
 }
 
@@ -515,7 +515,7 @@ impl List {
             next: vec![END, END],
             previous: vec![HEAD, HEAD],
             invocation: vec![HEAD; known.len()],
-            answer: vec![HEAD; known.len()],
+            response: vec![HEAD; known.len()],
             nodes: vec![Node::Bound, Node::Bound],
         };
         for (at, place, invoked) in events {
@@ -525,7 +525,7 @@ impl List {
                 list.invocation[place] = node;
             } else {
                 list.nodes.push(Node::Returned { at });
-                list.answer[place] = node;
+                list.response[place] = node;
             }
             let last = list.previous[END];
             list.next.push(END);
@@ -556,7 +556,7 @@ impl List {
     }
 
     fn unlink(&mut self, place: usize) {
-        for node in [self.invocation[place], self.answer[place]] {
+        for node in [self.invocation[place], self.response[place]] {
             let (before, behind) = (self.previous[node], self.next[node]);
             self.next[before] = behind;
             self.previous[behind] = before;
@@ -565,7 +565,7 @@ impl List {
 
     /// Undoes the latest `unlink`.
     fn relink(&mut self, place: usize) {
-        for node in [self.answer[place], self.invocation[place]] {
+        for node in [self.response[place], self.invocation[place]] {
             let (before, behind) = (self.previous[node], self.next[node]);
             assert_eq!(self.next[before], behind, "nodes are linked out of order");
             self.next[before] = node;

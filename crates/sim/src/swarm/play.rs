@@ -115,7 +115,7 @@ impl Plan {
             replicas: self.replicas,
             store: self.store_options(),
             attempt_time: ATTEMPT_TIMEOUT,
-            answer_margin: Duration::ZERO,
+            response_margin: Duration::ZERO,
             membership_changes: self.changes_members(),
             scheduler: true,
             short_deadlines: share(self.clients.short_deadlines_percent),

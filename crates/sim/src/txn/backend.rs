@@ -198,7 +198,7 @@ impl SimBackend {
         }
         match error {
             Error::Undetermined { .. } => Failure::Unknown(error.to_string()),
-            Error::RaftEntryTooLarge { .. } | Error::AnswerTooLarge { .. } => Failure::TooLarge,
+            Error::RaftEntryTooLarge { .. } | Error::ResponseTooLarge { .. } => Failure::TooLarge,
             _ => Failure::Retry(error.to_string()),
         }
     }

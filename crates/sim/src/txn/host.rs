@@ -11,7 +11,7 @@ use strata_proto::kvrpcpb::Action;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
 use strata_raftstore::{
-    Answer, Directory, KNOWN_LEVEL, ReadClass, ReadJob, Reply, ReplyFn, SYSTEM_REGION_ID,
+    Directory, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse, Reply, ReplyFn, SYSTEM_REGION_ID,
 };
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
 use strata_txn::{Call, GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnService};
@@ -254,7 +254,7 @@ impl Cluster {
         let options = TxnOptions {
             max_key_bytes: store.options.max_key_bytes,
             max_entry_bytes: store.options.max_entry_bytes,
-            max_response_bytes: store.options.max_answer_bytes,
+            max_response_bytes: store.options.max_response_bytes,
             gc: self.gc_options(),
         };
         let node = Arc::new(Node {
@@ -304,7 +304,7 @@ impl Cluster {
     fn execute_for_node(&mut self, id: u64, request: strata_raftstore::Request, reply: ReplyFn) {
         let is_cold = self.rng.random_bool(COLD_SNAPSHOTS);
         let reply = Reply::new(move |mut result| {
-            if let (true, Ok(Answer::Snapshot(snapshot))) = (is_cold, &mut result) {
+            if let (true, Ok(RegionResponse::Snapshot(snapshot))) = (is_cold, &mut result) {
                 snapshot.view = Arc::new(Cold(snapshot.view.clone()));
             }
             reply(result);

@@ -80,7 +80,7 @@ impl Recorder {
     }
 
     pub(super) fn report(&self, detail: String) {
-        let violation = Violation::UnexpectedAnswer(detail);
+        let violation = Violation::UnexpectedResponse(detail);
         self.port
             .submit(move |cluster| cluster.checker.report(violation));
     }

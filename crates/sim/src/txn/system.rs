@@ -14,7 +14,7 @@ use strata_client::txn::backend::Position;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, coordinate_request};
-use strata_raftstore::{Answer, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
+use strata_raftstore::{RegionResponse, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::{
     TimestampOracle, TimestampRound, TimestampStep, read_gc_state, read_response, update_gc,
 };
@@ -48,7 +48,7 @@ impl System {
         })
     }
 
-    async fn execute(&self, body: RequestBody) -> Result<Answer, String> {
+    async fn execute(&self, body: RequestBody) -> Result<RegionResponse, String> {
         let header = RequestHeader {
             region_id: SYSTEM_REGION_ID,
             deadline: self.deadline,
@@ -111,7 +111,7 @@ impl SystemHost for System {
 
     fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async move {
-            let Answer::System(view) = self.execute(RequestBody::SystemRead).await? else {
+            let RegionResponse::System(view) = self.execute(RequestBody::SystemRead).await? else {
                 panic!("a read of region 1 returns its view");
             };
             let state = read_gc_state(&*view).map_err(|error| error.to_string())?;
@@ -122,7 +122,7 @@ impl SystemHost for System {
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async move {
             let body = RequestBody::SystemWrite(update_gc(update));
-            let Answer::SystemWritten(response) = self.execute(body).await? else {
+            let RegionResponse::SystemWritten(response) = self.execute(body).await? else {
                 panic!("a write to region 1 returns its response");
             };
             let response = read_response(response).map_err(|error| error.to_string())?;

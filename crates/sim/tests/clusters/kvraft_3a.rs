@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::common::{SECOND, appends, check_pieces, leader_at, ms, random_keys, started, stored};
 use bytes::Bytes;
-use strata_raftstore::{Answer, StoreOptions};
+use strata_raftstore::{RegionResponse, StoreOptions};
 use strata_sim::{ClientOperation, Cluster, FaultKind, Scenario, Workload};
 
 /// Number of runs, each with the next seed, of which one must make enough progress. That depends on how long
@@ -113,7 +113,7 @@ fn progress_in_majority() {
     let done = cluster.run_until(10 * SECOND, |cluster| cluster.has_done_all(clerk));
     assert!(done, "the majority does not go on");
     match cluster.last_answer(clerk) {
-        Some(Answer::Value(Some(value))) => assert_eq!(&value[..], b"14"),
+        Some(RegionResponse::Value(Some(value))) => assert_eq!(&value[..], b"14"),
         other => panic!("{other:?}"),
     }
     let region = cluster.region_of(b"k").id;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use strata_proto::stratapb::{
     DataCommand, OpenSessionCommand, RawSpace, SessionOperation, data_command::Body,
 };
-use strata_raftstore::{Answer, CommandOutcome, RequestBody, StoreOptions};
+use strata_raftstore::{CommandOutcome, RegionResponse, RequestBody, StoreOptions};
 use strata_sim::{
     AttemptResult, CallOptions, ClientId, ClientOperation, Cluster, ClusterOptions, FaultKind,
     Scenario,
@@ -293,7 +293,7 @@ fn in_session(
     let body = RequestBody::Write(commands);
     let call = cluster.call(store, region, body, &CallOptions::default());
     match cluster.wait_for(call) {
-        AttemptResult::Answered(Answer::Written(outcomes)) if outcomes.len() == 1 => {
+        AttemptResult::Answered(RegionResponse::Written(outcomes)) if outcomes.len() == 1 => {
             outcomes[0].clone()
         }
         other => panic!("store {store}: {other:?}"),

@@ -240,7 +240,7 @@ fn leader_that_hands_over_reads_by_quorum() {
         let put = ClientOperation::Put("k".into(), "new".into());
         cluster.execute_at(2, put, ms(50)).expect("store 2 leads");
         let read = cluster.execute_at(1, ClientOperation::Get("k".into()), ms(300));
-        if let Some(strata_raftstore::Answer::Value(value)) = read {
+        if let Some(strata_raftstore::RegionResponse::Value(value)) = read {
             assert_eq!(
                 value.as_deref(),
                 Some(&b"new"[..]),
@@ -280,9 +280,9 @@ fn scans_see_whole_batches() {
                 limit: 100,
                 reverse: false,
             };
-            let answer = cluster.must(scan);
-            let strata_raftstore::Answer::Pairs(pairs) = answer else {
-                panic!("{answer:?} answers a scan");
+            let response = cluster.must(scan);
+            let strata_raftstore::RegionResponse::Pairs(pairs) = response else {
+                panic!("{response:?} answers a scan");
             };
             let whole = pairs.windows(2).all(|two| two[0].1 == two[1].1);
             assert!(

@@ -3,7 +3,7 @@
 use crate::common::{SECOND, get_at, leader_at, ms, put_body, started, stored};
 use bytes::Bytes;
 use strata_proto::stratapb::RawSpace;
-use strata_raftstore::{Answer, CommandOutcome, Error};
+use strata_raftstore::{CommandOutcome, Error, RegionResponse};
 use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, Mix, Scenario};
 
 fn timeout(timeout: std::time::Duration) -> CallOptions {
@@ -91,7 +91,7 @@ fn parked_request_is_served_when_a_leader_appears() {
     );
     let result = cluster.wait_for(put);
     match result {
-        AttemptResult::Answered(Answer::Written(_)) => {
+        AttemptResult::Answered(RegionResponse::Written(_)) => {
             let value = get_at(&mut cluster, to_store_id, "k", true);
             assert_eq!(
                 value.expect("a replica read").as_deref(),
@@ -177,7 +177,7 @@ fn small_writes_share_entries_and_keep_their_verdicts() {
     let mut lost = 0;
     for (place, call) in calls.into_iter().enumerate() {
         match cluster.wait_for(call) {
-            AttemptResult::Answered(Answer::Written(outcomes)) => match &outcomes[..] {
+            AttemptResult::Answered(RegionResponse::Written(outcomes)) => match &outcomes[..] {
                 [CommandOutcome::Done] => {}
                 [
                     CommandOutcome::CompareAndSwap {

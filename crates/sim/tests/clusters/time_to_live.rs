@@ -3,7 +3,7 @@
 use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started_with};
 use bytes::Bytes;
 use strata_proto::stratapb::RawSpace;
-use strata_raftstore::{Answer, ReadCommand, RequestBody};
+use strata_raftstore::{ReadCommand, RegionResponse, RequestBody};
 use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash};
 
 /// A cluster whose wall clocks agree until the test steps them.
@@ -46,7 +46,7 @@ fn checksum_at(cluster: &mut Cluster, store: u64, key: &str) -> (u64, u64) {
     };
     let call = cluster.call(store, region, RequestBody::Read(command), &options);
     match cluster.wait_for(call) {
-        AttemptResult::Answered(Answer::Checksum { crc64, pairs, .. }) => (crc64, pairs),
+        AttemptResult::Answered(RegionResponse::Checksum { crc64, pairs, .. }) => (crc64, pairs),
         other => panic!("checksum at store {store}: {other:?}"),
     }
 }
@@ -80,9 +80,9 @@ fn ttl_swap_judges_by_region_clock() {
         expected: None,
         new: Some("new".into()),
     };
-    let answer = cluster.must(swap);
-    let Answer::Written(outcomes) = answer else {
-        panic!("{answer:?} answers a swap")
+    let response = cluster.must(swap);
+    let RegionResponse::Written(outcomes) = response else {
+        panic!("{response:?} answers a swap")
     };
     assert_eq!(
         outcomes,
@@ -160,7 +160,7 @@ fn ttl_never_comes_back_after_failover() {
         for _ in 0..20 {
             let value = cluster.must(ClientOperation::Get("k".into()));
             assert!(
-                matches!(value, Answer::Value(None)),
+                matches!(value, RegionResponse::Value(None)),
                 "seed {seed}: {value:?} came back"
             );
             cluster.run_for(ms(100));

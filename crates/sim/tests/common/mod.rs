@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::stratapb::RawSpace;
-use strata_raftstore::{Answer, Error, ReadCommand, RequestBody, StoreOptions};
+use strata_raftstore::{Error, ReadCommand, RegionResponse, RequestBody, StoreOptions};
 use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Mix};
 
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub fn get_at(
     };
     let call = cluster.call(store, region, RequestBody::Read(command), &options);
     match cluster.wait_for(call) {
-        AttemptResult::Answered(Answer::Value(value)) => Ok(value),
+        AttemptResult::Answered(RegionResponse::Value(value)) => Ok(value),
         AttemptResult::Refused(error) => Err(error),
         other => panic!("get of {key} at store {store}: {other:?}"),
     }
@@ -90,7 +90,7 @@ pub fn move_leader(cluster: &mut Cluster, key: &str, to_store_id: u64) {
         }
         let body = RequestBody::TransferLeader { to_store_id };
         let call = cluster.call(leader, region, body, &CallOptions::default());
-        if let AttemptResult::Answered(Answer::Done) = cluster.wait_for(call) {
+        if let AttemptResult::Answered(RegionResponse::Done) = cluster.wait_for(call) {
             let moved = cluster.run_until(SECOND, |c| c.leader_of(region) == Some(to_store_id));
             assert!(moved, "the hand-over was acknowledged and is not seen");
             return;
@@ -157,7 +157,8 @@ pub fn check_pieces(cluster: &mut Cluster) -> usize {
     let keys: Vec<Bytes> = cluster.history.by_key().into_keys().collect();
     let mut count = 0;
     for key in keys {
-        let Answer::Value(Some(value)) = cluster.must(ClientOperation::Get(key.clone())) else {
+        let RegionResponse::Value(Some(value)) = cluster.must(ClientOperation::Get(key.clone()))
+        else {
             continue;
         };
         let text = String::from_utf8(value.to_vec()).unwrap();

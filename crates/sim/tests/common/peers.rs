@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use strata_proto::metapb::{Peer, PeerRole, Region};
-use strata_raftstore::{Answer, PeerChange, PeerChangeKind, RequestBody, find_peer_on};
+use strata_raftstore::{PeerChange, PeerChangeKind, RegionResponse, RequestBody, find_peer_on};
 use strata_sim::{AttemptResult, CallOptions, Cluster};
 
 use super::{SECOND, ms};
@@ -30,7 +30,7 @@ pub fn change_peers(
     let call = cluster.call(leader, region_id, body, &options);
     matches!(
         cluster.wait_for(call),
-        AttemptResult::Answered(Answer::Region(_))
+        AttemptResult::Answered(RegionResponse::Region(_))
     )
 }
 

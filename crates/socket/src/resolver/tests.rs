@@ -13,21 +13,24 @@ fn addresses(host: u8) -> Addresses {
 
 struct Scripted {
     resolver: Resolver,
-    answers: mpsc::Sender<io::Result<Addresses>>,
+    responses: mpsc::Sender<io::Result<Addresses>>,
 }
 
 impl Scripted {
     fn new() -> Self {
-        let (answers, queue) = mpsc::channel();
+        let (responses, queue) = mpsc::channel();
         let queue = Mutex::new(queue);
         let resolver = Resolver::new(move |_| queue.lock().recv().map_err(io::Error::other)?);
-        Scripted { resolver, answers }
+        Scripted {
+            resolver,
+            responses,
+        }
     }
 
     /// Ends the pending lookup.
-    async fn answer(&self, result: io::Result<Addresses>) {
+    async fn response(&self, result: io::Result<Addresses>) {
         let mut entry = self.resolver.names.lock()[NAME].subscribe();
-        self.answers.send(result).unwrap();
+        self.responses.send(result).unwrap();
         timeout(HANG, entry.changed()).await.unwrap().unwrap();
     }
 
@@ -53,7 +56,7 @@ async fn cancelled_attempts_share_a_lookup_that_serves_the_next_attempt() {
     dns.assert_waits(now).await;
     let threads = Arc::strong_count(&dns.resolver.lookup) - 1;
     assert_eq!(threads, 1);
-    dns.answer(Ok(addresses(1))).await;
+    dns.response(Ok(addresses(1))).await;
     assert_eq!(dns.resolve(now).await.unwrap(), addresses(1));
 }
 
@@ -61,13 +64,13 @@ async fn cancelled_attempts_share_a_lookup_that_serves_the_next_attempt() {
 async fn fallback_follows_the_latest_result_and_expires() {
     let (dns, now) = (Scripted::new(), Instant::now());
     dns.assert_waits(now).await;
-    dns.answer(Err(io::Error::other("unknown host"))).await;
+    dns.response(Err(io::Error::other("unknown host"))).await;
     assert_eq!(
         dns.resolve(now).await.unwrap_err().to_string(),
         "unknown host"
     );
     for host in [1, 2] {
-        dns.answer(Ok(addresses(host))).await;
+        dns.response(Ok(addresses(host))).await;
         assert_eq!(dns.resolve(now).await.unwrap(), addresses(host));
     }
     dns.assert_waits(Instant::now() + RESULT_AGE_MAX).await;

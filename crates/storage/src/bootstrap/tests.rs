@@ -171,8 +171,8 @@ fn bootstrap_interrupted_between_its_writes_is_repeated() {
 #[test]
 fn bootstrap_is_refused_in_an_initialised_folder() {
     let (engines, ident) = bootstrapped();
-    let answer = write_bootstrap(&engines, &ident, &[]);
-    assert_eq!(answer, Err(Error::Ident(IdentFault::NotNew)));
+    let response = write_bootstrap(&engines, &ident, &[]);
+    assert_eq!(response, Err(Error::Ident(IdentFault::NotNew)));
 }
 
 #[test]

@@ -175,8 +175,8 @@ fn peer_storage_entries() {
         (4, 7, three, Ok(vec![(4, 4), (5, 5), (6, 6)])),
     ];
     for (low, high, bytes, expected) in rows {
-        let answer = storage.entries(low, high, bytes).map(|e| ids(&e));
-        assert_eq!(answer, expected, "[{low}, {high}) within {bytes} bytes");
+        let response = storage.entries(low, high, bytes).map(|e| ids(&e));
+        assert_eq!(response, expected, "[{low}, {high}) within {bytes} bytes");
     }
     assert_eq!(storage.entries(4, 4, all), Ok(Vec::new()));
     assert_eq!(

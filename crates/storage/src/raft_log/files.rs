@@ -244,8 +244,8 @@ impl DiskFile {
         }
     }
 
-    fn named<T>(&self, answer: io::Result<T>) -> io::Result<T> {
-        answer.map_err(|error| named(&self.path, &error))
+    fn named<T>(&self, response: io::Result<T>) -> io::Result<T> {
+        response.map_err(|error| named(&self.path, &error))
     }
 }
 

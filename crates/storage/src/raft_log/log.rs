@@ -324,14 +324,14 @@ fn visit_all<F: LogFile>(
     let mut piece = Piece::default();
     for at in 0..items.len() {
         let (key, held) = &items[at];
-        let answer = match held {
+        let response = match held {
             Held::Record(value) => key.with(|key| visit(key, value)),
             Held::Entry(place) => {
                 let value = piece.value(*place, &items[at + 1..], files)?;
                 key.with(|key| visit(key, value))
             }
         };
-        if answer.is_break() {
+        if response.is_break() {
             return Ok(());
         }
     }

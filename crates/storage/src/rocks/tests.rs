@@ -8,7 +8,7 @@ pub(crate) mod image;
 mod pressure;
 mod queues;
 mod reclaim;
-mod same_answers;
+mod same_results;
 mod work;
 
 use std::ops::ControlFlow;

@@ -155,8 +155,8 @@ impl EtcdClient {
     /// As [`Self::put`].
     pub async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, String> {
         let request = RangeRequest { key: key.clone() };
-        let answer: RangeResponse = self.call(RANGE, request).await?;
-        let found = answer.kvs.into_iter().find(|pair| pair.key == *key);
+        let response: RangeResponse = self.call(RANGE, request).await?;
+        let found = response.kvs.into_iter().find(|pair| pair.key == *key);
         Ok(found.map(|pair| pair.value))
     }
 
@@ -215,7 +215,7 @@ impl EtcdClient {
             let connection = self.connections[turn % self.connections.len()].clone();
             let attempt = once(connection, path, request.clone());
             let last = match tokio::time::timeout(self.options.attempt_timeout, attempt).await {
-                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(status)) => status.message().to_string(),
                 Err(_) => format!("no response within {:?}", self.options.attempt_timeout),
             };
@@ -264,11 +264,12 @@ mod tests {
         };
         assert_eq!(range.encode_to_vec(), b"\x0a\x01k");
         // Header with a revision; one pair with revisions, version and value; count.
-        let answer = b"\x0a\x02\x18\x07\x12\x0c\x0a\x01k\x10\x02\x18\x03\x20\x01\x2a\x01v\x20\x01";
-        let answer = RangeResponse::decode(&answer[..]).unwrap();
-        assert_eq!(answer.kvs.len(), 1);
-        assert_eq!(answer.kvs[0].key, "k");
-        assert_eq!(answer.kvs[0].value, "v");
-        assert_eq!(answer.kvs[0].mod_revision, 3);
+        let response =
+            b"\x0a\x02\x18\x07\x12\x0c\x0a\x01k\x10\x02\x18\x03\x20\x01\x2a\x01v\x20\x01";
+        let response = RangeResponse::decode(&response[..]).unwrap();
+        assert_eq!(response.kvs.len(), 1);
+        assert_eq!(response.kvs[0].key, "k");
+        assert_eq!(response.kvs[0].value, "v");
+        assert_eq!(response.kvs[0].mod_revision, 3);
     }
 }

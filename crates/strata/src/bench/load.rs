@@ -164,7 +164,7 @@ impl Worker {
             self.kind
                 .choose(&self.plan, &mut self.random, &mut self.chosen);
             match self.kind.call(&self.server, &self.plan, &self.chosen).await {
-                Ok(right) => self.on_answer(right, begun, started),
+                Ok(right) => self.on_response(right, begun, started),
                 Err(error) => {
                     self.seen.errors += 1;
                     self.seen.first_error.get_or_insert(error);
@@ -175,7 +175,7 @@ impl Worker {
         self.seen
     }
 
-    fn on_answer(&mut self, right: bool, begun: Instant, started: Instant) {
+    fn on_response(&mut self, right: bool, begun: Instant, started: Instant) {
         let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.seen.latency.saturating_record(micros);
         self.seen.wrong += u64::from(!right);

@@ -179,7 +179,7 @@ impl Noop {
 
 type Answer<T> = Result<Response<T>, Status>;
 
-fn answer<T>(message: T) -> Answer<T> {
+fn response<T>(message: T) -> Answer<T> {
     Ok(Response::new(message))
 }
 
@@ -189,7 +189,7 @@ impl Pd for Noop {
         &self,
         _: Request<pdpb::GetMembersRequest>,
     ) -> Answer<pdpb::GetMembersResponse> {
-        answer(pdpb::GetMembersResponse {
+        response(pdpb::GetMembersResponse {
             header: header(),
             members: vec![self.member()],
             leader: Some(self.member()),
@@ -198,7 +198,7 @@ impl Pd for Noop {
     }
 
     async fn get_store(&self, _: Request<pdpb::GetStoreRequest>) -> Answer<pdpb::GetStoreResponse> {
-        answer(pdpb::GetStoreResponse {
+        response(pdpb::GetStoreResponse {
             header: header(),
             store: Some(self.store()),
             ..Default::default()
@@ -209,7 +209,7 @@ impl Pd for Noop {
         &self,
         _: Request<pdpb::GetAllStoresRequest>,
     ) -> Answer<pdpb::GetAllStoresResponse> {
-        answer(pdpb::GetAllStoresResponse {
+        response(pdpb::GetAllStoresResponse {
             header: header(),
             stores: vec![self.store()],
         })
@@ -219,14 +219,14 @@ impl Pd for Noop {
         &self,
         request: Request<pdpb::GetRegionRequest>,
     ) -> Answer<pdpb::GetRegionResponse> {
-        answer(found(place_of(&request.get_ref().region_key)))
+        response(found(place_of(&request.get_ref().region_key)))
     }
 
     async fn get_prev_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
     ) -> Answer<pdpb::GetRegionResponse> {
-        answer(found(
+        response(found(
             place_of(&request.get_ref().region_key).saturating_sub(1),
         ))
     }
@@ -237,12 +237,12 @@ impl Pd for Noop {
     ) -> Answer<pdpb::GetRegionResponse> {
         let place = request.get_ref().region_id.wrapping_sub(2);
         if place >= REGIONS {
-            return answer(pdpb::GetRegionResponse {
+            return response(pdpb::GetRegionResponse {
                 header: header(),
                 ..Default::default()
             });
         }
-        answer(found(place))
+        response(found(place))
     }
 
     async fn scan_regions(
@@ -256,7 +256,7 @@ impl Pd for Noop {
                 ..Default::default()
             })
             .collect();
-        answer(pdpb::ScanRegionsResponse {
+        response(pdpb::ScanRegionsResponse {
             header: header(),
             regions,
             ..Default::default()
@@ -267,14 +267,14 @@ impl Pd for Noop {
 #[tonic::async_trait]
 impl Tikv for Noop {
     async fn raw_get(&self, _: Request<kvrpcpb::RawGetRequest>) -> Answer<kvrpcpb::RawGetResponse> {
-        answer(kvrpcpb::RawGetResponse {
+        response(kvrpcpb::RawGetResponse {
             value: self.value.clone(),
             ..Default::default()
         })
     }
 
     async fn raw_put(&self, _: Request<kvrpcpb::RawPutRequest>) -> Answer<kvrpcpb::RawPutResponse> {
-        answer(kvrpcpb::RawPutResponse::default())
+        response(kvrpcpb::RawPutResponse::default())
     }
 }
 

@@ -39,14 +39,14 @@ pub struct Leaders {
 
 impl Leaders {
     /// Adds a store's answer for a region.
-    fn add(&mut self, store_id: u64, region_id: u64, answer: Option<TermAndLeader>) {
+    fn add(&mut self, store_id: u64, region_id: u64, response: Option<TermAndLeader>) {
         let place = (store_id, region_id);
-        let Some(answer) = answer else {
+        let Some(response) = response else {
             self.last.remove(&place);
             return;
         };
-        if self.last.insert(place, answer) == Some(answer) {
-            let (term, leader) = answer;
+        if self.last.insert(place, response) == Some(response) {
+            let (term, leader) = response;
             self.seen
                 .entry((region_id, term))
                 .or_default()
@@ -127,8 +127,8 @@ async fn poll(
         for region_id in &regions {
             let path = format!("/debug/regions/{region_id}");
             let page = http_get(&address, &path, PAGE_TIME, security.as_deref()).await;
-            let answer = page.ok().and_then(|(_, body)| parse_page(&body));
-            lock(&leaders).add(store_id, *region_id, answer);
+            let response = page.ok().and_then(|(_, body)| parse_page(&body));
+            lock(&leaders).add(store_id, *region_id, response);
         }
         tokio::time::sleep(POLL).await;
     }
@@ -149,8 +149,8 @@ mod tests {
     #[test]
     fn two_leaders_in_a_term_are_a_violation_when_each_was_said_twice() {
         let mut leaders = Leaders::default();
-        for answer in [(6, (1, 11)), (6, (1, 11)), (7, (2, 12)), (7, (2, 12))] {
-            leaders.add(1, 4, Some(answer));
+        for response in [(6, (1, 11)), (6, (1, 11)), (7, (2, 12)), (7, (2, 12))] {
+            leaders.add(1, 4, Some(response));
         }
         // Another region, another term: no violation.
         for _ in 0..2 {

@@ -46,7 +46,7 @@ impl ResponseSize {
             return Ok(());
         }
         let (region_id, limit_bytes) = (self.region_id, self.bytes_max as u64);
-        Err(strata_raftstore::Error::AnswerTooLarge {
+        Err(strata_raftstore::Error::ResponseTooLarge {
             region_id,
             limit_bytes,
         }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use strata_raft::planted;
 use strata_raftstore::{
-    Answer, Changes, CommandOutcome, Error as StoreError, ReadClass, RegionSnapshot, Request,
-    RequestBody, RequestHeader,
+    Changes, CommandOutcome, Error as StoreError, ReadClass, RegionResponse, RegionSnapshot,
+    Request, RequestBody, RequestHeader,
 };
 use strata_storage::Cached;
 
@@ -55,15 +55,15 @@ fn stopping() -> Error {
 impl TxnService {
     /// A linearizable snapshot, on a leader that need not be synchronized.
     pub(crate) async fn store_snapshot(&self, target: &Target) -> Result<RegionSnapshot> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let request = Request {
             header: target.header.clone(),
             body: RequestBody::Snapshot,
         };
         self.host
             .execute(request, Box::new(move |result| drop(reply.send(result))));
-        match answer.await.map_err(|_| stopping())?? {
-            Answer::Snapshot(snapshot) => Ok(snapshot),
+        match response.await.map_err(|_| stopping())?? {
+            RegionResponse::Snapshot(snapshot) => Ok(snapshot),
             other => unreachable!("a snapshot request returned {other:?}"),
         }
     }
@@ -255,7 +255,7 @@ impl TxnService {
             .and_then(Result::ok)
             .ok_or(undetermined)??
         {
-            Answer::Written(outcomes) if outcomes == [CommandOutcome::Done] => Ok(()),
+            RegionResponse::Written(outcomes) if outcomes == [CommandOutcome::Done] => Ok(()),
             other => Err(Error::abort(format!(
                 "the changes were rejected when they were applied: {other:?}"
             ))),

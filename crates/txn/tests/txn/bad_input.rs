@@ -256,7 +256,7 @@ fn bad_input_responses_that_are_too_large_fail_instead_of_being_cut() {
     assert_all_refused(
         &cluster,
         &["batch_get 30 a b", "scan 30", "lock 30 a b --values"],
-        "region_error: AnswerTooLarge",
+        "region_error: ResponseTooLarge",
     );
     cluster.script(&format!(
         "scan 30 --limit=1 => a=v*{half}\nscan 30 --key-only => a='', b=''"

@@ -71,7 +71,7 @@ fn store(address: &str) -> metapb::Store {
 }
 
 /// The answer to a call, encoded. A request that cannot be read is taken for an empty one.
-pub fn answer(address: &str, path: &str, request: Bytes) -> Vec<u8> {
+pub fn response(address: &str, path: &str, request: Bytes) -> Vec<u8> {
     let (service, call) = path[1..].split_once('/').unwrap();
     match service {
         "pdpb.PD" => scheduler(address, call, request),

@@ -109,16 +109,16 @@ struct Call {
     path: String,
 }
 
-type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
+type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 impl StreamingService<Bytes> for Call {
     type Response = Bytes;
-    type ResponseStream = Answers;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Answers>, Status>> + Send>>;
+    type ResponseStream = Responses;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Responses>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
         let (script, path) = (self.script.clone(), self.path.clone());
-        let answers = request.into_inner().then(move |message| {
+        let responses = request.into_inner().then(move |message| {
             let (script, path) = (script.clone(), path.clone());
             async move {
                 match script(&path, message?) {
@@ -128,8 +128,8 @@ impl StreamingService<Bytes> for Call {
                 }
             }
         });
-        let answers: Answers = Box::pin(answers);
-        Box::pin(async move { Ok(Response::new(answers)) })
+        let responses: Responses = Box::pin(responses);
+        Box::pin(async move { Ok(Response::new(responses)) })
     }
 }
 

@@ -71,11 +71,11 @@ async fn pairs_outside_of_a_scan_or_out_of_order_are_refused() {
                     key: Bytes::copy_from_slice(key),
                     ..Default::default()
                 };
-                let answer = kvrpcpb::RawScanResponse {
+                let response = kvrpcpb::RawScanResponse {
                     kvs: vec![pair(out_of_place); request.limit as usize],
                     ..Default::default()
                 };
-                Say::Answer(answer.encode_to_vec())
+                Say::Answer(response.encode_to_vec())
             })
         })
         .await;
@@ -114,11 +114,11 @@ async fn a_leader_that_does_not_exist_is_forgotten() {
                 }),
                 ..Default::default()
             };
-            let answer = kvrpcpb::RawGetResponse {
+            let response = kvrpcpb::RawGetResponse {
                 region_error: Some(error),
                 ..Default::default()
             };
-            Some(Say::Answer(answer.encode_to_vec()))
+            Some(Say::Answer(response.encode_to_vec()))
         }
         "/pdpb.PD/GetStore" => {
             let request = pdpb::GetStoreRequest::decode(request).unwrap();
@@ -128,11 +128,11 @@ async fn a_leader_that_does_not_exist_is_forgotten() {
                     r#type: pdpb::ErrorType::EntryNotFound.into(),
                     message: "there is no store 999".into(),
                 });
-                let answer = pdpb::GetStoreResponse {
+                let response = pdpb::GetStoreResponse {
                     header: Some(header),
                     ..Default::default()
                 };
-                Say::Answer(answer.encode_to_vec())
+                Say::Answer(response.encode_to_vec())
             })
         }
         _ => None,
@@ -158,12 +158,12 @@ async fn members_that_are_no_nodes_are_left_out() {
                     .collect(),
                 ..Default::default()
             };
-            let answer = pdpb::GetMembersResponse {
+            let response = pdpb::GetMembersResponse {
                 header: header(),
                 members: vec![member],
                 ..Default::default()
             };
-            Say::Answer(answer.encode_to_vec())
+            Say::Answer(response.encode_to_vec())
         })
     })
     .await;
@@ -181,17 +181,17 @@ async fn members_that_are_no_nodes_are_left_out() {
 #[tokio::test(start_paused = true)]
 async fn members_of_another_cluster_are_refused() {
     crate::clock::drive();
-    let answers = Arc::new(Mutex::new([CLUSTER, CLUSTER, 8, 0].into_iter()));
+    let responses = Arc::new(Mutex::new([CLUSTER, CLUSTER, 8, 0].into_iter()));
     let server = server(move |path, _| {
         (path == GET_MEMBERS).then(|| {
-            let answer = pdpb::GetMembersResponse {
+            let response = pdpb::GetMembersResponse {
                 header: Some(pdpb::ResponseHeader {
-                    cluster_id: answers.lock().next().unwrap(),
+                    cluster_id: responses.lock().next().unwrap(),
                     error: None,
                 }),
                 ..Default::default()
             };
-            Say::Answer(answer.encode_to_vec())
+            Say::Answer(response.encode_to_vec())
         })
     })
     .await;
@@ -242,7 +242,7 @@ async fn timestamps_that_are_missing_or_go_back_are_refused() {
     let server = server(move |path, _| {
         (path == "/pdpb.PD/Tso").then(|| {
             let physical = given.lock().next().unwrap();
-            let answer = pdpb::TsoResponse {
+            let response = pdpb::TsoResponse {
                 header: header(),
                 count: 1,
                 timestamp: physical.map(|physical| pdpb::Timestamp {
@@ -250,7 +250,7 @@ async fn timestamps_that_are_missing_or_go_back_are_refused() {
                     ..Default::default()
                 }),
             };
-            Say::Answer(answer.encode_to_vec())
+            Say::Answer(response.encode_to_vec())
         })
     })
     .await;
@@ -270,11 +270,11 @@ async fn words_of_a_server_are_one_line_and_nothing_for_a_terminal() {
     crate::clock::drive();
     let words = format!("\u{1b}[2J\r{}\nmore", "x".repeat(100_000));
     let server = server(move |path, _| {
-        let answer = kvrpcpb::RawGetResponse {
+        let response = kvrpcpb::RawGetResponse {
             error: words.clone(),
             ..Default::default()
         };
-        (path == "/tikvpb.Tikv/RawGet").then(|| Say::Answer(answer.encode_to_vec()))
+        (path == "/tikvpb.Tikv/RawGet").then(|| Say::Answer(response.encode_to_vec()))
     })
     .await;
     let error = client(&server).await.get(b"a").await.unwrap_err();

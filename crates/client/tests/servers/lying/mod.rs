@@ -48,7 +48,7 @@ const RAW_SCAN: &str = "/tikvpb.Tikv/RawScan";
 async fn server(lie: impl Fn(&str, Bytes) -> Option<Say> + Send + Sync + 'static) -> Liar {
     Liar::start(move |own, path, request| {
         let lie = lie(path, request.clone());
-        lie.unwrap_or_else(|| Say::Answer(honest::answer(own, path, request)))
+        lie.unwrap_or_else(|| Say::Answer(honest::response(own, path, request)))
     })
     .await
 }
@@ -87,8 +87,8 @@ fn backwards() -> Scan {
 }
 
 /// Pairs of a scan are in order, in the range and within the limit, or it has failed.
-fn check_scan(scan: &Scan, answer: &Result<Vec<(Bytes, Bytes)>>) {
-    let Ok(pairs) = answer else { return };
+fn check_scan(scan: &Scan, response: &Result<Vec<(Bytes, Bytes)>>) {
+    let Ok(pairs) = response else { return };
     assert!(pairs.len() <= scan.limit.unwrap_or(usize::MAX));
     let in_order = |two: &[(Bytes, Bytes)]| (two[0].0 < two[1].0) != scan.reverse;
     assert!(pairs.windows(2).all(in_order), "{pairs:?}");
@@ -122,9 +122,9 @@ async fn operate(mutator: &mut Mutator, client: &RawClient, clerk: &mut Clerk) -
                 reverse: mutator.one_in(2),
                 ..Scan::default()
             };
-            let answer = client.scan(scan.clone()).await;
-            check_scan(&scan, &answer);
-            answer.map(drop)
+            let response = client.scan(scan.clone()).await;
+            check_scan(&scan, &response);
+            response.map(drop)
         }
         11 => clerk.append(&key, "v").await,
         12 => clerk.compare_and_swap(&key, None, "v").await.map(drop),
@@ -217,11 +217,11 @@ fn region_error(mutator: &mut Mutator) -> Vec<u8> {
         store_not_match: some(mutator).then(Default::default),
         ..Default::default()
     };
-    let answer = kvrpcpb::RawGetResponse {
+    let response = kvrpcpb::RawGetResponse {
         region_error: Some(error),
         ..Default::default()
     };
-    let encoded = answer.encode_to_vec();
+    let encoded = response.encode_to_vec();
     match mutator.one_in(3) {
         true => mutator.message(&encoded),
         false => encoded,
@@ -234,7 +234,7 @@ async fn case(seed: u64) -> (u64, u64) {
     let connected = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let begun = connected.clone();
     let server = Liar::start(move |own, path, request| {
-        let honest = honest::answer(own, path, request);
+        let honest = honest::response(own, path, request);
         match begun.load(std::sync::atomic::Ordering::Relaxed) {
             true => match damage(&mut lies.lock(), honest) {
                 Say::Answer(bytes) if names_another_server(own, path, &bytes) => {

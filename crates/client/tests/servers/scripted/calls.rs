@@ -160,7 +160,7 @@ async fn an_answer_that_is_too_large_is_asked_for_in_halves() {
     }
     let everything = client.scan(Scan::default()).await.unwrap();
     assert_eq!(everything.len(), 26);
-    store.state.lock().unwrap().answer_bytes_max = Some(100);
+    store.state.lock().unwrap().response_bytes_max = Some(100);
     let reverse = Scan {
         reverse: true,
         ..Scan::default()

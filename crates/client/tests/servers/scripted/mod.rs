@@ -33,7 +33,7 @@ struct State {
     faults: VecDeque<Fault>,
     requests: usize,
     /// Most bytes of keys and values in an answer, beyond one pair.
-    answer_bytes_max: Option<usize>,
+    response_bytes_max: Option<usize>,
     look_ups: usize,
     version: u64,
 }
@@ -161,11 +161,11 @@ impl Scripted {
                 ..Default::default()
             }));
         }
-        let answer = execute(&mut self.state.lock().unwrap().pairs);
+        let response = execute(&mut self.state.lock().unwrap().pairs);
         if let Some(Fault::Lose) = fault {
             std::future::pending::<()>().await;
         }
-        ok(answer)
+        ok(response)
     }
 }
 
@@ -301,7 +301,7 @@ impl Tikv for Scripted {
             (&request.start_key, &request.end_key)
         };
         assert!(low >= BOUNDS[place], "below the region");
-        let answer_bytes_max = self.state.lock().unwrap().answer_bytes_max;
+        let response_bytes_max = self.state.lock().unwrap().response_bytes_max;
         assert!(BOUNDS[place + 1].is_empty() || (!high.is_empty() && high <= BOUNDS[place + 1]));
         self.execute(
             request.context,
@@ -319,7 +319,7 @@ impl Tikv for Scripted {
                     rows.reverse();
                 }
                 rows.truncate(request.limit as usize);
-                if exceeds(&rows, answer_bytes_max) {
+                if exceeds(&rows, response_bytes_max) {
                     return kvrpcpb::RawScanResponse {
                         region_error: Some(too_large()),
                         ..Default::default()
@@ -340,7 +340,7 @@ impl Tikv for Scripted {
         request: Request<kvrpcpb::RawBatchGetRequest>,
     ) -> Answer<kvrpcpb::RawBatchGetResponse> {
         let request = request.into_inner();
-        let answer_bytes_max = self.state.lock().unwrap().answer_bytes_max;
+        let response_bytes_max = self.state.lock().unwrap().response_bytes_max;
         self.execute(
             request.context,
             |pairs| {
@@ -354,7 +354,7 @@ impl Tikv for Scripted {
                         ..Default::default()
                     })
                     .collect();
-                if exceeds(&found, answer_bytes_max) {
+                if exceeds(&found, response_bytes_max) {
                     return kvrpcpb::RawBatchGetResponse {
                         region_error: Some(too_large()),
                         ..Default::default()

@@ -15,7 +15,7 @@ use strata_raft::{Config, Error, Index, PeerId, Role, Term};
 use crate::snapshot::{carry, snapshot};
 use crate::support::disk::Disk;
 use crate::support::node::{
-    Node, append, append_answer, change, changes, config, disk_at, message, vote_answer,
+    Node, append, append_response, change, changes, config, disk_at, message, vote_response,
 };
 
 /// Node 1 of {1, 2, 3} in each role and state that treats messages differently.
@@ -53,7 +53,7 @@ fn nodes() -> Vec<(&'static str, Node)> {
     use strata_proto::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
     let change = changes(&[(AddNode, 4), (RemoveNode, 3), (AddLearnerNode, 5)]);
     joint.propose_change(change).unwrap();
-    joint.step(append_answer(2, 1, 1, 2));
+    joint.step(append_response(2, 1, 1, 2));
     assert!(!joint.status().conf_state.voters_outgoing.is_empty());
     let installed = Node::new(config(1), Disk::with_snapshot(snapshot(11, 3, &[1, 2, 3])));
     let mut removed = Node::of(1, &[1, 2, 3]);
@@ -356,16 +356,22 @@ fn answers_out_of_range_do_no_harm() {
             for log_term in [0, 1, 9, max] {
                 for (_, mut node) in nodes() {
                     for (from, reject) in [(2, true), (2, false), (3, true), (3, false)] {
-                        let answer = Message {
+                        let response = Message {
                             reject,
                             log_term,
                             reject_hint: hint,
                             commit: max,
-                            ..append_answer(from, 1, node.term(), index)
+                            ..append_response(from, 1, node.term(), index)
                         };
-                        let _ = survive(&mut node, &answer);
+                        let _ = survive(&mut node, &response);
                         let msg_type = MessageType::MsgHeartbeatResponse.into();
-                        let _ = survive(&mut node, &Message { msg_type, ..answer });
+                        let _ = survive(
+                            &mut node,
+                            &Message {
+                                msg_type,
+                                ..response
+                            },
+                        );
                     }
                 }
             }
@@ -382,7 +388,7 @@ fn highest_term_stops_elections_without_panic() {
                 ..append(2, 1, u64::MAX, (0, 0), &[], 0)
             };
             let _ = survive(&mut node, &highest);
-            let _ = survive(&mut node, &vote_answer(3, 1, u64::MAX, false));
+            let _ = survive(&mut node, &vote_response(3, 1, u64::MAX, false));
             still_works(&mut node);
         }
     }

@@ -6,7 +6,7 @@ use strata_proto::eraftpb::{Message, MessageType};
 use strata_raft::{Config, Index, PeerId, Role, Term};
 
 use crate::support::disk::Disk;
-use crate::support::node::{ELECTION_TICKS, Node, append, config, message, vote_answer};
+use crate::support::node::{ELECTION_TICKS, Node, append, config, message, vote_response};
 
 /// Section 5.1: whoever sees a higher term takes it over and becomes a follower.
 fn updates_term_from_message(role: Role) {
@@ -156,7 +156,7 @@ fn leader_election_in_one_round() {
         let mut node = Node::of(1, &voters);
         node.campaign();
         for &(from, granted) in votes {
-            node.step(vote_answer(from, 1, 1, !granted));
+            node.step(vote_response(from, 1, 1, !granted));
         }
         assert_eq!(
             (node.role(), node.term()),
@@ -184,7 +184,7 @@ fn follower_vote() {
         assert_eq!(sent.len(), 1, "voted for {earlier}, asked by {asked_by}");
         assert_eq!(
             sent[0],
-            vote_answer(3, asked_by, 1, refused),
+            vote_response(3, asked_by, 1, refused),
             "voted for {earlier}"
         );
     }

@@ -6,7 +6,7 @@ use strata_proto::eraftpb::{Entry, Message, MessageType};
 use strata_raft::{Index, PeerId, Role, Term};
 
 use crate::network::Network;
-use crate::support::node::{Node, append, append_answer, entries_of, vote_answer};
+use crate::support::node::{Node, append, append_response, entries_of, vote_response};
 
 /// A leader of term 1 among `voters` whose first entry is committed and known to be.
 fn settled_leader(voters: &[PeerId]) -> Node {
@@ -49,7 +49,7 @@ fn leader_commit_entry() {
     let mut node = settled_leader(&[1, 2, 3]);
     node.propose("some data").unwrap();
     for m in node.sent() {
-        node.step(append_answer(m.to, 1, 1, 2));
+        node.step(append_response(m.to, 1, 1, 2));
     }
     assert_eq!(node.commit(), 2);
     assert_eq!(
@@ -84,7 +84,7 @@ fn leader_acknowledge_commit() {
         let mut node = settled_leader(&voters);
         node.propose("some data").unwrap();
         for &from in acceptors {
-            node.step(append_answer(from, 1, 1, 2));
+            node.step(append_response(from, 1, 1, 2));
         }
         assert_eq!(
             node.commit() > 1,
@@ -168,16 +168,16 @@ fn follower_check_msg_append() {
         node.step(append(2, 1, before.1.max(2), before, &[], 0));
         let sent = node.sent();
         assert_eq!(sent.len(), 1, "behind {before:?}");
-        let answer = &sent[0];
-        assert_eq!(answer.msg_type(), MessageType::MsgAppendResponse);
+        let response = &sent[0];
+        assert_eq!(response.msg_type(), MessageType::MsgAppendResponse);
         assert_eq!(
-            (answer.index, answer.reject),
+            (response.index, response.reject),
             (index, refused),
             "behind {before:?}"
         );
         if refused {
             assert_eq!(
-                (answer.reject_hint, answer.log_term),
+                (response.reject_hint, response.log_term),
                 (hint, hint_term),
                 "{before:?}"
             );
@@ -237,7 +237,7 @@ fn leader_sync_follower_log() {
             None,
         ]);
         net.campaign(1);
-        net.deliver(vec![vote_answer(3, 1, 9, false)]);
+        net.deliver(vec![vote_response(3, 1, 9, false)]);
         assert_eq!(net.role(1), Role::Leader);
         net.propose(1, "some data");
         net.assert_same_logs();
@@ -253,7 +253,7 @@ fn leader_only_commits_log_from_current_term() {
         node.lead();
         assert_eq!(node.term(), 3);
         node.propose("some data").unwrap();
-        node.step(append_answer(2, 1, 3, acknowledged));
+        node.step(append_response(2, 1, 3, acknowledged));
         assert_eq!(node.commit(), commit, "acknowledged up to {acknowledged}");
     }
 }

@@ -23,12 +23,12 @@ use super::*;
 use crate::apply::ApplyShard;
 use crate::message::apply::{ApplyTask, EntriesTask, Proposal, Waiting};
 use crate::metrics::write_stages::WriteTimes;
-use crate::request::{Answer, Reply};
+use crate::request::{RegionResponse, Reply};
 use crate::system::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 
-mod answers;
 mod expiry;
 mod replicas;
+mod responses;
 
 const REGION: u64 = 7;
 const TTL_MS: u64 = 10_000;
@@ -129,7 +129,7 @@ impl Replica {
             reply.deliver(result);
         }
         match receiver.try_recv().unwrap()? {
-            Answer::Written(outcomes) => Ok(outcomes),
+            RegionResponse::Written(outcomes) => Ok(outcomes),
             other => panic!("not written: {other:?}"),
         }
     }

@@ -55,16 +55,16 @@ impl LogGc {
         !self.heard.is_empty() || self.next_at.is_some()
     }
 
-    /// Notes a message of another peer. `answer`: the limit in a heartbeat response.
-    pub(crate) fn heard_from(&mut self, peer_id: u64, now: Duration, answer: Option<LogRoom>) {
+    /// Notes a message of another peer. `response`: the limit in a heartbeat response.
+    pub(crate) fn heard_from(&mut self, peer_id: u64, now: Duration, response: Option<LogRoom>) {
         let heard = Heard {
             at: now,
             room: None,
         };
         let heard = self.heard.entry(peer_id).or_insert(heard);
         heard.at = now;
-        if let Some(answer) = answer {
-            heard.room = answer.bytes;
+        if let Some(response) = response {
+            heard.room = response.bytes;
         }
     }
 

@@ -21,7 +21,7 @@ use crate::directory::find_peer_on;
 use crate::error::{Error, InvalidRequest};
 use crate::message::apply::{RegionChange, Waiting};
 use crate::region::destroy::tombstone_of;
-use crate::request::Answer;
+use crate::request::RegionResponse;
 
 impl<E: Engine> ApplyBatch<'_, E> {
     /// Applies the entry of a change.
@@ -66,8 +66,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 return Ok(());
             }
         };
-        let answer = Answer::Region((*peer.region).clone());
-        self.answer_admin(waiting, region_id, &answer);
+        let response = RegionResponse::Region((*peer.region).clone());
+        self.answer_admin(waiting, region_id, &response);
         self.changes.push(RegionChange::Conf {
             index,
             change,

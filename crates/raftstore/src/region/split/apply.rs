@@ -22,7 +22,7 @@ use crate::directory::find_peer_on;
 use crate::error::{Error, InvalidRequest};
 use crate::message::apply::SplitApplied;
 use crate::message::apply::{RegionChange, Waiting};
-use crate::request::Answer;
+use crate::request::RegionResponse;
 use crate::request::serve::ReadFault;
 
 /// Most sessions that the new regions of a split get together: 16 regions with the default limit each. It is
@@ -59,7 +59,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 return Ok(());
             }
         };
-        self.answer_admin(waiting, region_id, &Answer::Regions(parts.clone()));
+        self.answer_admin(waiting, region_id, &RegionResponse::Regions(parts.clone()));
         let rest = parts.pop().expect("a split leaves the old region");
         let (sessions, mut at) = self.sessions_of(peer);
         sessions.bound_for_split(&mut at)?;

@@ -107,10 +107,10 @@ fn a_silent_receiver_is_given_up_after_the_stall_time() {
     let offer = sender.next_frame().unwrap().unwrap();
     sender.check_stall(stall - MS).unwrap();
     let received = receiver.handle(MS, offer, wanted);
-    let Received::Reply(answer) = received else {
+    let Received::Reply(response) = received else {
         panic!("{received:?}");
     };
-    sender.handle(stall - MS, answer).unwrap();
+    sender.handle(stall - MS, response).unwrap();
     sender.check_stall(stall * 2 - MS * 2).unwrap();
     assert_eq!(sender.stalls_at(), stall * 2 - MS);
     let fault = sender.check_stall(stall * 2 - MS).unwrap_err();

@@ -16,9 +16,9 @@ use strata_proto::stratapb::{
     WriteCommand, data_command::Body,
 };
 use strata_raftstore::{
-    Answer, CommandOutcome, Error, Now, ReadCommand, RegionJob, Reply, Request, RequestBody,
-    RequestHeader, StoreCore, StoreEffect, StoreEvent, StoreOptions, SystemStateMachine,
-    SystemView, SystemViewError, SystemWrites, Workers, write_log,
+    CommandOutcome, Error, Now, ReadCommand, RegionJob, RegionResponse, Reply, Request,
+    RequestBody, RequestHeader, StoreCore, StoreEffect, StoreEvent, StoreOptions,
+    SystemStateMachine, SystemView, SystemViewError, SystemWrites, Workers, write_log,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
 use strata_storage::snapshot::{MemFiles, Offered, SnapshotManager, from_raft};
@@ -46,7 +46,7 @@ impl SystemStateMachine for Journal {
     }
 }
 
-pub type Outcome = std::result::Result<Answer, Error>;
+pub type Outcome = std::result::Result<RegionResponse, Error>;
 
 pub struct Node {
     pub core: StoreCore<MemEngine>,
@@ -489,7 +489,7 @@ impl Cluster {
 
     pub fn get(&mut self, key: &str) -> Option<String> {
         match self.call(self.region_of(key.as_bytes()), get(key)) {
-            Ok(Answer::Value(value)) => value.map(|value| text(&value)),
+            Ok(RegionResponse::Value(value)) => value.map(|value| text(&value)),
             other => panic!("get {key}: {other:?}"),
         }
     }
@@ -570,7 +570,7 @@ pub fn get(key: &str) -> RequestBody {
 
 pub fn written(result: Outcome) -> Vec<CommandOutcome> {
     match result {
-        Ok(Answer::Written(outcomes)) => outcomes,
+        Ok(RegionResponse::Written(outcomes)) => outcomes,
         other => panic!("not written: {other:?}"),
     }
 }
@@ -586,6 +586,6 @@ pub fn elected(stores: u64) -> Cluster {
 pub fn refused(result: Outcome) -> Error {
     match result {
         Err(error) => error,
-        Ok(answer) => panic!("served: {answer:?}"),
+        Ok(response) => panic!("served: {response:?}"),
     }
 }

@@ -34,14 +34,14 @@ fn conf_change_simple_reaches_engines_directory_and_reports() {
     written(cluster.put("a", "2"));
     let voter = (1..=3).find(|id| *id != leader && *id != other).unwrap();
     cluster.cut.insert(voter);
-    let answer = cluster.send(leader, region_id, write(&[("a", Some("3"), 0)]));
+    let response = cluster.send(leader, region_id, write(&[("a", Some("3"), 0)]));
     cluster.run(Duration::from_millis(200));
     assert!(
-        answer.try_recv().is_err(),
+        response.try_recv().is_err(),
         "committed with a learner's help"
     );
     cluster.cut.clear();
-    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
     let region = changed(&mut cluster, region_id, &[change(AddVoter, peer.id, other)]);
     assert_eq!(conf_ver(&region), before + 2);
     assert!(region.peers.iter().all(|peer| peer.role() == Voter));
@@ -62,16 +62,16 @@ fn conf_change_with_a_stale_epoch_is_refused() {
     header.epoch = region.region_epoch;
     let changes = vec![change(AddVoter, peer.id, other)];
     let leader = cluster.leader(region_id).unwrap();
-    let answer = cluster.send_with(leader, header.clone(), RequestBody::ChangePeers { changes });
-    let result = cluster.wait(&answer);
+    let response = cluster.send_with(leader, header.clone(), RequestBody::ChangePeers { changes });
+    let result = cluster.wait(&response);
     assert!(
         matches!(result, Err(Error::EpochNotMatch { .. })),
         "{result:?}"
     );
     // Clients may go on with the old membership.
     header.deadline = cluster.now + Duration::from_secs(2);
-    let answer = cluster.send_with(leader, header, write(&[("a", Some("1"), 0)]));
-    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    let response = cluster.send_with(leader, header, write(&[("a", Some("1"), 0)]));
+    assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
 }
 
 /// Found by seed 1138 of the default swarm: a change that waited for the removal of a peer
@@ -83,12 +83,15 @@ fn conf_change_that_has_waited_for_another_is_not_for_what_that_made() {
     let peer = peer_on(&cluster, region_id, other);
     let mut header = cluster.header(region_id);
     header.epoch = region_on(&cluster, leader, region_id).unwrap().region_epoch;
-    let answers = [Remove, AddLearner].map(|kind| {
+    let responses = [Remove, AddLearner].map(|kind| {
         let changes = vec![change(kind, peer.id, other)];
         cluster.send_with(leader, header.clone(), RequestBody::ChangePeers { changes })
     });
-    let [removed, added] = answers.map(|answer| cluster.wait(&answer));
-    assert!(matches!(removed, Ok(Answer::Region(_))), "{removed:?}");
+    let [removed, added] = responses.map(|response| cluster.wait(&response));
+    assert!(
+        matches!(removed, Ok(RegionResponse::Region(_))),
+        "{removed:?}"
+    );
     assert!(
         matches!(added, Err(Error::EpochNotMatch { .. })),
         "{added:?}"
@@ -142,9 +145,9 @@ fn conf_change_joint_is_entered_and_left_by_the_next_leader() {
         change(AddLearner, voter, going),
     ];
     let body = RequestBody::ChangePeers { changes };
-    let answer = cluster.send(leader, region_id, body);
+    let response = cluster.send(leader, region_id, body);
     cluster.run(Duration::from_millis(300));
-    assert!(answer.try_recv().is_err());
+    assert!(response.try_recv().is_err());
     let joint = region_on(&cluster, coming, region_id).unwrap();
     let role = |region: &Region, store| find_peer_on(region, store).unwrap().role();
     assert_eq!(role(&joint, leader), Voter);
@@ -194,15 +197,15 @@ fn conf_change_joint_needs_both_majorities() {
         change(AddVoter, learner, other),
         change(AddLearner, voter, third),
     ];
-    let answer = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
+    let response = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
     cluster.run(Duration::from_millis(200));
     // Outgoing: leader and `third`; incoming: leader and `other`. Without `third`, the
     // incoming half alone must not leave the joint membership.
     cluster.no_entries_to.insert(third);
     cluster.release_apply(leader);
     cluster.run(Duration::from_millis(300));
-    match cluster.wait(&answer) {
-        Ok(Answer::Region(joint)) => {
+    match cluster.wait(&response) {
+        Ok(RegionResponse::Region(joint)) => {
             let mut expected = vec![
                 (leader, Voter),
                 (other, IncomingVoter),
@@ -255,8 +258,8 @@ fn conf_change_removes_leader() {
     });
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
     written(cluster.put("a", "2"));
-    let answer = cluster.send(leader, region_id, get("a"));
-    let result = cluster.wait(&answer);
+    let response = cluster.send(leader, region_id, get("a"));
+    let result = cluster.wait(&response);
     assert!(
         matches!(result, Err(Error::RegionNotFound { .. })),
         "{result:?}"
@@ -274,10 +277,13 @@ fn crash_rule_region_change_comes_again() {
     cluster.reports.clear();
     cluster.nodes.get_mut(&leader).unwrap().data_works = false;
     let changes = vec![change(AddLearner, peer.id, other)];
-    let answer = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
+    let response = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
     cluster.run(Duration::from_millis(100));
     // The batch is made and not written: nobody knows, on this store or elsewhere from it.
-    assert!(answer.try_recv().is_err(), "answered before it is written");
+    assert!(
+        response.try_recv().is_err(),
+        "answered before it is written"
+    );
     let old = region_on(&cluster, leader, region_id).unwrap();
     assert!(old.peers.iter().all(|peer| peer.role() == Voter));
     let news = |cluster: &Cluster| {
@@ -288,8 +294,8 @@ fn crash_rule_region_change_comes_again() {
     };
     assert!(!news(&cluster), "reported before it is written");
     cluster.release_data(leader);
-    let region = match cluster.wait(&answer) {
-        Ok(Answer::Region(region)) => region,
+    let region = match cluster.wait(&response) {
+        Ok(RegionResponse::Region(region)) => region,
         result => panic!("{result:?}"),
     };
     assert!(news(&cluster));
@@ -325,10 +331,10 @@ fn crash_rule_region_change_comes_again_unwritten() {
     let peer = peer_on(&cluster, region_id, other);
     cluster.nodes.get_mut(&leader).unwrap().data_works = false;
     let changes = vec![change(AddLearner, peer.id, other)];
-    let answer = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
+    let response = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
     cluster.run(Duration::from_millis(100));
     let engines = cluster.power_cut(leader);
-    drop(answer);
+    drop(response);
     let state = read_region_state(&engines.kv, region_id).unwrap().unwrap();
     assert!(
         state

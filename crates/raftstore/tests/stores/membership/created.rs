@@ -22,7 +22,7 @@ fn peer_created_by_message_becomes_whole_by_snapshot() {
     assert_eq!(stored, (PeerState::Normal, region.clone()));
     let to_store_id = spare;
     let moved = cluster.call(region.id, RequestBody::TransferLeader { to_store_id });
-    assert!(matches!(moved, Ok(Answer::Done)), "{moved:?}");
+    assert!(matches!(moved, Ok(RegionResponse::Done)), "{moved:?}");
     assert_eq!(cluster.leader(region.id), Some(spare));
     written(cluster.put("a", "2"));
     assert_eq!(cluster.get("a").as_deref(), Some("2"));
@@ -68,8 +68,8 @@ fn peer_created_by_message_votes_and_waits_for_its_snapshot() {
     let term = hard_state(&cluster, leader, region.id).unwrap().term;
     let created = hard_state(&cluster, spare, region.id).unwrap();
     assert_eq!(created.term, term, "it follows the leader");
-    let answer = cluster.send(spare, region.id, get("a"));
-    let result = cluster.wait(&answer);
+    let response = cluster.send(spare, region.id, get("a"));
+    let result = cluster.wait(&response);
     assert!(
         matches!(result, Err(Error::RegionNotFound { .. })),
         "{result:?}"

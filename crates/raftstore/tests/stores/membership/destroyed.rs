@@ -129,8 +129,8 @@ fn crash_rule_destroy() {
         }
         let word = tombstone_message(&region, own, 99);
         cluster.event(other, StoreEvent::Message(word.clone()));
-        let answer = cluster.send(other, region_id, get("a"));
-        let result = cluster.wait(&answer);
+        let response = cluster.send(other, region_id, get("a"));
+        let result = cluster.wait(&response);
         assert!(
             matches!(result, Err(Error::RegionNotFound { .. })),
             "step {step}: {result:?}"

@@ -7,8 +7,8 @@ use strata_proto::eraftpb::{HardState, Message, MessageType};
 use strata_proto::metapb::{self, PeerRole, Region, RegionEpoch};
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RaftMessage};
 use strata_raftstore::{
-    Answer, CommandOutcome, Error, InvalidRequest, JobDone, PeerChange, PeerChangeFault,
-    PeerChangeKind, RequestBody, StoreEvent, StoreOptions, find_peer_on,
+    CommandOutcome, Error, InvalidRequest, JobDone, PeerChange, PeerChangeFault, PeerChangeKind,
+    RegionResponse, RequestBody, StoreEvent, StoreOptions, find_peer_on,
 };
 use strata_storage::{
     Cf, Durability, Engine, ReadView, WriteBatch, keys, read_apply_state, read_raft_state,
@@ -51,7 +51,7 @@ fn change_peers(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -
 /// The region after a change that must succeed.
 fn changed(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -> Region {
     match change_peers(cluster, region_id, changes) {
-        Ok(Answer::Region(region)) => region,
+        Ok(RegionResponse::Region(region)) => region,
         other => panic!("not changed: {other:?}"),
     }
 }

@@ -151,13 +151,13 @@ fn a_reservation_outlives_a_change_of_peers() {
         region: (*directory.entry(region_id).unwrap().region).clone(),
         message: Box::new(message),
     };
-    let answers = fsm.handle(now, reservation);
+    let responses = fsm.handle(now, reservation);
     assert!(
         matches!(
-            &answers[0].event,
+            &responses[0].event,
             ShardEvent::Reserved { result: Ok(()), .. }
         ),
-        "{answers:?}"
+        "{responses:?}"
     );
     assert_eq!(uses(), 1);
     let entry = directory.entry(region_id).unwrap();
@@ -222,13 +222,13 @@ fn a_snapshot_is_taken_beside_another_of_the_same_index() {
             region: range.unwrap().clone(),
             message: Box::new(message),
         };
-        let answers = fsm.handle(cluster.clock(store), reservation);
+        let responses = fsm.handle(cluster.clock(store), reservation);
         assert!(
             matches!(
-                &answers[0].event,
+                &responses[0].event,
                 ShardEvent::Reserved { result: Ok(()), .. }
             ),
-            "{answers:?}"
+            "{responses:?}"
         );
     }
 }

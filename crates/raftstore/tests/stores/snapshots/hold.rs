@@ -142,7 +142,7 @@ fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
     let old = cluster.leader(region).unwrap();
     let to_store_id = 6 - old - away;
     let moved = cluster.call(region, RequestBody::TransferLeader { to_store_id });
-    assert!(matches!(moved, Ok(Answer::Done)), "{moved:?}");
+    assert!(matches!(moved, Ok(RegionResponse::Done)), "{moved:?}");
     cluster.until("it leads", |cluster| {
         cluster.leader(region) == Some(to_store_id)
     });

@@ -19,8 +19,8 @@ fn reads_never_see_a_range_that_is_being_replaced() {
     assert_ne!(view.view.data_epoch(), epoch, "a late read is told apart");
     let mut header = cluster.header(region);
     header.replica_read = true;
-    let answer = cluster.send_with(away, header.clone(), get("b"));
-    let refused = cluster.wait(&answer).unwrap_err();
+    let response = cluster.send_with(away, header.clone(), get("b"));
+    let refused = cluster.wait(&response).unwrap_err();
     assert!(matches!(refused, Error::NotLeader { .. }), "{refused}");
 
     cluster.release_jobs(away);
@@ -31,9 +31,9 @@ fn reads_never_see_a_range_that_is_being_replaced() {
         deadline: cluster.now + 2 * SECOND,
         ..header
     };
-    let answer = cluster.send_with(away, header, get("b"));
-    let value = cluster.wait(&answer).unwrap();
-    assert!(matches!(value, Answer::Value(Some(value)) if value == "29"));
+    let response = cluster.send_with(away, header, get("b"));
+    let value = cluster.wait(&response).unwrap();
+    assert!(matches!(value, RegionResponse::Value(Some(value)) if value == "29"));
     assert_eq!(cluster.stored(away, "b9"), None);
 }
 
@@ -168,7 +168,7 @@ fn a_read_index_that_comes_in_the_middle_of_an_install_waits_for_its_end() {
     cluster.release_jobs(away);
     let value = cluster.wait(&receiver).unwrap();
     assert!(
-        matches!(&value, Answer::Value(Some(value)) if value == "29"),
+        matches!(&value, RegionResponse::Value(Some(value)) if value == "29"),
         "{value:?}"
     );
 }

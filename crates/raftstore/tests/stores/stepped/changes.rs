@@ -32,7 +32,7 @@ fn take_snapshot(cluster: &mut Cluster) -> RegionSnapshot {
 
 fn snapshot_in(outcome: Outcome) -> RegionSnapshot {
     match outcome {
-        Ok(Answer::Snapshot(snapshot)) => snapshot,
+        Ok(RegionResponse::Snapshot(snapshot)) => snapshot,
         other => panic!("no snapshot: {other:?}"),
     }
 }
@@ -67,8 +67,8 @@ fn send(
 
 fn replicate(cluster: &mut Cluster, from: &RegionSnapshot, changes: Vec<EngineChange>) -> Outcome {
     let leader = cluster.leader(from.region.id).unwrap();
-    let answer = send(cluster, leader, from, changes, true);
-    cluster.wait(&answer)
+    let response = send(cluster, leader, from, changes, true);
+    cluster.wait(&response)
 }
 
 fn transfer(cluster: &mut Cluster, region_id: u64, to_store_id: u64) {
@@ -127,12 +127,12 @@ fn changes_reach_every_replica_and_later_snapshots_only() {
 fn only_the_leader_of_a_user_region_takes_snapshots() {
     let (mut cluster, snapshot) = start(options());
     let region_id = snapshot.region.id;
-    let answer = cluster.send(
+    let response = cluster.send(
         cluster.leader(region_id).unwrap() % 3 + 1,
         region_id,
         RequestBody::Snapshot,
     );
-    let error = refused(cluster.wait(&answer));
+    let error = refused(cluster.wait(&response));
     assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
     let error = refused(cluster.call(1, RequestBody::Snapshot));
     assert!(
@@ -156,11 +156,11 @@ fn a_new_leaders_snapshot_waits_for_the_entries_of_earlier_terms() {
         cluster.leader(region_id).is_some()
     });
     let leader = cluster.leader(region_id).unwrap();
-    let answer = cluster.send(leader, region_id, RequestBody::Snapshot);
+    let response = cluster.send(leader, region_id, RequestBody::Snapshot);
     cluster.run(Duration::from_millis(200));
-    assert!(answer.try_recv().is_err());
+    assert!(response.try_recv().is_err());
     cluster.release_apply(leader);
-    let after = snapshot_in(cluster.wait(&answer));
+    let after = snapshot_in(cluster.wait(&response));
     assert!(after.term > before.term && holds(&*after.view, "a"));
 }
 
@@ -272,15 +272,18 @@ fn changes_have_a_deadline_only_until_they_are_proposed() {
         .no_entries_to
         .extend((1..=3).filter(|store| *store != leader));
     let raw = cluster.send(leader, region_id, write(&[("a", Some("1"), 0)]));
-    let answer = send(&mut cluster, leader, &snapshot, vec![put("a")], true);
+    let response = send(&mut cluster, leader, &snapshot, vec![put("a")], true);
     cluster.run(Duration::from_secs(5));
     assert!(matches!(
         raw.try_recv(),
         Ok(Err(Error::Undetermined { .. }))
     ));
-    assert!(answer.try_recv().is_err(), "the entry may still be applied");
+    assert!(
+        response.try_recv().is_err(),
+        "the entry may still be applied"
+    );
     cluster.no_entries_to.clear();
-    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
     let view = take_snapshot(&mut cluster).view;
     assert!(holds(&*view, "a") && !holds(&*view, "b"));
 }
@@ -291,8 +294,8 @@ fn proposed_changes_are_answered_only_after_lost_leadership_is_published() {
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
     cluster.cut.insert(leader);
-    let answer = send(&mut cluster, leader, &snapshot, vec![put("a")], true);
-    let error = refused(cluster.wait(&answer));
+    let response = send(&mut cluster, leader, &snapshot, vec![put("a")], true);
+    let error = refused(cluster.wait(&response));
     assert!(matches!(error, Error::Undetermined { .. }), "{error:?}");
     assert!(
         !cluster.nodes[&leader]
@@ -314,7 +317,7 @@ fn overwritten_changes_are_answered_when_their_peer_leads_again() {
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
     cluster.cut.insert(leader);
-    let answers = ["a", "b", "c", "d", "e", "f"]
+    let responses = ["a", "b", "c", "d", "e", "f"]
         .map(|key| send(&mut cluster, leader, &snapshot, vec![put(key)], true));
     cluster.until("another store leads", |cluster| {
         cluster.leader(region_id).is_some()
@@ -322,8 +325,8 @@ fn overwritten_changes_are_answered_when_their_peer_leads_again() {
     cluster.cut.clear();
     cluster.run(Duration::from_millis(300));
     transfer(&mut cluster, region_id, leader);
-    for answer in &answers {
-        let error = refused(cluster.wait(answer));
+    for response in &responses {
+        let error = refused(cluster.wait(response));
         assert!(
             matches!(
                 error,
@@ -348,8 +351,8 @@ fn a_nearly_full_disk_refuses_only_changes_that_need_space() {
             shortage: SHORTAGE
         }
     );
-    let answer = send(&mut cluster, store_id, &snapshot, vec![put("b")], false);
-    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    let response = send(&mut cluster, store_id, &snapshot, vec![put("b")], false);
+    assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
     let view = take_snapshot(&mut cluster).view;
     assert!(!holds(&*view, "a") && holds(&*view, "b"));
 }

@@ -30,7 +30,7 @@ fn heartbeats_do_not_wait_for_the_disk() {
     };
     let before = term(&cluster);
     cluster.nodes.get_mut(&leader).unwrap().disk_works = false;
-    let answers: Vec<_> = (0..5)
+    let responses: Vec<_> = (0..5)
         .map(|_| cluster.send(leader, region_id, write(&[("a", Some("1"), 0)])))
         .collect();
     cluster.run(Duration::from_millis(1500));
@@ -39,8 +39,8 @@ fn heartbeats_do_not_wait_for_the_disk() {
         (Some(leader), before)
     );
     cluster.release_disk(leader);
-    for answer in answers {
-        written(cluster.wait(&answer));
+    for response in responses {
+        written(cluster.wait(&response));
     }
 }
 
@@ -50,7 +50,7 @@ fn hand_over_moves_the_leadership() {
     let region_id = cluster.region_of(b"a");
     for to in [2, 3, 1, 1] {
         let moved = cluster.call(region_id, RequestBody::TransferLeader { to_store_id: to });
-        assert!(matches!(moved, Ok(Answer::Done)), "{moved:?}");
+        assert!(matches!(moved, Ok(RegionResponse::Done)), "{moved:?}");
         assert_eq!(cluster.leader(region_id), Some(to));
         written(cluster.put("a", &to.to_string()));
         assert_eq!(cluster.get("a"), Some(to.to_string()));

@@ -33,7 +33,7 @@ fn throttled_writes_complete_in_order_at_the_rate_and_the_excess_is_refused() {
     set_rate(&mut cluster, Some(100 * KIB));
     // Three seconds of writes, of which `max_write_wait` admits two.
     let value = "v".repeat(KIB - 16);
-    let answers: Vec<_> = (0..300)
+    let responses: Vec<_> = (0..300)
         .map(|number| {
             let body = write(&[(&format!("a{number:03}"), Some(&value), 0)]);
             let mut header = cluster.header(region_id);
@@ -60,8 +60,8 @@ fn throttled_writes_complete_in_order_at_the_rate_and_the_excess_is_refused() {
     cluster.tick();
     let accepted = stored(&cluster);
     assert!((190..=210).contains(&accepted), "{accepted}");
-    for (number, answer) in answers.iter().enumerate() {
-        match cluster.wait(answer) {
+    for (number, response) in responses.iter().enumerate() {
+        match cluster.wait(response) {
             Ok(_) => assert!(number < accepted, "{number}"),
             Err(Error::ServerIsBusy { .. }) => {
                 assert!(number >= accepted, "{number}");

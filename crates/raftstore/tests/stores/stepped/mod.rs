@@ -7,7 +7,7 @@ use bytes::Bytes;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{AppendCommand, RawSpace, data_command::Body};
 use strata_raftstore::{
-    Answer, CommandOutcome, DiskShortage, Error, ReadCommand, Reply, Request, RequestBody,
+    CommandOutcome, DiskShortage, Error, ReadCommand, RegionResponse, Reply, Request, RequestBody,
     RequestHeader, StoreEvent, StoreOptions,
 };
 use strata_storage::Engines;

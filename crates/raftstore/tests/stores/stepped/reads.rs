@@ -19,7 +19,7 @@ fn scans_are_clipped_and_directed() {
             reverse,
         };
         match cluster.call(region_id, RequestBody::Read(read)) {
-            Ok(Answer::Pairs(pairs)) => pairs
+            Ok(RegionResponse::Pairs(pairs)) => pairs
                 .iter()
                 .map(|(key, value)| format!("{}={}", text(key), text(value)))
                 .collect::<Vec<_>>()
@@ -52,9 +52,9 @@ fn checksums_are_the_same_on_all_replicas() {
             space: RawSpace::RawV1,
             ranges: vec![(Bytes::new(), Bytes::new())],
         };
-        let answer = cluster.send_with(id, header, RequestBody::Read(read));
-        match cluster.wait(&answer) {
-            Ok(Answer::Checksum {
+        let response = cluster.send_with(id, header, RequestBody::Read(read));
+        match cluster.wait(&response) {
+            Ok(RegionResponse::Checksum {
                 crc64,
                 pairs,
                 bytes,
@@ -76,9 +76,9 @@ fn replicas_answer_by_read_index() {
         for id in (1..=3).filter(|id| *id != leader) {
             let mut header = cluster.header(region_id);
             header.replica_read = true;
-            let answer = cluster.send_with(id, header, get("a"));
-            match cluster.wait(&answer) {
-                Ok(Answer::Value(Some(value))) => assert_eq!(text(&value), at.to_string()),
+            let response = cluster.send_with(id, header, get("a"));
+            match cluster.wait(&response) {
+                Ok(RegionResponse::Value(Some(value))) => assert_eq!(text(&value), at.to_string()),
                 other => panic!("store {id}: {other:?}"),
             }
         }
@@ -119,8 +119,8 @@ fn cut_off_leader_answers_no_stale_read() {
         cluster.leader(region_id).is_some()
     });
     written(cluster.put("a", "new"));
-    let answer = cluster.send(old, region_id, get("a"));
-    let refused = cluster.wait(&answer);
+    let response = cluster.send(old, region_id, get("a"));
+    let refused = cluster.wait(&response);
     assert!(
         matches!(refused, Err(Error::NotLeader { .. })),
         "{refused:?}"
@@ -170,7 +170,7 @@ fn keys_of_both_versions_live_side_by_side() {
         (RawSpace::RawV1, vec![]),
     ] {
         match cluster.call(region_id, scan(space)) {
-            Ok(Answer::Pairs(pairs)) => assert_eq!(pairs, expected),
+            Ok(RegionResponse::Pairs(pairs)) => assert_eq!(pairs, expected),
             other => panic!("{other:?}"),
         }
     }
@@ -186,13 +186,13 @@ fn read_gets_the_round_of_those_that_were_given_up() {
     let rounds = cluster.nodes[&follower].core.metrics().clone();
     cluster.cut.insert(leader);
     let before = rounds.read_index_rounds.get();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for (count, time_ms) in [(4, 100), (1, 10_000)] {
         for _ in 0..count {
             let mut header = cluster.header(region_id);
             header.replica_read = true;
             header.deadline = cluster.now + Duration::from_millis(time_ms);
-            answers.push(cluster.send_with(follower, header, get("a")));
+            responses.push(cluster.send_with(follower, header, get("a")));
         }
     }
     assert_eq!(rounds.read_index_rounds.get(), before + 4);

@@ -35,9 +35,9 @@ fn ttl_expires_by_region_clock() {
     let replica_read = |cluster: &mut Cluster| {
         let mut header = cluster.header(region_id);
         header.replica_read = true;
-        let answer = cluster.send_with(follower, header, get("a"));
-        match cluster.wait(&answer) {
-            Ok(Answer::Value(value)) => value.map(|value| text(&value)),
+        let response = cluster.send_with(follower, header, get("a"));
+        match cluster.wait(&response) {
+            Ok(RegionResponse::Value(value)) => value.map(|value| text(&value)),
             other => panic!("{other:?}"),
         }
     };
@@ -83,7 +83,7 @@ fn ttl_stays_expired_on_a_leader_with_an_older_clock() {
     assert_eq!(cluster.get("a"), None);
     let to = (1..=3).find(|id| *id != old).unwrap();
     let moved = cluster.call(region_id, RequestBody::TransferLeader { to_store_id: to });
-    assert!(matches!(moved, Ok(Answer::Done)), "{moved:?}");
+    assert!(matches!(moved, Ok(RegionResponse::Done)), "{moved:?}");
     assert_eq!(cluster.leader(region_id), Some(to));
     assert_eq!(cluster.get("a"), None);
 }
@@ -121,7 +121,7 @@ fn ttl_lasts_as_long_as_ever_after_a_clock_that_was_ahead() {
             cluster.run(Duration::from_secs(3));
         } else {
             let moved = cluster.call(region_id, RequestBody::TransferLeader { to_store_id: to });
-            assert!(matches!(moved, Ok(Answer::Done)), "{moved:?}");
+            assert!(matches!(moved, Ok(RegionResponse::Done)), "{moved:?}");
         }
     }
 }
@@ -162,7 +162,7 @@ fn ttl_is_told_in_seconds() {
             key: bytes(key),
         };
         match cluster.call(region_id, RequestBody::Read(read)) {
-            Ok(Answer::Ttl(seconds)) => seconds,
+            Ok(RegionResponse::Ttl(seconds)) => seconds,
             other => panic!("{other:?}"),
         }
     };
@@ -231,7 +231,7 @@ fn clock_entry_does_not_meet_a_newer_leader_in_one_drain() {
         ],
     );
     match cluster.wait(&receiver) {
-        Ok(Answer::Value(Some(value))) => assert_eq!(text(&value), "1"),
+        Ok(RegionResponse::Value(Some(value))) => assert_eq!(text(&value), "1"),
         other => panic!("{other:?}"),
     }
 }

@@ -27,7 +27,7 @@ fn each_stage_lasts_as_long_as_what_it_waits_for() {
     let region_id = cluster.region_of(b"a");
     let node = cluster.nodes.get_mut(&1).unwrap();
     (node.disk_works, node.apply_works, node.data_works) = (false, false, false);
-    let answer = cluster.send(1, region_id, write(&[("a", Some("1"), 0)]));
+    let response = cluster.send(1, region_id, write(&[("a", Some("1"), 0)]));
     cluster.now += WAIT_FOR_DISK;
     cluster.release_disk(1);
     cluster.now += WAIT_FOR_APPLY;
@@ -35,7 +35,7 @@ fn each_stage_lasts_as_long_as_what_it_waits_for() {
     cluster.now += WRITE_DATA;
     assert_eq!(stage(&cluster, "total").count, 0, "it is not answered yet");
     cluster.release_data(1);
-    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
     let total = WAIT_FOR_DISK + WAIT_FOR_APPLY + WRITE_DATA;
     for (name, time) in [
         ("inbox", Duration::ZERO),
@@ -58,9 +58,9 @@ fn a_write_that_waits_to_be_proposed_does_so_in_that_stage() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
     let region_id = cluster.region_of(b"a");
     // Nobody leads yet: it is parked.
-    let answer = cluster.send(1, region_id, write(&[("a", Some("1"), 0)]));
+    let response = cluster.send(1, region_id, write(&[("a", Some("1"), 0)]));
     let sent = cluster.now;
-    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
     let waited = cluster.now - sent;
     assert!(waited > Duration::ZERO, "no election was needed");
     assert_eq!(count_and_time(&cluster, "inbox"), (1, Duration::ZERO));
@@ -73,11 +73,11 @@ fn writes_that_share_an_entry_are_counted_each() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     cluster.nodes.get_mut(&1).unwrap().disk_works = false;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let events = (0..3)
         .map(|_| {
             let (sender, receiver) = std::sync::mpsc::channel();
-            answers.push(receiver);
+            responses.push(receiver);
             let request = Request {
                 header: cluster.header(region_id),
                 body: write(&[("a", Some("1"), 0)]),
@@ -89,8 +89,8 @@ fn writes_that_share_an_entry_are_counted_each() {
     cluster.events(1, events);
     cluster.now += WAIT_FOR_DISK;
     cluster.release_disk(1);
-    for answer in &answers {
-        assert_eq!(written(cluster.wait(answer)), [CommandOutcome::Done]);
+    for response in &responses {
+        assert_eq!(written(cluster.wait(response)), [CommandOutcome::Done]);
     }
     assert_eq!(cluster.nodes[&1].core.metrics().proposals.get(), 1);
     for name in ["commit", "total"] {
@@ -114,8 +114,8 @@ fn what_is_refused_or_no_longer_waited_for_is_not_counted() {
         ..cluster.header(region_id)
     };
     let late = cluster.send_with(1, header, write(&[("a", Some("2"), 0)]));
-    let answer = cluster.wait(&late).unwrap_err();
-    assert!(matches!(answer, Error::Undetermined { .. }), "{answer}");
+    let response = cluster.wait(&late).unwrap_err();
+    assert!(matches!(response, Error::Undetermined { .. }), "{response}");
     cluster.release_disk(1);
     assert_eq!(cluster.get("a").as_deref(), Some("2"), "it was executed");
     assert_eq!(count_and_time(&cluster, "inbox"), (0, Duration::ZERO));

@@ -11,7 +11,7 @@ fn crash_rule_applied_synced() {
     let leader = cluster.leader(region_id).unwrap();
     cluster.nodes.get_mut(&leader).unwrap().disk_works = false;
     let before = applied(&cluster, leader, region_id);
-    let answer = cluster.send(leader, region_id, write(&[("a", Some("1"), 0)]));
+    let response = cluster.send(leader, region_id, write(&[("a", Some("1"), 0)]));
     cluster.run(Duration::from_millis(150));
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     assert_eq!(
@@ -21,10 +21,10 @@ fn crash_rule_applied_synced() {
     );
     assert_eq!(applied(&cluster, leader, region_id), before);
     assert_eq!(cluster.stored(leader, "a"), None);
-    assert!(answer.try_recv().is_err(), "answered before the own sync");
+    assert!(response.try_recv().is_err(), "answered before the own sync");
 
     cluster.release_disk(leader);
-    assert_eq!(written(cluster.wait(&answer)), [CommandOutcome::Done]);
+    assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
     // The kv engine is not synced: after a power cut it may hold less than the log, which
     // the start check accepts, and the log brings it back.
     let node = cluster.nodes.remove(&leader).unwrap();
@@ -113,8 +113,8 @@ fn disk_nearly_full_refuses_writes_that_need_room() {
         RequestBody::Write(vec![cas("a", Some("0"), Some("1"))]),
     ];
     for body in refused {
-        let answer = cluster.send(1, region_id, body);
-        assert_eq!(cluster.wait(&answer).unwrap_err(), full);
+        let response = cluster.send(1, region_id, body);
+        assert_eq!(cluster.wait(&response).unwrap_err(), full);
     }
     assert_eq!(cluster.get("a").as_deref(), Some("0"), "reads go on");
     let makes_room = [
@@ -123,8 +123,8 @@ fn disk_nearly_full_refuses_writes_that_need_room() {
         RequestBody::Write(vec![delete_range("a", "b")]),
     ];
     for body in makes_room {
-        let answer = cluster.send(1, region_id, body);
-        written(cluster.wait(&answer));
+        let response = cluster.send(1, region_id, body);
+        written(cluster.wait(&response));
     }
     assert_eq!(cluster.get("a"), None);
     cluster.event(1, StoreEvent::DiskNearlyFull(None));
@@ -215,15 +215,15 @@ fn system_region_runs_its_state_machine() {
     let mut cluster = cluster(3);
     let append = |text: &str| RequestBody::SystemWrite(bytes(text));
     match cluster.call(1, append("abc")) {
-        Ok(Answer::SystemWritten(length)) => assert_eq!(text(&length), "3"),
+        Ok(RegionResponse::SystemWritten(length)) => assert_eq!(text(&length), "3"),
         other => panic!("{other:?}"),
     }
     match cluster.call(1, append("de")) {
-        Ok(Answer::SystemWritten(length)) => assert_eq!(text(&length), "5"),
+        Ok(RegionResponse::SystemWritten(length)) => assert_eq!(text(&length), "5"),
         other => panic!("{other:?}"),
     }
     match cluster.call(1, RequestBody::SystemRead) {
-        Ok(Answer::System(view)) => {
+        Ok(RegionResponse::System(view)) => {
             assert_eq!(text(&view.get(b"log").unwrap().unwrap()), "abcde");
             assert_eq!(view.get(b"absent").unwrap(), None);
         }
@@ -260,7 +260,7 @@ fn backlog_of_apply_is_bounded() {
 
     // The same on the leader, where requests wait for the entries.
     cluster.nodes.get_mut(&leader).unwrap().apply_works = false;
-    let answers: Vec<_> = (0..4)
+    let responses: Vec<_> = (0..4)
         .map(|at| {
             cluster.send(
                 leader,
@@ -269,10 +269,14 @@ fn backlog_of_apply_is_bounded() {
             )
         })
         .collect();
-    assert!(answers.iter().all(|answer| answer.try_recv().is_err()));
+    assert!(
+        responses
+            .iter()
+            .all(|response| response.try_recv().is_err())
+    );
     cluster.release_apply(leader);
-    for answer in answers {
-        written(cluster.wait(&answer));
+    for response in responses {
+        written(cluster.wait(&response));
     }
     assert_eq!(cluster.get("b3"), Some(value));
 }

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use strata_proto::stratapb::NodeFigures;
 
 use super::keys::busy_keys;
-use super::{answer, frame, lasting, note, scheduling, transactions, when};
+use super::{frame, lasting, note, response, scheduling, transactions, when};
 use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{Finding, size};
 use crate::http::Shared;
@@ -27,7 +27,7 @@ const MOMENTS_MIN: usize = 30;
 pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
     let page = state.overview.page();
     match page.is_empty() {
-        false => answer(StatusCode::OK, page.to_string()),
+        false => response(StatusCode::OK, page.to_string()),
         true => note(
             StatusCode::SERVICE_UNAVAILABLE,
             "This node has just started.",
@@ -286,7 +286,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
             (plots(&node.history.day(now), DAY_STEP))
         }
     };
-    answer(StatusCode::OK, frame(&title, content))
+    response(StatusCode::OK, frame(&title, content))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(super) use region::{find, region};
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
     img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-fn answer(code: StatusCode, body: String) -> Response {
+fn response(code: StatusCode, body: String) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
@@ -87,7 +87,7 @@ fn note(code: StatusCode, title: &str, text: &str) -> Response {
         h1.look { (title) }
         p { (text) }
     };
-    answer(code, frame(title, content))
+    response(code, frame(title, content))
 }
 
 fn ms(micros: u64) -> String {

@@ -19,7 +19,7 @@ use strata_scheduler::SYSTEM_REGION_ID;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-use super::{answer, frame, ms, note};
+use super::{frame, ms, note, response};
 use crate::findings::size;
 use crate::http::{HttpState, Shared};
 use crate::metrics::CallSample;
@@ -109,9 +109,9 @@ fn holds(region: &Region, key: &[u8]) -> bool {
 
 /// An answer of the scheduler, or why there is none in time.
 async fn asked<T>(
-    answer: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    response: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, String> {
-    match tokio::time::timeout(LOOK_UP_TIME, answer).await {
+    match tokio::time::timeout(LOOK_UP_TIME, response).await {
         Ok(Ok(found)) => Ok(found.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("The scheduler is not responding.".to_owned()),
@@ -172,7 +172,7 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
         h2 { "Write latency by stage" }
         (stages(&samples))
     };
-    answer(StatusCode::OK, frame(&title, content))
+    response(StatusCode::OK, frame(&title, content))
 }
 
 fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Markup {

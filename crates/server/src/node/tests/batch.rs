@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The client's end of a stream.
 pub(super) struct Batch {
     messages: mpsc::Sender<BatchCommandsRequest>,
-    answers: Streaming<BatchCommandsResponse>,
+    responses: Streaming<BatchCommandsResponse>,
 }
 
 impl Batch {
@@ -34,7 +34,7 @@ impl Batch {
     async fn open_with(client: TikvClient<Channel>) -> Batch {
         let (messages, receiver) = mpsc::channel(16);
         let stream = ReceiverStream::new(receiver);
-        let answers = client
+        let responses = client
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
             .batch_commands(stream)
@@ -42,7 +42,7 @@ impl Batch {
             .unwrap();
         Batch {
             messages,
-            answers: answers.into_inner(),
+            responses: responses.into_inner(),
         }
     }
 
@@ -56,10 +56,10 @@ impl Batch {
     }
 
     /// The next so many answers, by their ids.
-    pub(super) async fn answers(&mut self, count: usize) -> BTreeMap<u64, Option<Told>> {
+    pub(super) async fn responses(&mut self, count: usize) -> BTreeMap<u64, Option<Told>> {
         let mut found = BTreeMap::new();
         while found.len() < count {
-            let message = timeout(PATIENCE, self.answers.message()).await;
+            let message = timeout(PATIENCE, self.responses.message()).await;
             let message = message.expect("an answer in time").unwrap().unwrap();
             assert_eq!(message.request_ids.len(), message.responses.len());
             for (id, response) in message.request_ids.into_iter().zip(message.responses) {
@@ -75,9 +75,9 @@ impl Batch {
     pub(super) async fn end(&mut self) -> Status {
         let ended = async {
             loop {
-                match self.answers.message().await {
+                match self.responses.message().await {
                     Err(status) => return status,
-                    Ok(answer) => assert!(answer.is_some(), "it ended without a reason"),
+                    Ok(response) => assert!(response.is_some(), "it ended without a reason"),
                 }
             }
         };
@@ -104,7 +104,7 @@ fn get(context: &Context, key: &'static str) -> Asked {
 
 fn value(told: &Option<Told>) -> &[u8] {
     match told {
-        Some(Told::RawGet(answer)) => &answer.value,
+        Some(Told::RawGet(response)) => &response.value,
         other => panic!("{other:?} is no answer to a get"),
     }
 }
@@ -119,8 +119,8 @@ async fn batch_answers_each_command_in_its_own_type() {
         .send([(7, put(&context, "k1", "1")), (3, put(&context, "k2", "2"))])
         .await;
     let done = Some(Told::RawPut(RawPutResponse::default()));
-    let answers = batch.answers(2).await;
-    assert_eq!(answers, BTreeMap::from([(3, done.clone()), (7, done)]));
+    let responses = batch.responses(2).await;
+    assert_eq!(responses, BTreeMap::from([(3, done.clone()), (7, done)]));
 
     let scan = Asked::RawScan(RawScanRequest {
         context: Some(context.clone()),
@@ -147,31 +147,31 @@ async fn batch_answers_each_command_in_its_own_type() {
         (10, Asked::GetHealthFeedback(Default::default())),
     ];
     batch.send(asked).await;
-    let mut answers = batch.answers(9).await;
-    assert_eq!(value(&answers[&1]), b"1");
-    let absent = answers.remove(&2).unwrap();
-    assert!(matches!(absent, Some(Told::RawGet(answer)) if answer.not_found));
-    let scanned = answers.remove(&3).unwrap();
-    assert!(matches!(scanned, Some(Told::RawScan(answer)) if answer.kvs.len() == 2));
-    let refused = answers.remove(&4).unwrap();
-    assert!(matches!(refused, Some(Told::RawPut(answer)) if answer.error.contains("lock")));
+    let mut responses = batch.responses(9).await;
+    assert_eq!(value(&responses[&1]), b"1");
+    let absent = responses.remove(&2).unwrap();
+    assert!(matches!(absent, Some(Told::RawGet(response)) if response.not_found));
+    let scanned = responses.remove(&3).unwrap();
+    assert!(matches!(scanned, Some(Told::RawScan(response)) if response.kvs.len() == 2));
+    let refused = responses.remove(&4).unwrap();
+    assert!(matches!(refused, Some(Told::RawPut(response)) if response.error.contains("lock")));
     let nothing = Some(Told::RawBatchPut(RawBatchPutResponse::default()));
-    assert_eq!(answers[&5], nothing);
+    assert_eq!(responses[&5], nothing);
     // What is not served says so where the type has its errors.
-    let unserved = answers.remove(&6).unwrap();
-    assert!(matches!(unserved, Some(Told::Gc(answer)) if answer.error.is_some()));
-    let unserved = answers.remove(&8).unwrap();
-    assert!(matches!(unserved, Some(Told::Flush(answer)) if answer.errors.len() == 1));
+    let unserved = responses.remove(&6).unwrap();
+    assert!(matches!(unserved, Some(Told::Gc(response)) if response.error.is_some()));
+    let unserved = responses.remove(&8).unwrap();
+    assert!(matches!(unserved, Some(Told::Flush(response)) if response.errors.len() == 1));
     let empty = BatchCommandsEmptyResponse { test_id: 5 };
-    assert_eq!(answers[&9], Some(Told::Empty(empty)));
-    assert!(matches!(answers[&10], Some(Told::GetHealthFeedback(_))));
+    assert_eq!(responses[&9], Some(Told::Empty(empty)));
+    assert!(matches!(responses[&10], Some(Told::GetHealthFeedback(_))));
 
     // The client has said all, and is answered to the end.
     batch.send([(1, put(&context, "k1", "last"))]).await;
     drop(batch.messages);
-    let last = timeout(PATIENCE, batch.answers.message()).await.unwrap();
+    let last = timeout(PATIENCE, batch.responses.message()).await.unwrap();
     assert_eq!(last.unwrap().unwrap().request_ids, [1]);
-    let end = timeout(PATIENCE, batch.answers.message()).await.unwrap();
+    let end = timeout(PATIENCE, batch.responses.message()).await.unwrap();
     assert_eq!(end.unwrap(), None);
     served.stop().await;
 }
@@ -184,7 +184,7 @@ async fn batch_runs_a_transaction_and_metrics_count_it() {
     let mut batch = Batch::open(channel).await;
     let mut ask = async |command: Asked| {
         batch.send([(1, command)]).await;
-        batch.answers(1).await.remove(&1).flatten().unwrap()
+        batch.responses(1).await.remove(&1).flatten().unwrap()
     };
     let (loser, start) = (timestamp(&served).await, timestamp(&served).await);
     // The first write waits for the decision about API v1, and is retried if that is slow.
@@ -278,7 +278,7 @@ async fn bad_input_batch_whose_answers_could_not_be_told_apart_ends_the_stream()
     // Neither message was begun, and the connection goes on.
     let mut batch = Batch::open(channel).await;
     batch.send([(1, get(&context, "k"))]).await;
-    assert_eq!(value(&batch.answers(1).await[&1]), b"");
+    assert_eq!(value(&batch.responses(1).await[&1]), b"");
     served.stop().await;
 }
 
@@ -288,7 +288,7 @@ async fn bad_input_batch_beyond_its_budget_ends_the_stream() {
     let mut batch = Batch::open(served.channel().await).await;
     let empty = || Asked::Empty(BatchCommandsEmptyRequest::default());
     batch.send((0..65_536).map(|id| (id, empty()))).await;
-    assert_eq!(batch.answers(65_536).await.len(), 65_536);
+    assert_eq!(batch.responses(65_536).await.len(), 65_536);
     batch.send((0..65_537).map(|id| (id, empty()))).await;
     let status = batch.end().await;
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
@@ -308,7 +308,7 @@ async fn bad_input_batch_with_commands_that_cannot_be_served_goes_on() {
         request_ids: vec![1],
     };
     batch.messages.send(nothing).await.unwrap();
-    assert_eq!(batch.answers(1).await, BTreeMap::from([(1, None)]));
+    assert_eq!(batch.responses(1).await, BTreeMap::from([(1, None)]));
 
     // For another cluster: an error, also where the type has no text for it.
     own.cluster_id = served.cluster_id;
@@ -324,15 +324,15 @@ async fn bad_input_batch_with_commands_that_cannot_be_served_goes_on() {
         (3, put(&own, "k", "own")),
     ];
     batch.send(commands).await;
-    let mut answers = batch.answers(3).await;
+    let mut responses = batch.responses(3).await;
     let text = "is for cluster";
-    let put = answers.remove(&1).unwrap();
-    assert!(matches!(put, Some(Told::RawPut(answer)) if answer.error.contains(text)));
-    let keys = answers.remove(&2).unwrap();
-    assert!(matches!(keys, Some(Told::RawBatchGet(answer))
-        if answer.region_error.clone().unwrap().message.contains(text)));
+    let put = responses.remove(&1).unwrap();
+    assert!(matches!(put, Some(Told::RawPut(response)) if response.error.contains(text)));
+    let keys = responses.remove(&2).unwrap();
+    assert!(matches!(keys, Some(Told::RawBatchGet(response))
+        if response.region_error.clone().unwrap().message.contains(text)));
     batch.send([(1, get(&own, "k"))]).await;
-    assert_eq!(value(&batch.answers(1).await[&1]), b"own");
+    assert_eq!(value(&batch.responses(1).await[&1]), b"own");
 
     // A command of a later version: field 99 of a request.
     let bytes = [&[0x0a, 0x03, 0x9a, 0x06, 0x00][..], &[0x12, 0x01, 0x05]].concat();
@@ -340,11 +340,11 @@ async fn bad_input_batch_with_commands_that_cannot_be_served_goes_on() {
     grpc.ready().await.unwrap();
     let path = PathAndQuery::from_static("/tikvpb.Tikv/BatchCommands");
     let request = Request::new(tokio_stream::iter([Bytes::from(bytes)]));
-    let answers = grpc.streaming(request, path, Raw).await.unwrap();
-    let answer = timeout(PATIENCE, answers.into_inner().message()).await;
-    let answer = answer.unwrap().unwrap().expect("an answer");
+    let responses = grpc.streaming(request, path, Raw).await.unwrap();
+    let response = timeout(PATIENCE, responses.into_inner().message()).await;
+    let response = response.unwrap().unwrap().expect("an answer");
     // A response without a field, and the id.
-    assert_eq!(answer[..], [0x0a, 0x00, 0x12, 0x01, 0x05]);
+    assert_eq!(response[..], [0x0a, 0x00, 0x12, 0x01, 0x05]);
     served.stop().await;
 }
 
@@ -363,9 +363,9 @@ async fn batch_is_compressed_in_both_directions_and_limited_after_decompression(
         ..Default::default()
     };
     batch.send([(1, Asked::RawPut(large))]).await;
-    batch.answers(1).await;
+    batch.responses(1).await;
     batch.send([(2, get(&context, "k"))]).await;
-    assert_eq!(value(&batch.answers(1).await[&2]), stored);
+    assert_eq!(value(&batch.responses(1).await[&2]), stored);
 
     let empty = || Asked::Empty(BatchCommandsEmptyRequest::default());
     batch.send((0..65_537).map(|id| (id, empty()))).await;
@@ -393,7 +393,7 @@ async fn batch_of_many_commands_leaves_turns_to_other_tasks() {
     });
     let gets = (0..COMMANDS as u64).map(|id| (id, get(&context, "k")));
     batch.send(gets).await;
-    batch.answers(COMMANDS).await;
+    batch.responses(COMMANDS).await;
     stop.send(()).unwrap();
     let spawned_max = bystander.await.unwrap();
     assert!(spawned_max < COMMANDS / 10, "{spawned_max} tasks in a turn");
@@ -431,12 +431,12 @@ async fn batch_takes_messages_that_are_too_large_for_a_call_of_its_own() {
     batch
         .send((0..).zip(puts.into_iter().map(Asked::RawPut)))
         .await;
-    for (id, answer) in batch.answers(70).await {
+    for (id, response) in batch.responses(70).await {
         // Some may have to wait for room; all are answered.
-        let Some(Told::RawPut(answer)) = answer else {
-            panic!("{id}: {answer:?}");
+        let Some(Told::RawPut(response)) = response else {
+            panic!("{id}: {response:?}");
         };
-        assert_eq!(answer.error, "");
+        assert_eq!(response.error, "");
     }
     served.stop().await;
 }
@@ -479,7 +479,7 @@ async fn batch_gives_up_what_waits_when_its_stream_ends() {
     wait_for("dropped", 1).await;
     // The other stream still gets answers, and its first put is still parked.
     kept.send([(2, put_within(Duration::from_millis(1)))]).await;
-    assert!(kept.answers(1).await.contains_key(&2));
+    assert!(kept.responses(1).await.contains_key(&2));
     drop(kept);
     served.stop().await;
 }

@@ -31,7 +31,7 @@ struct Liar {
 }
 
 impl Liar {
-    fn answer<T: prost::Message + Default>(&self, honest: T) -> Result<Response<T>, Status> {
+    fn response<T: prost::Message + Default>(&self, honest: T) -> Result<Response<T>, Status> {
         if let Some(refusal) = (self.lie)() {
             return Err(refusal);
         }
@@ -47,13 +47,13 @@ impl Pd for Liar {
         &self,
         _: Request<GetMembersRequest>,
     ) -> Result<Response<GetMembersResponse>, Status> {
-        self.answer(GetMembersResponse::default())
+        self.response(GetMembersResponse::default())
     }
     async fn alloc_id(
         &self,
         _: Request<AllocIdRequest>,
     ) -> Result<Response<AllocIdResponse>, Status> {
-        self.answer(AllocIdResponse::default())
+        self.response(AllocIdResponse::default())
     }
     async fn get_store(
         &self,
@@ -63,7 +63,7 @@ impl Pd for Liar {
             id: KNOWN,
             ..Store::default()
         };
-        self.answer(GetStoreResponse {
+        self.response(GetStoreResponse {
             store: Some(store),
             ..GetStoreResponse::default()
         })
@@ -72,7 +72,7 @@ impl Pd for Liar {
         &self,
         _: Request<GetAllStoresRequest>,
     ) -> Result<Response<GetAllStoresResponse>, Status> {
-        self.answer(GetAllStoresResponse::default())
+        self.response(GetAllStoresResponse::default())
     }
     async fn get_region(
         &self,
@@ -83,7 +83,7 @@ impl Pd for Liar {
             peers: vec![Peer::default()],
             ..Region::default()
         };
-        self.answer(GetRegionResponse {
+        self.response(GetRegionResponse {
             region: Some(region),
             ..GetRegionResponse::default()
         })
@@ -98,31 +98,31 @@ impl Pd for Liar {
         &self,
         _: Request<GetRegionByIdRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
-        self.answer(GetRegionResponse::default())
+        self.response(GetRegionResponse::default())
     }
     async fn scan_regions(
         &self,
         _: Request<ScanRegionsRequest>,
     ) -> Result<Response<ScanRegionsResponse>, Status> {
-        self.answer(ScanRegionsResponse::default())
+        self.response(ScanRegionsResponse::default())
     }
     async fn batch_scan_regions(
         &self,
         _: Request<BatchScanRegionsRequest>,
     ) -> Result<Response<BatchScanRegionsResponse>, Status> {
-        self.answer(BatchScanRegionsResponse::default())
+        self.response(BatchScanRegionsResponse::default())
     }
     async fn split_regions(
         &self,
         _: Request<SplitRegionsRequest>,
     ) -> Result<Response<SplitRegionsResponse>, Status> {
-        self.answer(SplitRegionsResponse::default())
+        self.response(SplitRegionsResponse::default())
     }
     async fn get_cluster_info(
         &self,
         _: Request<GetClusterInfoRequest>,
     ) -> Result<Response<GetClusterInfoResponse>, Status> {
-        self.answer(GetClusterInfoResponse::default())
+        self.response(GetClusterInfoResponse::default())
     }
 }
 
@@ -172,9 +172,9 @@ async fn look_up(served: &Served) -> Result<Option<Store>, Code> {
         store_id: KNOWN,
         ..GetStoreRequest::default()
     };
-    let answer = tokio::time::timeout(PATIENCE, pd.get_store(request)).await;
-    match answer.expect("an answer in time") {
-        Ok(answer) => Ok(answer.into_inner().store),
+    let response = tokio::time::timeout(PATIENCE, pd.get_store(request)).await;
+    match response.expect("an answer in time") {
+        Ok(response) => Ok(response.into_inner().store),
         Err(status) => Err(status.code()),
     }
 }

@@ -29,7 +29,7 @@ const CALLS: u64 = 1600;
 /// Time that each call gives itself.
 const CALL_TIME: Duration = Duration::from_millis(100);
 /// Time after which an answer is missing.
-const ANSWER_TIME: Duration = Duration::from_secs(60);
+const RESPONSE_TIME: Duration = Duration::from_secs(60);
 
 /// Messages as they are on the wire.
 #[derive(Clone, Copy, Default)]
@@ -253,10 +253,10 @@ async fn call(channel: Channel, path: String, messages: Vec<Bytes>, streams: boo
     if streams {
         let mut request = Request::new(tokio_stream::iter(messages));
         request.set_timeout(CALL_TIME);
-        let answers = grpc.streaming(request, path, Raw).await;
-        if let Ok(answers) = answers {
-            let mut answers = answers.into_inner();
-            let drained = async { while let Ok(Some(_)) = answers.message().await {} };
+        let responses = grpc.streaming(request, path, Raw).await;
+        if let Ok(responses) = responses {
+            let mut responses = responses.into_inner();
+            let drained = async { while let Ok(Some(_)) = responses.message().await {} };
             // A stream may stay open as long as its client wants it.
             let _ = tokio::time::timeout(CALL_TIME / 2, drained).await;
         }
@@ -332,7 +332,7 @@ async fn fuzz_every_call_and_page_of_a_node() {
         let messages = (0..1 + mutator.number() % 3).map(|_| damaged(mutator, &service.corpus));
         let messages: Vec<Bytes> = messages.collect();
         let one = call(channel.clone(), path.clone(), messages, streams);
-        let answered = tokio::time::timeout(ANSWER_TIME, one).await;
+        let answered = tokio::time::timeout(RESPONSE_TIME, one).await;
         assert!(answered.is_ok(), "seed {seed}: {path} was not answered");
         assert_eq!(panics(), before, "seed {seed}: {path}");
     }
@@ -346,7 +346,7 @@ async fn fuzz_every_call_and_page_of_a_node() {
     };
     for seed in strata_fuzz::seeds("greetings to a node", 200) {
         let mutator = &mut Mutator::new(seed);
-        let answered = tokio::time::timeout(ANSWER_TIME, served.greet(mutator, &hello)).await;
+        let answered = tokio::time::timeout(RESPONSE_TIME, served.greet(mutator, &hello)).await;
         assert!(answered.is_ok(), "seed {seed}: a stream was not ended");
         assert_eq!(panics(), before, "seed {seed}: a stream");
     }
@@ -363,8 +363,8 @@ async fn fuzz_every_call_and_page_of_a_node() {
         let mut page = mutator.bytes(&page);
         page.retain(|byte| byte.is_ascii_graphic());
         let page = format!("/{}", String::from_utf8_lossy(&page));
-        let answer = tokio::time::timeout(ANSWER_TIME, served.get_page(&page)).await;
-        assert!(answer.is_ok(), "seed {seed}: {page} was not answered");
+        let response = tokio::time::timeout(RESPONSE_TIME, served.get_page(&page)).await;
+        assert!(response.is_ok(), "seed {seed}: {page} was not answered");
     }
     assert_eq!(panics(), before);
     let health = served.get_page("/healthz").await;
@@ -375,11 +375,11 @@ async fn fuzz_every_call_and_page_of_a_node() {
         value: Bytes::from_static(b"after all"),
         ..RawPutRequest::default()
     };
-    let answer = TikvClient::new(channel)
+    let response = TikvClient::new(channel)
         .raw_put(put)
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(answer, RawPutResponse::default());
+    assert_eq!(response, RawPutResponse::default());
     served.stop().await;
 }

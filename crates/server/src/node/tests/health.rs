@@ -23,8 +23,8 @@ async fn a_node_says_that_it_serves_until_it_stops() {
     let served = Served::start().await;
     let mut client = HealthClient::new(served.channel().await);
     for service in ["", "tikvpb.Tikv", "pdpb.PD"] {
-        let answer = client.check(of(service)).await.unwrap().into_inner();
-        assert_eq!(answer.status(), ServingStatus::Serving, "{service}");
+        let response = client.check(of(service)).await.unwrap().into_inner();
+        assert_eq!(response.status(), ServingStatus::Serving, "{service}");
     }
     let mut changes = client.watch(of("")).await.unwrap().into_inner();
     assert_eq!(next(&mut changes).await, ServingStatus::Serving);
@@ -62,8 +62,8 @@ async fn a_store_that_takes_no_part_yet_does_not_serve() {
     let served = Served::start_store(1, listener, addresses, dir).await;
     page_holds(&served, "/healthz", "[2, 3]").await;
     let mut client = HealthClient::new(served.channel().await);
-    let answer = client.check(of("")).await.unwrap().into_inner();
-    assert_eq!(answer.status(), ServingStatus::NotServing);
+    let response = client.check(of("")).await.unwrap().into_inner();
+    assert_eq!(response.status(), ServingStatus::NotServing);
     // It knows no leader and names none, also not itself, in time for the caller.
     let mut pd = PdClient::new(served.channel().await);
     let mut request = tonic::Request::new(GetMembersRequest::default());

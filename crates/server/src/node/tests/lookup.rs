@@ -23,10 +23,10 @@ async fn query(
 ) -> Result<Vec<QueryRegionResponse>, tonic::Status> {
     let mut pd = PdClient::new(node.channel().await);
     let stream = tokio_stream::iter(requests);
-    let mut answers = pd.query_region(stream).await?.into_inner();
+    let mut responses = pd.query_region(stream).await?.into_inner();
     let mut all = Vec::new();
-    while let Some(answer) = answers.message().await? {
-        all.push(answer);
+    while let Some(response) = responses.message().await? {
+        all.push(response);
     }
     Ok(all)
 }
@@ -43,9 +43,9 @@ async fn regions_are_found_by_keys_ids_and_right_neighbours() {
         ..Default::default()
     };
     let thousands = keys(20_000);
-    let answers = query(&served, vec![request, thousands]).await.unwrap();
-    let [first, second] = &answers[..] else {
-        panic!("{} answers to two requests", answers.len());
+    let responses = query(&served, vec![request, thousands]).await.unwrap();
+    let [first, second] = &responses[..] else {
+        panic!("{} answers to two requests", responses.len());
     };
     let [of_key, first_region] = first.key_id_map[..] else {
         panic!("{:?} for two keys", first.key_id_map);
@@ -78,13 +78,16 @@ async fn each_node_answers_look_ups_of_many_regions() {
     for node in &nodes {
         // The scheduler's leader may change meanwhile, which ends a stream.
         let deadline = Instant::now() + Duration::from_secs(60);
-        let answers = loop {
+        let responses = loop {
             match query(node, vec![keys(40), keys(1)]).await {
-                Ok(answers) => break answers,
+                Ok(responses) => break responses,
                 Err(status) => assert!(Instant::now() < deadline, "{status}"),
             }
         };
-        let ids: Vec<_> = answers.iter().map(|answer| &answer.key_id_map).collect();
+        let ids: Vec<_> = responses
+            .iter()
+            .map(|response| &response.key_id_map)
+            .collect();
         assert_eq!(
             ids,
             [&vec![context.region_id; 40], &vec![context.region_id]]
@@ -134,11 +137,15 @@ async fn bad_input_look_ups_for_another_cluster_or_keyspace() {
     assert_eq!(default.header.unwrap().error, None);
     assert_eq!(default.keyspace.unwrap().id, 0);
     for name in ["", "default", "mine"] {
-        let answer = keyspaces.load_keyspace(load(name)).await.unwrap();
-        let answer = answer.into_inner();
-        let error = answer.header.unwrap().error.expect("no keyspace, no error");
+        let response = keyspaces.load_keyspace(load(name)).await.unwrap();
+        let response = response.into_inner();
+        let error = response
+            .header
+            .unwrap()
+            .error
+            .expect("no keyspace, no error");
         assert_eq!(error.r#type(), ErrorType::EntryNotFound, "{name:?}");
-        assert_eq!(answer.keyspace, None);
+        assert_eq!(response.keyspace, None);
     }
     let request = LoadKeyspaceRequest {
         header: foreign,

@@ -116,9 +116,9 @@ async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
     let sent = std::time::Instant::now();
     batch.send(puts).await;
     let mut written = 0;
-    for (id, answer) in batch.answers(80).await {
-        let Some(Told::RawPut(response)) = answer else {
-            panic!("{id}: {answer:?}");
+    for (id, reply) in batch.responses(80).await {
+        let Some(Told::RawPut(response)) = reply else {
+            panic!("{id}: {reply:?}");
         };
         written += usize::from(response == RawPutResponse::default());
         // On a slow machine a command waits so long that it must be refused.
@@ -246,15 +246,20 @@ async fn scans_beyond_the_memory_for_responses_are_complete() {
         .await;
     // The client reads nothing so far.
     wait_for_count(&served, "strata_response_memory_waits_total", 4).await;
-    for (answer, limit) in batch.answers(limits.len()).await.into_values().zip(limits) {
-        let Some(Told::RawScan(answer)) = answer else {
+    for (response, limit) in batch
+        .responses(limits.len())
+        .await
+        .into_values()
+        .zip(limits)
+    {
+        let Some(Told::RawScan(response)) = response else {
             panic!("not the response to a scan");
         };
         assert_eq!(
-            (answer.region_error, answer.kvs.len()),
+            (response.region_error, response.kvs.len()),
             (None, limit as usize)
         );
-        assert!(answer.kvs.iter().all(|pair| pair.value == value));
+        assert!(response.kvs.iter().all(|pair| pair.value == value));
     }
     served.stop().await;
 }

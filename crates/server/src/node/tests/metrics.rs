@@ -59,8 +59,8 @@ async fn metrics_tell_where_the_time_of_puts_goes() {
             value: Bytes::from_static(b"v"),
             ..Default::default()
         };
-        let answer = tikv.raw_put(put).await.unwrap().into_inner();
-        assert_eq!(answer, RawPutResponse::default());
+        let response = tikv.raw_put(put).await.unwrap().into_inner();
+        assert_eq!(response, RawPutResponse::default());
     }
     // The last put is counted once its answer is on its way.
     let deadline = Instant::now() + Duration::from_secs(60);

@@ -218,9 +218,9 @@ impl Served {
         let mut stream = TcpStream::connect(&self.address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     async fn stop(self) {
@@ -237,13 +237,13 @@ async fn context(pd: &mut PdClient<Channel>, key: &'static [u8]) -> Context {
             region_key: Bytes::from_static(key),
             ..Default::default()
         };
-        if let Ok(answer) = pd.get_region(request).await {
-            let answer = answer.into_inner();
-            let header = answer.header.expect("every answer has a header");
+        if let Ok(response) = pd.get_region(request).await {
+            let response = response.into_inner();
+            let header = response.header.expect("every answer has a header");
             assert_eq!(header.error, None);
-            let region = answer.region.expect("the directory covers every key");
+            let region = response.region.expect("the directory covers every key");
             assert_ne!(region.id, 1);
-            if let Some(leader) = answer.leader {
+            if let Some(leader) = response.leader {
                 return Context {
                     region_id: region.id,
                     region_epoch: region.region_epoch,

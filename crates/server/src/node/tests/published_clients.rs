@@ -35,9 +35,9 @@ async fn calls_are_passed_on_to_the_store_that_the_client_names() {
     let refused = tikv.raw_get(get(&context)).await.unwrap().into_inner();
     assert!(refused.region_error.unwrap().store_not_match.is_some());
     let request = with(get(&context), FORWARDED, target);
-    let answer = tikv.raw_get(request).await.unwrap().into_inner();
+    let response = tikv.raw_get(request).await.unwrap().into_inner();
     // The leader may have changed meanwhile, but the store is the one that was named.
-    let error = answer.region_error.unwrap_or_default();
+    let error = response.region_error.unwrap_or_default();
     assert!(error.store_not_match.is_none(), "{error:?}");
     let request = with(get(&context), FORWARDED, "127.0.0.1:1");
     let refusal = tikv.raw_get(request).await.unwrap_err();
@@ -138,10 +138,10 @@ async fn compressed_calls_are_read_and_answered_in_kind() {
     assert_eq!(written, RawPutResponse::default());
     // Clients say that they could read a compressed answer, and mostly want none.
     for (mut client, kind) in [(asks, None), (compresses, Some("gzip"))] {
-        let answer = client.raw_get(get(&context)).await.unwrap();
-        let encoding = answer.metadata().get("grpc-encoding");
+        let response = client.raw_get(get(&context)).await.unwrap();
+        let encoding = response.metadata().get("grpc-encoding");
         assert_eq!(encoding.map(|kind| kind.to_str().unwrap()), kind);
-        assert_eq!(answer.into_inner().value, value);
+        assert_eq!(response.into_inner().value, value);
     }
     served.stop().await;
 }

@@ -79,8 +79,8 @@ async fn bad_input_connection_that_never_ends_its_preface_is_closed() {
         sockets.push(socket);
     }
     for mut socket in sockets {
-        let mut answer = Vec::new();
-        let ended = timeout(PATIENCE, socket.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let ended = timeout(PATIENCE, socket.read_to_end(&mut response)).await;
         // Closed, with or without a word.
         let _ = ended.expect("the node closes the connection");
     }

@@ -15,35 +15,38 @@ async fn one_node_serves_raw_calls_over_a_socket() {
         value: Bytes::from_static(b"v"),
         ..Default::default()
     };
-    let answer = tikv.raw_put(put.clone()).await.unwrap().into_inner();
-    assert_eq!(answer, RawPutResponse::default());
+    let response = tikv.raw_put(put.clone()).await.unwrap().into_inner();
+    assert_eq!(response, RawPutResponse::default());
     let get = RawGetRequest {
         context: Some(context.clone()),
         key: Bytes::from_static(b"k"),
         ..Default::default()
     };
-    let answer = tikv.raw_get(get).await.unwrap().into_inner();
-    assert_eq!((&answer.value[..], answer.not_found), (&b"v"[..], false));
+    let response = tikv.raw_get(get).await.unwrap().into_inner();
+    assert_eq!(
+        (&response.value[..], response.not_found),
+        (&b"v"[..], false)
+    );
     let swap = RawCompareAndSwapRequest {
         context: Some(context.clone()),
         key: Bytes::from_static(b"k"),
         previous_value: Bytes::from_static(b"other"),
         ..Default::default()
     };
-    let answer = tikv.raw_compare_and_swap(swap).await.unwrap().into_inner();
+    let response = tikv.raw_compare_and_swap(swap).await.unwrap().into_inner();
     assert_eq!(
-        (answer.succeed, &answer.previous_value[..]),
+        (response.succeed, &response.previous_value[..]),
         (false, &b"v"[..])
     );
     // Refusals are in the fields where clients look.
     let mut wrong = put.clone();
     wrong.cf = "lock".to_owned();
-    let answer = tikv.raw_put(wrong).await.unwrap().into_inner();
-    assert!(answer.region_error.is_none() && answer.error.contains("lock"));
+    let response = tikv.raw_put(wrong).await.unwrap().into_inner();
+    assert!(response.region_error.is_none() && response.error.contains("lock"));
     let mut wrong = put;
     wrong.context.as_mut().unwrap().region_id = 1;
-    let answer = tikv.raw_put(wrong).await.unwrap().into_inner();
-    assert!(answer.region_error.unwrap().region_not_found.is_some());
+    let response = tikv.raw_put(wrong).await.unwrap().into_inner();
+    assert!(response.region_error.unwrap().region_not_found.is_some());
     let scan = RawScanRequest {
         context: Some(context),
         start_key: Bytes::from_static(b"z"),
@@ -51,8 +54,8 @@ async fn one_node_serves_raw_calls_over_a_socket() {
         limit: 10,
         ..Default::default()
     };
-    let answer = tikv.raw_scan(scan).await.unwrap().into_inner();
-    assert_eq!(answer, RawScanResponse::default());
+    let response = tikv.raw_scan(scan).await.unwrap().into_inner();
+    assert_eq!(response, RawScanResponse::default());
     served.stop().await;
 }
 
@@ -88,12 +91,12 @@ async fn one_node_runs_the_writes_of_a_session_once() {
     };
     // Sent again, it is answered again and not executed again.
     for _ in 0..2 {
-        let answer = clerk.execute(request.clone()).await.unwrap().into_inner();
+        let response = clerk.execute(request.clone()).await.unwrap().into_inner();
         let executed = SessionAnswer {
             outcome: Some(session_answer::Outcome::Executed(Executed {})),
         };
         assert_eq!(
-            answer.outcome,
+            response.outcome,
             Some(execute_response::Outcome::Answer(executed))
         );
     }
@@ -102,49 +105,49 @@ async fn one_node_runs_the_writes_of_a_session_once() {
         key: Bytes::from_static(b"k"),
         ..Default::default()
     };
-    let answer = tikv.raw_get(get).await.unwrap().into_inner();
-    assert_eq!(&answer.value[..], b"v");
+    let response = tikv.raw_get(get).await.unwrap().into_inner();
+    assert_eq!(&response.value[..], b"v");
     // Refusals say what a client needs to go on.
     let session = |request: &mut ExecuteRequest, change: &dyn Fn(&mut SessionOperation)| {
         let command = request.command.as_mut().unwrap();
         change(command.session.as_mut().unwrap());
     };
     session(&mut request, &|session| session.sequence = 7);
-    let answer = clerk.execute(request.clone()).await.unwrap().into_inner();
+    let response = clerk.execute(request.clone()).await.unwrap().into_inner();
     let mismatch = SequenceMismatch {
         sequence: 7,
         last_sequence: 1,
     };
     assert_eq!(
-        answer.outcome,
+        response.outcome,
         Some(execute_response::Outcome::SequenceMismatch(mismatch))
     );
     session(&mut request, &|session| {
         session.session_id = vec![9; 20].into();
     });
-    let answer = clerk.execute(request.clone()).await.unwrap().into_inner();
+    let response = clerk.execute(request.clone()).await.unwrap().into_inner();
     assert_eq!(
-        answer.outcome,
+        response.outcome,
         Some(execute_response::Outcome::SessionExpired(SessionExpired {}))
     );
     session(&mut request, &|session| session.session_id = Bytes::new());
-    let answer = clerk.execute(request.clone()).await.unwrap().into_inner();
-    assert!(answer.error.contains("20"), "{answer:?}");
+    let response = clerk.execute(request.clone()).await.unwrap().into_inner();
+    assert!(response.error.contains("20"), "{response:?}");
     request.command.as_mut().unwrap().session = None;
-    let answer = clerk.execute(request.clone()).await.unwrap().into_inner();
-    assert!(answer.error.contains("session"), "{answer:?}");
+    let response = clerk.execute(request.clone()).await.unwrap().into_inner();
+    assert!(response.error.contains("session"), "{response:?}");
     request.context.as_mut().unwrap().region_id = 1;
     request.command.as_mut().unwrap().session = Some(SessionOperation {
         session_id: vec![9; 20].into(),
         sequence: 1,
         ..SessionOperation::default()
     });
-    let answer = clerk.execute(request).await.unwrap().into_inner();
-    assert!(answer.region_error.unwrap().region_not_found.is_some());
+    let response = clerk.execute(request).await.unwrap().into_inner();
+    assert!(response.region_error.unwrap().region_not_found.is_some());
     let mut elsewhere = opening;
     elsewhere.context.as_mut().unwrap().region_id = 4711;
-    let answer = clerk.open_session(elsewhere).await.unwrap().into_inner();
-    assert!(answer.region_error.unwrap().region_not_found.is_some());
+    let response = clerk.open_session(elsewhere).await.unwrap().into_inner();
+    assert!(response.region_error.unwrap().region_not_found.is_some());
     served.stop().await;
 }
 
@@ -179,9 +182,9 @@ async fn one_node_answers_the_scheduler_calls() {
         .into();
     let mut last = 0;
     for request in ids {
-        let answer = pd.alloc_id(request).await.unwrap().into_inner();
-        assert!(answer.id > last && answer.id >= 1_000_000);
-        last = answer.id;
+        let response = pd.alloc_id(request).await.unwrap().into_inner();
+        assert!(response.id > last && response.id >= 1_000_000);
+        last = response.id;
     }
     let store = |store_id| GetStoreRequest {
         store_id,
@@ -196,16 +199,16 @@ async fn one_node_answers_the_scheduler_calls() {
         ..Default::default()
     });
     let stream = tokio_stream::iter(requests);
-    let mut answers = pd.tso(stream).await.unwrap().into_inner();
+    let mut responses = pd.tso(stream).await.unwrap().into_inner();
     let mut last = (0, 0);
     for count in [1, 64, 5] {
-        let answer = answers.message().await.unwrap().unwrap();
-        let timestamp = answer.timestamp.unwrap();
-        assert_eq!(answer.count, count);
+        let response = responses.message().await.unwrap().unwrap();
+        let timestamp = response.timestamp.unwrap();
+        assert_eq!(response.count, count);
         assert!((timestamp.physical, timestamp.logical - i64::from(count)) >= last);
         last = (timestamp.physical, timestamp.logical);
     }
-    assert!(answers.message().await.unwrap().is_none());
+    assert!(responses.message().await.unwrap().is_none());
     let mut tools = StrataClient::new(channel);
     let status = tools.status(StatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.stores.len(), status.scheduler_store_id), (1, 1));
@@ -225,8 +228,8 @@ async fn one_node_serves_pages_and_survives_strangers() {
     // Not HTTP at all, and HTTP/2 with a body that is no protobuf.
     let mut stranger = TcpStream::connect(&served.address).await.unwrap();
     stranger.write_all(&[0xff; 64]).await.unwrap();
-    let mut answer = Vec::new();
-    let _ = stranger.read_to_end(&mut answer).await;
+    let mut response = Vec::new();
+    let _ = stranger.read_to_end(&mut response).await;
     let mut pd = PdClient::new(served.channel().await);
     context(&mut pd, b"k").await;
     for (path, holds) in [
@@ -288,7 +291,7 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
     for node in &nodes {
         let mut pd = PdClient::new(node.channel().await);
         let deadline = Instant::now() + Duration::from_secs(60);
-        let answer = loop {
+        let response = loop {
             let context = context(&mut pd, b"k").await;
             let leader = context.peer.unwrap().store_id as usize;
             let mut tikv = TikvClient::new(nodes[leader - 1].channel().await);
@@ -298,15 +301,15 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
                 value: Bytes::from_static(b"v"),
                 ..Default::default()
             };
-            let answer = tikv.raw_put(put).await.map(tonic::Response::into_inner);
-            match answer {
-                Ok(answer) if answer.region_error.is_none() => break answer,
+            let response = tikv.raw_put(put).await.map(tonic::Response::into_inner);
+            match response {
+                Ok(response) if response.region_error.is_none() => break response,
                 // An election can come between the lookup and the put.
                 failed => assert!(Instant::now() < deadline, "{failed:?}"),
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         };
-        assert_eq!(answer, RawPutResponse::default());
+        assert_eq!(response, RawPutResponse::default());
     }
     // Store 3 comes back with an empty folder, so with another incarnation.
     nodes.pop().unwrap().stop().await;

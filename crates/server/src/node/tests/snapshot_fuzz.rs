@@ -164,10 +164,10 @@ async fn send(served: &Served, stream: Vec<Bytes>, goes_on: bool) -> Option<Repl
     let path = PathAndQuery::from_static("/stratapb.StoreTransport/SendSnapshot");
     let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
     let answered: Result<Option<Reply>, Status> = async {
-        let answers = grpc.streaming(Request::new(outgoing), path, Raw).await?;
-        let mut answers = answers.into_inner();
+        let responses = grpc.streaming(Request::new(outgoing), path, Raw).await?;
+        let mut responses = responses.into_inner();
         let mut last = None;
-        while let Ok(Some(bytes)) = answers.message().await {
+        while let Ok(Some(bytes)) = responses.message().await {
             let bytes: Bytes = bytes;
             last = SnapshotReply::decode(bytes).expect("a reply").reply;
         }

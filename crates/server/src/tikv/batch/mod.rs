@@ -17,12 +17,12 @@
 //!         that does not read its answers. Commands under way are bounded by [`COMMANDS_MAX`] and
 //!         [`BYTES_MAX`], a message by the same before it is decoded.
 //!
-//! Elsewhere: what each call asks and answers (`tikv::raw_calls`, `tikv::txn_calls`), answers that wait (`answers`),
+//! Elsewhere: what each call asks and answers (`tikv::raw_calls`, `tikv::txn_calls`), answers that wait (`responses`),
 //! messages on the wire (`framing`) and their age (`backlog`), commands that are not served (`tikv::unserved`).
 
-mod answers;
 mod backlog;
 mod framing;
+mod responses;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -51,10 +51,10 @@ use crate::metrics::Outcome;
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::Held;
 
-use answers::{Answer, Answers};
 use framing::Received;
 pub(crate) use framing::serve;
 use late::LateWrites;
+use responses::{Answer, Responses};
 
 mod late;
 
@@ -63,7 +63,7 @@ const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Most bytes of commands under way on a stream.
 const BYTES_MAX: usize = 512 << 20;
 /// Bytes of answers from which on a message takes no further one.
-const ANSWER_BYTES: usize = 1 << 20;
+const RESPONSE_BYTES: usize = 1 << 20;
 /// Most commands of a message that start at once: Raft's tasks queue behind theirs. It is Go's default batch size.
 const SLICE_COMMANDS: usize = 128;
 
@@ -103,8 +103,8 @@ struct CommandStream<M> {
     /// Commands taken so far. It numbers them, as clients use ids again.
     taken: u64,
     late: LateWrites,
-    answers: Arc<Answers>,
-    /// Taken from `answers` and not sent yet, in any order.
+    responses: Arc<Responses>,
+    /// Taken from `responses` and not sent yet, in any order.
     unsent: Vec<Answer>,
 }
 
@@ -192,7 +192,7 @@ impl<M> CommandStream<M> {
             started_bytes: 0,
             taken: 0,
             late: LateWrites::new(),
-            answers: Arc::default(),
+            responses: Arc::default(),
             unsent: Vec::new(),
         }
     }
@@ -311,9 +311,9 @@ impl<M> CommandStream<M> {
                 self.transactional(id, command, start)
             }
             other => {
-                self.answers.add(Answer {
+                self.responses.add(Answer {
                     id,
-                    response: other.as_ref().and_then(unserved::answer),
+                    response: other.as_ref().and_then(unserved::response),
                     name: "not_served",
                     outcome: Outcome::Failed,
                     region_id: 0,
@@ -333,7 +333,7 @@ impl<M> CommandStream<M> {
         wrap: fn(C::Response) -> Response,
         start: Start,
     ) -> Work {
-        let (service, answers) = (self.service.clone(), self.answers.clone());
+        let (service, responses) = (self.service.clone(), self.responses.clone());
         let region_id = region_of(message.context());
         let task = tokio::spawn(async move {
             let time = start.time_left(message.context());
@@ -348,7 +348,7 @@ impl<M> CommandStream<M> {
                     to_response::<C>(result, region_id, service.store_id)
                 }
             };
-            answers.add(Answer {
+            responses.add(Answer {
                 id,
                 region_id,
                 outcome: outcome_of(&result),
@@ -364,7 +364,7 @@ impl<M> CommandStream<M> {
     }
 
     fn transactional(&mut self, id: u64, command: Request, start: Start) -> Work {
-        let (service, answers) = (self.service.clone(), self.answers.clone());
+        let (service, responses) = (self.service.clone(), self.responses.clone());
         let (name, context) = (
             call_name(&command).unwrap_or_default(),
             context_of(&command),
@@ -372,7 +372,7 @@ impl<M> CommandStream<M> {
         let (region_id, time) = (region_of(context), start.time_left(context));
         let task = tokio::spawn(async move {
             let (response, outcome, held) = service.execute_command(command, time, true).await;
-            answers.add(Answer {
+            responses.add(Answer {
                 id,
                 region_id,
                 outcome,
@@ -397,7 +397,7 @@ impl<M> CommandStream<M> {
         start: Start,
     ) -> Work {
         let region_id = region_of(message.context());
-        let answer = move |result: Result<C::Response, _>| Answer {
+        let reply = move |result: Result<C::Response, _>| Answer {
             id,
             region_id,
             outcome: outcome_of(&result),
@@ -411,11 +411,11 @@ impl<M> CommandStream<M> {
         let request = match self.service.request(message, time) {
             Ok(Some(request)) => request,
             Ok(None) => {
-                self.answers.add(answer(Ok(C::Response::default())));
+                self.responses.add(reply(Ok(C::Response::default())));
                 return Work::None;
             }
             Err(refusal) => {
-                self.answers.add(answer(Err(refusal)));
+                self.responses.add(reply(Err(refusal)));
                 return Work::None;
             }
         };
@@ -423,13 +423,13 @@ impl<M> CommandStream<M> {
             self.late.add(id, order, start.now + QUEUE_TIMEOUT);
         }
         let (region_id, store_id) = (request.header.region_id, self.service.store_id);
-        let answers = self.answers.clone();
+        let responses = self.responses.clone();
         let token = self.service.store.execute(
             request,
             Box::new(move |result| {
                 let result =
                     to_response::<C>(result.map_err(deadline_as_busy), region_id, store_id);
-                answers.add(answer(result));
+                responses.add(reply(result));
             }),
         );
         Work::Write(token)
@@ -452,9 +452,9 @@ impl<M> CommandStream<M> {
     }
 
     /// The next message of answers, if there are any, with the memory that it holds until it is sent.
-    fn answer(&mut self, context: &mut Context<'_>) -> Result<Option<Outgoing>, Status> {
+    fn response(&mut self, context: &mut Context<'_>) -> Result<Option<Outgoing>, Status> {
         if self.unsent.is_empty() {
-            self.answers
+            self.responses
                 .take(context.waker(), &mut self.unsent)
                 .map_err(|_| {
                     Status::resource_exhausted(
@@ -470,10 +470,10 @@ impl<M> CommandStream<M> {
             request_ids: Vec::with_capacity(self.unsent.len()),
         };
         let (mut bytes, mut held) = (0, Vec::new());
-        while bytes < ANSWER_BYTES
-            && let Some(answer) = self.unsent.pop()
+        while bytes < RESPONSE_BYTES
+            && let Some(response) = self.unsent.pop()
         {
-            let command = self.commands.remove(&answer.id);
+            let command = self.commands.remove(&response.id);
             let command = command.expect("a command is in flight until its response is taken");
             self.bytes -= command.bytes;
             self.started_bytes -= command.bytes;
@@ -489,12 +489,17 @@ impl<M> CommandStream<M> {
                 token.detach();
             }
             let metrics = &self.service.metrics;
-            metrics.ended(answer.name, answer.region_id, answer.outcome, answer.begun);
-            bytes += answer.bytes();
-            held.extend(answer.held);
-            message.request_ids.push(answer.id);
+            metrics.ended(
+                response.name,
+                response.region_id,
+                response.outcome,
+                response.begun,
+            );
+            bytes += response.bytes();
+            held.extend(response.held);
+            message.request_ids.push(response.id);
             message.responses.push(batch_commands_response::Response {
-                cmd: answer.response,
+                cmd: response.response,
             });
         }
         Ok(Some((message, held)))
@@ -551,7 +556,7 @@ where
             }
             this.start(context);
             this.cancel_late(context);
-            match this.answer(context) {
+            match this.response(context) {
                 Err(status) => return this.end(status),
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Ok(None) => {}

@@ -267,7 +267,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 // Answers first: a refusal says more than a stream that is closed.
                 biased;
                 reply = replies.message() => {
-                    sender.handle(link.now(), answer(reply)?)?;
+                    sender.handle(link.now(), response(reply)?)?;
                     self.note(&sender);
                     self.check_leads()?;
                 }
@@ -302,7 +302,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
     ) -> SendFault {
         let listen = async {
             loop {
-                let heard = answer(replies.message().await);
+                let heard = response(replies.message().await);
                 if let Err(fault) = heard.and_then(|reply| sender.handle(self.link.now(), reply)) {
                     return fault;
                 }
@@ -393,7 +393,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
     }
 }
 
-fn answer(reply: Result<Option<SnapshotReply>, Status>) -> Result<SnapshotReply, SendFault> {
+fn response(reply: Result<Option<SnapshotReply>, Status>) -> Result<SnapshotReply, SendFault> {
     match reply {
         Ok(Some(reply)) => Ok(reply),
         Ok(None) => Err(SendFault::Broken("the store closed the stream".to_owned())),

@@ -17,12 +17,12 @@ type Range<'a> = (&'a [u8], Option<&'a [u8]>);
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// The log or a view of it.
-trait Answers {
+trait Responses {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>>;
     fn visit(&self, range: Range<'_>, direction: Direction, visit: Visitor<'_>);
 }
 
-impl Answers for Log<MemDir> {
+impl Responses for Log<MemDir> {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.get(Cf::RaftLog, key)
             .unwrap()
@@ -34,7 +34,7 @@ impl Answers for Log<MemDir> {
     }
 }
 
-impl Answers for LogView<MemDir> {
+impl Responses for LogView<MemDir> {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.get(Cf::RaftLog, key)
             .unwrap()
@@ -59,9 +59,14 @@ fn pairs(limit: usize, scan: impl FnOnce(Visitor<'_>)) -> Pairs {
     found
 }
 
-fn compare_range(answers: &impl Answers, model: &impl ReadView, range: Range<'_>, limit: usize) {
+fn compare_range(
+    responses: &impl Responses,
+    model: &impl ReadView,
+    range: Range<'_>,
+    limit: usize,
+) {
     for direction in [Direction::Forward, Direction::Backward] {
-        let found = pairs(limit, |visit| answers.visit(range, direction, visit));
+        let found = pairs(limit, |visit| responses.visit(range, direction, visit));
         let expected = pairs(limit, |visit| {
             let (start, end) = range;
             model
@@ -72,16 +77,16 @@ fn compare_range(answers: &impl Answers, model: &impl ReadView, range: Range<'_>
     }
 }
 
-fn compare(answers: &impl Answers, model: &impl ReadView, rng: &mut ChaCha8Rng) {
-    compare_range(answers, model, (b"", None), usize::MAX);
+fn compare(responses: &impl Responses, model: &impl ReadView, rng: &mut ChaCha8Rng) {
+    compare_range(responses, model, (b"", None), usize::MAX);
     for _ in 0..10 {
         let (start, end) = (maker::key(rng), maker::key(rng));
-        let found = answers.value(&start);
+        let found = responses.value(&start);
         let expected = model.get(Cf::RaftLog, &start).unwrap();
         assert_eq!(found.as_deref(), expected.as_deref(), "under {start:?}");
         let limit = [1, 3, usize::MAX][rng.random_range(0..3)];
-        compare_range(answers, model, (&start, Some(&end)), limit);
-        compare_range(answers, model, (&start, None), limit);
+        compare_range(responses, model, (&start, Some(&end)), limit);
+        compare_range(responses, model, (&start, None), limit);
     }
 }
 

@@ -391,7 +391,7 @@ fn fail_a_real_write(dir: &Path) {
     assert!(matches!(first, EngineError::WriteFailed { .. }), "{first}");
     assert!(first.is_fatal());
     setrlimit(Resource::RLIMIT_FSIZE, hard, hard).unwrap();
-    let poisoned = |answer| matches!(answer, Err(EngineError::Poisoned { .. }));
+    let poisoned = |response| matches!(response, Err(EngineError::Poisoned { .. }));
     assert!(poisoned(write(acknowledged)));
     assert!(poisoned(engine.make_durable()));
     let line = format!("\nacknowledged {acknowledged}\n");

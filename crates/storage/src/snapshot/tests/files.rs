@@ -437,16 +437,16 @@ fn a_removal_never_takes_the_files_of_the_same_snapshot_offered_again() {
     let (_, _, snapshot) = sender();
     let meta = snapshot.meta().clone();
     let manager = Shared::default();
-    let answers = std::sync::Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let responses = std::sync::Arc::new(parking_lot::Mutex::new(Vec::new()));
     let watched = Watched {
         files: MemFiles::new(),
         on_remove: std::sync::Arc::new({
-            let (manager, answers, meta) = (manager.clone(), answers.clone(), meta.clone());
+            let (manager, responses, meta) = (manager.clone(), responses.clone(), meta.clone());
             move |name: &str| {
                 let shared = manager.lock().clone();
                 // Only the removal of the complete snapshot is watched.
                 if let (true, Some(shared)) = (name.ends_with(".mem"), shared) {
-                    answers.lock().push(shared.receive(&meta).err());
+                    responses.lock().push(shared.receive(&meta).err());
                 }
             }
         }),
@@ -466,7 +466,7 @@ fn a_removal_never_takes_the_files_of_the_same_snapshot_offered_again() {
     assert_eq!(opened.retain(|_| false).unwrap().len(), 1);
     *manager.lock() = None;
     let busy = Some(SnapshotError::Busy { region_id: REGION });
-    assert_eq!(*answers.lock(), vec![busy; meta.files.len()]);
+    assert_eq!(*responses.lock(), vec![busy; meta.files.len()]);
     assert!(names(&files).is_empty(), "{:?}", names(&files));
     assert!(matches!(opened.receive(&meta), Ok(Offered::Receive(_))));
 }

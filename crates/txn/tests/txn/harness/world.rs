@@ -17,8 +17,8 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, Version1Use};
 use strata_raftstore::{
-    Answer, Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionSnapshot,
-    ReplyFn, RequestBody, RequestHeader, family_cf,
+    Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse,
+    RegionSnapshot, ReplyFn, RequestBody, RequestHeader, family_cf,
 };
 use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys, memcomparable};
 use strata_txn::{
@@ -211,7 +211,7 @@ impl World {
         work();
     }
 
-    fn snapshot(&self, store_id: u64, header: &RequestHeader) -> Result<Answer, Error> {
+    fn snapshot(&self, store_id: u64, header: &RequestHeader) -> Result<RegionResponse, Error> {
         let mut state = self.state.lock();
         state.snapshots += 1;
         if state.now >= header.deadline {
@@ -223,7 +223,7 @@ impl World {
             work: self.work.clone(),
             is_cached: !state.is_cold,
         };
-        Ok(Answer::Snapshot(RegionSnapshot {
+        Ok(RegionResponse::Snapshot(RegionSnapshot {
             view: Arc::new(view),
             region: Arc::new(replica.region.clone()),
             term: replica.term,
@@ -265,7 +265,7 @@ impl World {
         store_id: u64,
         header: &RequestHeader,
         changes: &Changes,
-    ) -> Result<Answer, Error> {
+    ) -> Result<RegionResponse, Error> {
         let (state, region_id) = (self.state.lock(), header.region_id);
         if state
             .regions
@@ -293,7 +293,7 @@ impl World {
             }
         }
         self.engine.write(&batch, Durability::Unsynced).unwrap();
-        Ok(Answer::Written(vec![CommandOutcome::Done]))
+        Ok(RegionResponse::Written(vec![CommandOutcome::Done]))
     }
 }
 

@@ -190,12 +190,12 @@ mod tests {
             ..Default::default()
         };
         let found = vec![(region(2), Some(leader)), (region(3), None)];
-        let answer = regions(9, found, |id| (id == 2).then(|| report.clone()));
-        assert_eq!(answer.regions[0].pending_peers, [leader]);
-        assert_eq!(answer.regions[0].approximate_bytes, 7);
-        assert_eq!(answer.region_metas.len(), 2);
-        assert_eq!(answer.leaders, [leader, Peer::default()]);
-        assert_eq!(answer.regions[0].leader, Some(leader));
-        assert_eq!(answer.regions[1].leader, None);
+        let response = regions(9, found, |id| (id == 2).then(|| report.clone()));
+        assert_eq!(response.regions[0].pending_peers, [leader]);
+        assert_eq!(response.regions[0].approximate_bytes, 7);
+        assert_eq!(response.region_metas.len(), 2);
+        assert_eq!(response.leaders, [leader, Peer::default()]);
+        assert_eq!(response.regions[0].leader, Some(leader));
+        assert_eq!(response.regions[1].leader, None);
     }
 }

@@ -47,14 +47,14 @@ impl Answer {
 
 /// Answers that wait, and the stream that sends them.
 #[derive(Default)]
-pub(super) struct Answers {
+pub(super) struct Responses {
     waiting: Mutex<Waiting>,
     stream: AtomicWaker,
 }
 
 #[derive(Default)]
 struct Waiting {
-    answers: Vec<Answer>,
+    responses: Vec<Answer>,
     bytes: usize,
     /// The limit was exceeded, and all waiting answers were dropped.
     overflowed: bool,
@@ -64,16 +64,16 @@ struct Waiting {
 #[derive(Debug, PartialEq)]
 pub(super) struct Overflow;
 
-impl Answers {
+impl Responses {
     /// Adds an answer.
-    pub(super) fn add(&self, answer: Answer) {
-        let bytes = answer.bytes();
+    pub(super) fn add(&self, response: Answer) {
+        let bytes = response.bytes();
         let first = {
             let mut waiting = self.waiting.lock();
             if waiting.overflowed {
                 return;
             }
-            if !waiting.answers.is_empty() && waiting.bytes + bytes > WAITING_BYTES_MAX {
+            if !waiting.responses.is_empty() && waiting.bytes + bytes > WAITING_BYTES_MAX {
                 *waiting = Waiting {
                     overflowed: true,
                     ..Default::default()
@@ -81,8 +81,8 @@ impl Answers {
                 true
             } else {
                 waiting.bytes += bytes;
-                waiting.answers.push(answer);
-                waiting.answers.len() == 1
+                waiting.responses.push(response);
+                waiting.responses.len() == 1
             }
         };
         // The first answer wakes the stream, which takes all that wait by then.
@@ -91,19 +91,19 @@ impl Answers {
         }
     }
 
-    /// Moves all waiting answers into `answers`, which is empty. `waker` is called when the next one comes.
+    /// Moves all waiting answers into `responses`, which is empty. `waker` is called when the next one comes.
     ///
     /// # Errors
     /// [`Overflow`], from then on.
-    pub(super) fn take(&self, waker: &Waker, answers: &mut Vec<Answer>) -> Result<(), Overflow> {
+    pub(super) fn take(&self, waker: &Waker, responses: &mut Vec<Answer>) -> Result<(), Overflow> {
         assert!(
-            answers.is_empty(),
+            responses.is_empty(),
             "{} responses would be lost",
-            answers.len()
+            responses.len()
         );
         // Answers are large, so that growing lists would cost more than all else here.
-        if answers.capacity() > KEPT_MAX {
-            *answers = Vec::new();
+        if responses.capacity() > KEPT_MAX {
+            *responses = Vec::new();
         }
         // Registered before the list is read, so that an answer that comes in between wakes the stream.
         self.stream.register(waker);
@@ -112,7 +112,7 @@ impl Answers {
             return Err(Overflow);
         }
         waiting.bytes = 0;
-        std::mem::swap(&mut waiting.answers, answers);
+        std::mem::swap(&mut waiting.responses, responses);
         Ok(())
     }
 }
@@ -123,7 +123,7 @@ mod tests {
     use bytes::Bytes;
     use strata_proto::kvrpcpb::RawGetResponse;
 
-    fn answer(id: u64, value: &Bytes) -> Answer {
+    fn response(id: u64, value: &Bytes) -> Answer {
         Answer {
             id,
             response: Some(Cmd::RawGet(RawGetResponse {
@@ -140,14 +140,14 @@ mod tests {
 
     #[test]
     fn answers_wait_together_and_are_taken_once() {
-        let (answers, value) = (Answers::default(), Bytes::from_static(b"v"));
-        answers.add(answer(1, &value));
-        answers.add(answer(2, &value));
+        let (responses, value) = (Responses::default(), Bytes::from_static(b"v"));
+        responses.add(response(1, &value));
+        responses.add(response(2, &value));
         let (waker, mut taken) = (futures::task::noop_waker(), Vec::new());
-        assert_eq!(answers.take(&waker, &mut taken), Ok(()));
-        let ids: Vec<u64> = taken.drain(..).map(|answer| answer.id).collect();
+        assert_eq!(responses.take(&waker, &mut taken), Ok(()));
+        let ids: Vec<u64> = taken.drain(..).map(|response| response.id).collect();
         assert_eq!(ids, [1, 2]);
-        assert_eq!(answers.take(&waker, &mut taken), Ok(()));
+        assert_eq!(responses.take(&waker, &mut taken), Ok(()));
         assert_eq!(taken.len(), 0);
     }
 
@@ -155,18 +155,22 @@ mod tests {
     fn bad_input_client_that_reads_no_answers_costs_a_bounded_amount_of_memory() {
         // One for all, and never touched: the test takes no gigabyte.
         let value = Bytes::from(vec![0; 256 << 20]);
-        let answers = Answers::default();
+        let responses = Responses::default();
         for id in 0..3 {
-            answers.add(answer(id, &value));
+            responses.add(response(id, &value));
         }
         let (waker, mut taken) = (futures::task::noop_waker(), Vec::new());
-        assert_eq!(answers.take(&waker, &mut taken), Ok(()));
+        assert_eq!(responses.take(&waker, &mut taken), Ok(()));
         assert_eq!(taken.drain(..).len(), 3, "within the budget");
         for id in 0..5 {
-            answers.add(answer(id, &value));
+            responses.add(response(id, &value));
         }
-        assert_eq!(answers.take(&waker, &mut taken), Err(Overflow));
-        answers.add(answer(5, &Bytes::new()));
-        assert_eq!(answers.waiting.lock().answers.len(), 0, "nothing is kept");
+        assert_eq!(responses.take(&waker, &mut taken), Err(Overflow));
+        responses.add(response(5, &Bytes::new()));
+        assert_eq!(
+            responses.waiting.lock().responses.len(),
+            0,
+            "nothing is kept"
+        );
     }
 }
