@@ -102,7 +102,7 @@ impl Cluster {
     /// No store does.
     pub fn leader(&self, region_id: u64) -> anyhow::Result<usize> {
         let leads = |store: &Store| {
-            let entry = store.core.directory().entry(region_id);
+            let entry = store.core.local_regions().entry(region_id);
             entry.is_some_and(|entry| entry.leads())
         };
         self.stores
@@ -189,7 +189,7 @@ impl Cluster {
         let Ok(place) = self.leader(region_id) else {
             return false;
         };
-        let entry = self.core(place).directory().entry(region_id);
+        let entry = self.core(place).local_regions().entry(region_id);
         entry.is_some_and(|entry| entry.view.holds_lease(self.now.monotonic))
     }
 

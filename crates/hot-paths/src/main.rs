@@ -18,8 +18,8 @@
 //! whole node ([`server`]).
 
 mod cluster;
-mod directory;
 mod idle;
+mod local_regions;
 mod messages;
 mod paths;
 mod peer_log;

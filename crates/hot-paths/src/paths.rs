@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::Context;
 use strata_storage::RaftEngineKind;
 
-use crate::directory::RegionChange;
 use crate::idle::IdleTick;
+use crate::local_regions::RegionChange;
 use crate::messages::{PutMessages, RaftMessageDecode, RaftMessageEncode};
 use crate::peer_log::{LogAppend, LogRead};
 use crate::raft_group::RaftCommit;

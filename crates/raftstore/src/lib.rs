@@ -17,10 +17,10 @@
 //! * Every request is answered exactly once.
 
 mod apply;
-mod directory;
 mod error;
 mod held_logs;
 mod level;
+mod local_regions;
 mod message;
 mod metrics;
 mod options;
@@ -37,15 +37,15 @@ mod time;
 mod worker;
 
 pub use apply::{ApplyFault, ApplyShard};
-pub use directory::{
-    Directory, DirectoryCell, DirectoryEntry, HeldFor, LaggingPeer, LogHold, PeerNumbers, PeerView,
-    SYSTEM_REGION_ID, find_peer, find_peer_on,
-};
 pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
     CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL,
     RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL,
+};
+pub use local_regions::{
+    HeldFor, LaggingPeer, LocalRegion, LocalRegions, LocalRegionsCell, LogHold, PeerNumbers,
+    PeerView, SYSTEM_REGION_ID, find_peer, find_peer_on,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,

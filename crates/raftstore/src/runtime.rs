@@ -40,8 +40,8 @@ use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 use strata_storage::{Cf, EngineError, EnginePressure, Engines};
 use tokio::runtime::Handle;
 
-use crate::directory::{LaggingPeer, LogHold};
 use crate::error::{DiskShortage, Error};
+use crate::local_regions::{LaggingPeer, LogHold};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::region::split::SplitProposal;

@@ -14,7 +14,7 @@
 use strata_proto::stratapb::ClusterDecisions;
 use strata_raftstore::CLIENT_CLUSTER_ID_LEVEL;
 
-use crate::lead::Lead;
+use crate::leader_state::LeaderState;
 
 /// The ID that a store with these decisions shows to clients; `None`: it is not decided yet.
 #[must_use]
@@ -26,7 +26,7 @@ pub fn client_cluster_id(known: &ClusterDecisions, hashed_id: u64) -> Option<u64
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Whether the first store list gets a random ID.
     pub(crate) fn may_draw_cluster_id(&self, known: &ClusterDecisions) -> bool {
         known.in_use >= CLIENT_CLUSTER_ID_LEVEL && known.is_new_cluster && !self.has_old_store

@@ -23,7 +23,7 @@ use crate::records::SYSTEM_REGION_ID;
 
 /// All regions but region 1.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Directory {
+pub struct RegionDirectory {
     /// As last reported.
     by_id: BTreeMap<u64, Region>,
     /// By start key: disjoint ranges, each with its region. A region may have several, all within the
@@ -88,11 +88,11 @@ pub enum ReportRefused {
     },
 }
 
-impl Directory {
+impl RegionDirectory {
     /// A directory of these regions; later ones win over earlier ones with the same id,
     /// region 1 is left out.
     pub fn new(regions: impl IntoIterator<Item = Region>) -> Self {
-        let mut directory = Directory::default();
+        let mut directory = RegionDirectory::default();
         for region in regions {
             directory.insert(region);
         }
@@ -377,8 +377,8 @@ pub(crate) mod tests {
         }
     }
 
-    fn three() -> Directory {
-        Directory::new([
+    fn three() -> RegionDirectory {
+        RegionDirectory::new([
             region(1, "", "", 1, 1),
             region(2, "", "g", 1, 1),
             region(3, "g", "p", 1, 1),

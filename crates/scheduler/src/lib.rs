@@ -3,9 +3,9 @@
 //! Replicated   [`SchedulerMachine`] executes [`SystemRequest`](strata_proto::stratapb::SystemRequest)s in
 //!              log order: runs of ids, the timestamp mark, stores, regions whose range or peers changed.
 //! In memory    The leader of region 1 keeps the reports of stores and decides which changes are
-//!              replicated, [`Lead`], and gives out timestamps, [`TimestampOracle`]. A new leader starts
+//!              replicated, [`LeaderState`], and gives out timestamps, [`TimestampOracle`]. A new leader starts
 //!              both from scratch.
-//! Lookups      [`Directory`] finds regions by key or id; [`Lead::leader`] returns the leader for a client,
+//! Lookups      [`RegionDirectory`] finds regions by key or id; [`LeaderState::leader`] returns the leader for a client,
 //!              or none if the client has to wait.
 //! Stores       `stores` keeps the store list: joins, drains, silence and removal.
 //! Schedule     In `schedule`, policies turn a view of the cluster into operators, whose steps reach each
@@ -24,7 +24,7 @@ mod cluster_id;
 mod command;
 mod directory;
 mod gc;
-mod lead;
+mod leader_state;
 mod level;
 mod loads;
 mod lookup;
@@ -43,9 +43,9 @@ pub use command::{
     CommandError, Response, allocate_ids, decide_version1, put_store, read_response, report_region,
     report_regions, reserve_timestamps,
 };
-pub use directory::{Directory, ReportRefused, ReportVerdict};
+pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
 pub use gc::{read_gc_state, update_gc};
-pub use lead::{Lead, ReportOutcome, Update, UpdateOutcome};
+pub use leader_state::{LeaderState, ReportOutcome, Update, UpdateOutcome};
 pub use level::{decisions, is_left_out, level_of, record_of, set_level};
 pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;

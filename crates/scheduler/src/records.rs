@@ -28,7 +28,7 @@ use strata_proto::stratapb::{RestoreMarker, StoreList, Version1Use};
 pub use strata_raftstore::SYSTEM_REGION_ID;
 use strata_raftstore::{SystemView, SystemViewError};
 
-use crate::directory::Directory;
+use crate::directory::RegionDirectory;
 
 /// The first id that is given out; the bootstrap uses smaller ones only.
 pub const FIRST_ID: u64 = 1_000_000;
@@ -94,7 +94,7 @@ pub struct SystemState {
     /// Supersedes `stores`.
     pub list: Option<StoreList>,
     /// The regions.
-    pub directory: Directory,
+    pub directory: RegionDirectory,
     /// What keys of API v1 are.
     pub v1: Version1Use,
     /// The incomplete restore, if any.
@@ -168,11 +168,11 @@ pub(crate) fn has_ranges(view: &dyn SystemView) -> Result<bool, SystemViewError>
 pub(crate) fn load_directory(
     view: &dyn SystemView,
     bootstrap: &[Region],
-) -> Result<Directory, SystemViewError> {
+) -> Result<RegionDirectory, SystemViewError> {
     if !has_ranges(view)? {
         return load_without_ranges(view, bootstrap);
     }
-    let mut directory = Directory::default();
+    let mut directory = RegionDirectory::default();
     let mut known: BTreeMap<u64, Region> = bootstrap
         .iter()
         .map(|region| (region.id, region.clone()))
@@ -196,8 +196,8 @@ pub(crate) fn load_neighbours(
     view: &dyn SystemView,
     bootstrap: &[Region],
     reported: &[Region],
-) -> Result<Directory, SystemViewError> {
-    let mut directory = Directory::default();
+) -> Result<RegionDirectory, SystemViewError> {
+    let mut directory = RegionDirectory::default();
     for region in reported {
         load_ranges(view, &region.start_key, &region.end_key, &mut directory)?;
         let overlapped = directory.scan(&region.start_key, &region.end_key);
@@ -236,7 +236,7 @@ fn load_ranges(
     view: &dyn SystemView,
     start: &[u8],
     end: &[u8],
-    directory: &mut Directory,
+    directory: &mut RegionDirectory,
 ) -> Result<(), SystemViewError> {
     let mut first = Bytes::copy_from_slice(&[RANGE_PREFIX]);
     let behind_start = [&range_key(start)[..], &[0]].concat();
@@ -281,8 +281,8 @@ fn decode_region(id: u64, value: &[u8]) -> Result<Region, SystemViewError> {
 fn load_without_ranges(
     view: &dyn SystemView,
     bootstrap: &[Region],
-) -> Result<Directory, SystemViewError> {
-    let mut directory = Directory::new(bootstrap.iter().cloned());
+) -> Result<RegionDirectory, SystemViewError> {
+    let mut directory = RegionDirectory::new(bootstrap.iter().cloned());
     let mut changed = Vec::new();
     visit(view, REGION_PREFIX, |id, value| {
         // What has a record does not stand as the bootstrap made it; all of that goes

@@ -18,7 +18,7 @@ use strata_storage::{Engine, keys, raw_value};
 use crate::apply::ApplyFault;
 use crate::apply::overlay::Overlay;
 use crate::apply::sessions::{Admission, SessionContext, SessionTable, session_id};
-use crate::directory::SYSTEM_REGION_ID;
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::metrics::StoreMetrics;
 use crate::request::CommandOutcome;
 use crate::request::changes::{family_cf, fit_region};

@@ -9,8 +9,8 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::snapshot::SnapshotError;
 use strata_storage::{FetchedLog, LogFetch, WriteBatch};
 
-use crate::directory::PeerView;
 use crate::error::{DiskShortage, Error};
+use crate::local_regions::PeerView;
 use crate::message::apply::{Applied, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
 use crate::message::store::StoreRequest;

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use strata_proto::eraftpb::MessageType;
 use strata_storage::Engine;
 
-use crate::directory::{HeldFor, LogHold, find_peer};
 use crate::held_logs::LongLog;
+use crate::local_regions::{HeldFor, LogHold, find_peer};
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::log_gc::LogRoom;

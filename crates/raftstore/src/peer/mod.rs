@@ -37,8 +37,8 @@ use strata_raft::{Config, Counts, RawNode, Storage as _};
 use strata_storage::bootstrap::BOOTSTRAP_TERM;
 use strata_storage::{Engine, PeerStorage};
 
-use crate::directory::{PeerNumbers, PeerView, find_peer, range_version};
 use crate::error::Error;
+use crate::local_regions::{PeerNumbers, PeerView, find_peer, range_version};
 use crate::message::apply::Proposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;

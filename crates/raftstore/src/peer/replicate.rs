@@ -21,7 +21,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_raft::{EntryId, Ready, Role, Storage as _, planted};
 use strata_storage::{Engine, FetchedLog};
 
-use crate::directory::find_peer;
+use crate::local_regions::find_peer;
 use crate::message::apply::{Applied, ApplyTask, EntriesTask, Proposal, RegionChange};
 use crate::peer::context::StepContext;
 use crate::peer::state::ready::UnsyncedReady;

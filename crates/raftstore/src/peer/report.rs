@@ -13,7 +13,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_raft::Role;
 use strata_storage::Engine;
 
-use crate::directory::{LaggingPeer, find_peer};
+use crate::local_regions::{LaggingPeer, find_peer};
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;

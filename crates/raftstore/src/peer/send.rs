@@ -6,7 +6,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_raft::SnapshotStatus;
 use strata_storage::Engine;
 
-use crate::directory::find_peer;
+use crate::local_regions::find_peer;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 

@@ -10,8 +10,8 @@
 use strata_proto::metapb::PeerRole;
 use strata_storage::Engine;
 
-use crate::directory::find_peer_on;
 use crate::error::{Error, InvalidRequest};
+use crate::local_regions::find_peer_on;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::admin::Transfer;

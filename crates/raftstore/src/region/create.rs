@@ -36,7 +36,7 @@ use strata_raft::planted;
 use strata_storage::snapshot::overlaps;
 use strata_storage::{Durability, Engine, PeerStorage, PeerStorageOptions};
 
-use crate::directory::{Directory, PeerView, find_peer, find_peer_on};
+use crate::local_regions::{LocalRegions, PeerView, find_peer, find_peer_on};
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::message::store::{StoreRequest, StoreResponse};
 use crate::metrics::StoreMetrics;
@@ -69,7 +69,7 @@ struct Created {
 /// All covered ranges of this store.
 #[derive(Clone, Copy)]
 pub(crate) struct Covered<'a> {
-    pub directory: &'a Directory,
+    pub local_regions: &'a LocalRegions,
     /// Regions whose snapshots are about to be installed.
     pub reserved: &'a [Region],
 }
@@ -78,7 +78,7 @@ impl Covered<'_> {
     fn covers(&self, region: &Region) -> bool {
         let reserved = self.reserved.iter().filter(|other| other.id != region.id);
         let mut reserved = reserved.filter(|other| overlaps(region, other));
-        reserved.next().is_some() || self.directory.overlapping(region).next().is_some()
+        reserved.next().is_some() || self.local_regions.overlapping(region).next().is_some()
     }
 }
 
@@ -187,7 +187,7 @@ impl Creations {
         message: Box<RaftMessage>,
     ) -> Option<StoreResponse> {
         let region_id = message.region_id;
-        if covered.directory.get(region_id).is_some() || self.created.contains_key(&region_id) {
+        if covered.local_regions.get(region_id).is_some() || self.created.contains_key(&region_id) {
             // It was created meanwhile.
             return Some(self.response(region_id, ShardEvent::Message(message)));
         }

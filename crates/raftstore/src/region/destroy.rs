@@ -31,8 +31,8 @@ use strata_storage::{
     Cf, Durability, Engine, EngineError, Engines, WriteBatch, keys, write_region_state,
 };
 
-use crate::directory::find_peer_on;
 use crate::error::Error;
+use crate::local_regions::find_peer_on;
 use crate::message::apply::SplitApplied;
 use crate::message::apply::{Applied, ApplyTask, RegionChange, Waiting};
 use crate::message::job::RegionJob;

@@ -25,7 +25,7 @@ use strata_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_storage::Engine;
 
-use crate::directory::find_peer;
+use crate::local_regions::find_peer;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;

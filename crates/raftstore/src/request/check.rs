@@ -14,9 +14,9 @@ use strata_proto::stratapb::{DataCommand, RawSpace, SessionOperation, data_comma
 use strata_raft::planted;
 use strata_storage::{keys, memcomparable, raw_value};
 
-use crate::directory::SYSTEM_REGION_ID;
 use crate::error::{Error, InvalidRequest, SplitFault};
 use crate::level::{EMPTY_KEY_LEVEL, RESTORE_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL};
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::options::StoreOptions;
 use crate::region::change_peers::region::check_changes;
 use crate::region::split::region::check_split_keys;

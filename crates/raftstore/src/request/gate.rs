@@ -21,8 +21,8 @@ use strata_proto::metapb::Region;
 use strata_raft::planted;
 use strata_storage::{Cached, Engine, keys, raw_value};
 
-use crate::directory::{DirectoryCell, DirectoryEntry, range_version};
 use crate::error::Error;
+use crate::local_regions::{LocalRegion, LocalRegionsCell, range_version};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::request::check::{PeerFacts, Route, check_address, check_form, check_store};
@@ -65,7 +65,7 @@ pub enum GateAction<S> {
 pub struct Gate<E: Engine> {
     store_id: u64,
     options: StoreOptions,
-    directory: Arc<DirectoryCell>,
+    local_regions: Arc<LocalRegionsCell>,
     kv: E,
     metrics: Arc<StoreMetrics>,
 }
@@ -85,22 +85,22 @@ impl<E: Engine> Gate<E> {
     pub fn new(
         store_id: u64,
         options: StoreOptions,
-        directory: Arc<DirectoryCell>,
+        local_regions: Arc<LocalRegionsCell>,
         kv: E,
         metrics: Arc<StoreMetrics>,
     ) -> Self {
         Gate {
             store_id,
             options,
-            directory,
+            local_regions,
             kv,
             metrics,
         }
     }
 
     /// The regions of this store.
-    pub fn directory(&self) -> &Arc<DirectoryCell> {
-        &self.directory
+    pub fn local_regions(&self) -> &Arc<LocalRegionsCell> {
+        &self.local_regions
     }
 
     /// Checks a request and decides who serves it. `now` must be read after the request arrived.
@@ -143,7 +143,7 @@ impl<E: Engine> Gate<E> {
         &self,
         now: Duration,
         request: &Request,
-    ) -> Result<(Arc<DirectoryEntry>, Route, usize), Error> {
+    ) -> Result<(Arc<LocalRegion>, Route, usize), Error> {
         let Request { header, body } = request;
         check_store(self.store_id, header)?;
         let bytes = check_form(&self.options, header, body)?;
@@ -152,7 +152,7 @@ impl<E: Engine> Gate<E> {
         }
         let region_id = header.region_id;
         let entry = self
-            .directory
+            .local_regions
             .entry(region_id)
             .ok_or(Error::RegionNotFound { region_id })?;
         let facts = PeerFacts {
@@ -169,7 +169,7 @@ impl<E: Engine> Gate<E> {
     fn place(
         &self,
         now: Now,
-        entry: &DirectoryEntry,
+        entry: &LocalRegion,
         route: Route,
         pending: PendingRequest,
     ) -> GateAction<E::Snapshot> {
@@ -227,7 +227,7 @@ impl<E: Engine> Gate<E> {
     fn read_under_lease(
         &self,
         now: Now,
-        entry: &DirectoryEntry,
+        entry: &LocalRegion,
         body: &ReadBody,
     ) -> Result<LeaseRead<E::Snapshot>, ReadFault> {
         let generation = entry.view.generation();
@@ -278,7 +278,7 @@ impl<E: Engine> Gate<E> {
     fn serve_cached(
         &self,
         now: Now,
-        entry: &DirectoryEntry,
+        entry: &LocalRegion,
         snapshot: &E::Snapshot,
         body: &ReadBody,
     ) -> Result<LeaseRead<E::Snapshot>, ReadFault> {
@@ -302,7 +302,7 @@ impl<E: Engine> Gate<E> {
     fn read_task(
         &self,
         now: Now,
-        entry: &DirectoryEntry,
+        entry: &LocalRegion,
         data_epoch: u64,
         body: ReadBody,
         pending: PendingRequest,

@@ -9,8 +9,8 @@ use std::time::Duration;
 use strata_proto::metapb::Region;
 use strata_raft::planted;
 
-use crate::directory::{PeerView, range_version};
 use crate::error::Error;
+use crate::local_regions::{PeerView, range_version};
 use crate::request::{Cancellation, ReadCommand, Reply, Request};
 
 /// A request that waits to be served.

@@ -14,7 +14,7 @@ use strata_storage::{Engine, Error};
 use super::clock::{self, Clock};
 use super::inbox::Inbox;
 use super::threads::stop_process;
-use crate::directory::DirectoryCell;
+use crate::local_regions::LocalRegionsCell;
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
@@ -26,7 +26,7 @@ const COMPACTION_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct ReclaimThread<E> {
     pub kv: E,
-    pub directory: Arc<DirectoryCell>,
+    pub local_regions: Arc<LocalRegionsCell>,
     pub inboxes: Vec<Inbox>,
     pub clock: Clock,
     pub interval: Duration,
@@ -57,7 +57,7 @@ impl<E: Engine> ReclaimThread<E> {
         let expired = self
             .kv
             .find_garbage(self.clock.now().wall_ms, &mut proceed)?;
-        for region_id in publisher.publish(&self.kv, self.directory.load(), &expired)? {
+        for region_id in publisher.publish(&self.kv, self.local_regions.load(), &expired)? {
             let shard = shard_of(region_id, self.inboxes.len());
             self.inboxes[shard].event(ShardEvent::AdvanceClock { region_id });
         }

@@ -206,7 +206,7 @@ mod tests {
     use super::super::inbox::ShardMail;
     use super::super::mailbox::MailReceiver;
     use super::*;
-    use crate::directory::DirectoryCell;
+    use crate::local_regions::LocalRegionsCell;
     use crate::message::shard::ShardEvent;
     use crate::options::StoreOptions;
 
@@ -250,8 +250,8 @@ mod tests {
         }
         kv.write(&batch, Durability::Unsynced).unwrap();
         let snapshots = SnapshotManager::open(MemFiles::new(), 1 << 30).unwrap();
-        let directory = Arc::new(DirectoryCell::default());
-        let worker = RegionWorker::new(&StoreOptions::default(), kv, snapshots, directory);
+        let local_regions = Arc::new(LocalRegionsCell::default());
+        let worker = RegionWorker::new(&StoreOptions::default(), kv, snapshots, local_regions);
         let (jobs, taken) = unbounded();
         let (inbox, responses) = Inbox::new(16);
         let thread = std::thread::spawn(move || {

@@ -26,9 +26,9 @@ use super::shard_task::{ApplyLane, ShardTask};
 use super::threads::{PanicGuard, stop_process};
 use super::{Dependencies, ReadJob, RegionState, RegionSummary, StartError, StoreApi, Transport};
 use crate::apply::ApplyShard;
-use crate::directory::{DirectoryEntry, find_peer};
 use crate::error::{DiskShortage, Error};
 use crate::held_logs::HeldLogs;
+use crate::local_regions::{LocalRegion, find_peer};
 use crate::message::job::RegionJob;
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::message::store::StoreRequest;
@@ -106,15 +106,15 @@ impl<E: SnapshotEngine> Running<E> {
         let LoadedStore {
             shards,
             apply_shards,
-            directory,
+            local_regions,
             held_logs,
         } = loaded;
         info!(dependencies.logger, "loaded regions";
-            "store" => store_id, "regions" => directory.load().iter().count());
+            "store" => store_id, "regions" => local_regions.load().iter().count());
         let gate = Gate::new(
             store_id,
             options.clone(),
-            directory,
+            local_regions,
             engines.kv.clone(),
             metrics.clone(),
         );
@@ -244,7 +244,7 @@ impl<E: SnapshotEngine> Running<E> {
             &self.options,
             self.engines.kv.clone(),
             self.snapshots.clone(),
-            self.gate.directory().clone(),
+            self.gate.local_regions().clone(),
         );
         let (inboxes, logger) = (self.inboxes.clone(), self.logger.clone());
         let metrics = self.metrics.clone();
@@ -285,7 +285,7 @@ impl<E: SnapshotEngine> Running<E> {
         *self.reclaim_stop.lock() = Some(stop);
         let thread = ReclaimThread {
             kv: self.engines.kv.clone(),
-            directory: self.gate.directory().clone(),
+            local_regions: self.gate.local_regions().clone(),
             inboxes: self.inboxes.clone(),
             clock: self.clock.clone(),
             interval: self.options.expiry_interval,
@@ -463,23 +463,23 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 
     fn check_snapshot(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError> {
-        check_offer(&self.gate.directory().load(), meta, to_peer)
+        check_offer(&self.gate.local_regions().load(), meta, to_peer)
     }
 
     fn leader_of(&self, region_id: u64) -> Option<Peer> {
-        self.gate.directory().entry(region_id)?.leader()
+        self.gate.local_regions().entry(region_id)?.leader()
     }
 
     fn region_state(&self, region_id: u64) -> Option<RegionState> {
         self.gate
-            .directory()
+            .local_regions()
             .entry(region_id)
             .map(|entry| state_of(&entry))
     }
 
     fn regions(&self) -> Vec<RegionSummary> {
         self.gate
-            .directory()
+            .local_regions()
             .load()
             .iter()
             .map(|entry| summary_of(entry))
@@ -528,7 +528,7 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 }
 
-fn state_of(entry: &DirectoryEntry) -> RegionState {
+fn state_of(entry: &LocalRegion) -> RegionState {
     let numbers = entry.view.numbers();
     RegionState {
         region: (*entry.region).clone(),
@@ -547,7 +547,7 @@ fn state_of(entry: &DirectoryEntry) -> RegionState {
     }
 }
 
-fn summary_of(entry: &DirectoryEntry) -> RegionSummary {
+fn summary_of(entry: &LocalRegion) -> RegionSummary {
     let numbers = entry.view.numbers();
     RegionSummary {
         region: (*entry.region).clone(),

@@ -13,8 +13,8 @@ use strata_storage::Engines;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 
 use crate::apply::ApplyShard;
-use crate::directory::DirectoryCell;
 use crate::held_logs::HeldLogs;
+use crate::local_regions::LocalRegionsCell;
 use crate::message::apply::ApplyTask;
 use crate::message::shard::{ShardAction, ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
@@ -75,13 +75,13 @@ impl<E: SnapshotEngine> StoreCore<E> {
         let LoadedStore {
             shards,
             apply_shards,
-            directory,
+            local_regions,
             held_logs,
         } = fsm.load(options, &engines, system, &metrics, now)?;
         let gate = Gate::new(
             store_id,
             options.clone(),
-            directory,
+            local_regions,
             engines.kv.clone(),
             metrics.clone(),
         );
@@ -99,8 +99,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
     }
 
     /// The regions and what their peers publish.
-    pub fn directory(&self) -> &Arc<DirectoryCell> {
-        self.gate.directory()
+    pub fn local_regions(&self) -> &Arc<LocalRegionsCell> {
+        self.gate.local_regions()
     }
 
     /// Counters.
@@ -122,7 +122,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
     pub fn workers(&self, options: &StoreOptions) -> Workers<E> {
         let (kv, snapshots) = (self.engines.kv.clone(), self.snapshots.clone());
         Workers {
-            region: RegionWorker::new(options, kv, snapshots, self.directory().clone()),
+            region: RegionWorker::new(options, kv, snapshots, self.local_regions().clone()),
             log_gc: LogGcWorker::new(self.engines.clone()),
         }
     }
@@ -137,7 +137,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
         meta: &SnapshotMeta,
         to_peer: &metapb::Peer,
     ) -> Result<(), SnapshotError> {
-        check_offer(&self.directory().load(), meta, to_peer)
+        check_offer(&self.local_regions().load(), meta, to_peer)
     }
 
     /// The snapshot files.

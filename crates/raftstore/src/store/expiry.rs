@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use strata_storage::{Cf, Engine, Error, ExpiredRange, keys, read_durable_apply_state};
 
-use crate::directory::{Directory, SYSTEM_REGION_ID, range_version};
+use crate::local_regions::{LocalRegions, SYSTEM_REGION_ID, range_version};
 
 /// Keeps the kv engine's region clocks current.
 #[derive(Debug, Default)]
@@ -34,16 +34,18 @@ impl ClockPublisher {
     pub fn publish(
         &mut self,
         kv: &impl Engine,
-        directory: Arc<Directory>,
+        local_regions: Arc<LocalRegions>,
         expired: &[ExpiredRange],
     ) -> Result<BTreeSet<u64>, Error> {
-        let applied = RegionClocks::collect(directory.clone());
-        let durable = RegionClocks::collect_durable(directory.clone(), kv)?;
+        let applied = RegionClocks::collect(local_regions.clone());
+        let durable = RegionClocks::collect_durable(local_regions.clone(), kv)?;
         let (mut behind, mut needs_flush) = (BTreeSet::new(), false);
         for expired in expired {
             // A table may end beyond all data keys, with the end of a range tombstone.
             let bound = |key| keys::parse_data_key(key).unwrap_or_default();
-            for entry in directory.between(bound(&expired.range.start), bound(&expired.range.end)) {
+            for entry in
+                local_regions.between(bound(&expired.range.start), bound(&expired.range.end))
+            {
                 let id = entry.region.id;
                 let [applied, durable] =
                     [&applied, &durable].map(|c| c.by_region.get(&id).copied());
@@ -73,14 +75,14 @@ impl ClockPublisher {
 /// The clocks of all regions of a store at one moment.
 #[derive(Debug)]
 pub struct RegionClocks {
-    directory: Arc<Directory>,
+    local_regions: Arc<LocalRegions>,
     by_region: BTreeMap<u64, u64>,
 }
 
 impl RegionClocks {
     /// Takes the clocks that the peers have published.
-    pub fn collect(directory: Arc<Directory>) -> Self {
-        let by_region = directory
+    pub fn collect(local_regions: Arc<LocalRegions>) -> Self {
+        let by_region = local_regions
             .iter()
             .filter(|entry| entry.region.id != SYSTEM_REGION_ID && !entry.view.is_installing())
             .filter_map(|entry| {
@@ -92,7 +94,7 @@ impl RegionClocks {
             })
             .collect();
         RegionClocks {
-            directory,
+            local_regions,
             by_region,
         }
     }
@@ -103,8 +105,11 @@ impl RegionClocks {
     ///
     /// # Errors
     /// Errors of the engine, `CorruptRecord`.
-    pub fn collect_durable(directory: Arc<Directory>, kv: &impl Engine) -> Result<Self, Error> {
-        let clocks = Self::collect(directory);
+    pub fn collect_durable(
+        local_regions: Arc<LocalRegions>,
+        kv: &impl Engine,
+    ) -> Result<Self, Error> {
+        let clocks = Self::collect(local_regions);
         match kv.is_durable_by_flush() {
             true => clocks.into_flushed(kv),
             false => Ok(clocks),
@@ -134,7 +139,7 @@ impl RegionClocks {
             return None;
         }
         let region = &self
-            .directory
+            .local_regions
             .covering(keys::parse_data_key(engine_key)?)?
             .region;
         self.by_region.get(&region.id).copied()
@@ -167,7 +172,7 @@ mod tests {
         // Not flushed at all.
         write(4, 100, Durability::Unsynced);
         let clocks = RegionClocks {
-            directory: Arc::default(),
+            local_regions: Arc::default(),
             by_region: [(2, 150), (3, 250), (4, 100)].into(),
         };
         let flushed = clocks.into_flushed(&kv).unwrap();

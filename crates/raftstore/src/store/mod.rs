@@ -29,10 +29,10 @@ use strata_storage::{
 };
 
 use crate::apply::ApplyShard;
-use crate::directory::{
-    Directory, DirectoryCell, DirectoryEntry, PeerView, SYSTEM_REGION_ID, find_peer_on,
-};
 use crate::held_logs::HeldLogs;
+use crate::local_regions::{
+    LocalRegion, LocalRegions, LocalRegionsCell, PeerView, SYSTEM_REGION_ID, find_peer_on,
+};
 use crate::message::shard::{ShardEvent, apply_shard_of, shard_of};
 use crate::message::store::{StoreRequest, StoreResponse};
 use crate::metrics::StoreMetrics;
@@ -93,7 +93,7 @@ pub enum LoadError {
 pub struct StoreFsm<E: SnapshotEngine> {
     store_id: u64,
     raft_shards: usize,
-    directory: Arc<DirectoryCell>,
+    local_regions: Arc<LocalRegionsCell>,
     reservations: Reservations<E::Files>,
     creations: Creations,
 }
@@ -105,7 +105,7 @@ pub struct LoadedStore<E: Engine> {
     /// The apply shards with their regions.
     pub apply_shards: Vec<ApplyShard>,
     /// The regions.
-    pub directory: Arc<DirectoryCell>,
+    pub local_regions: Arc<LocalRegionsCell>,
     /// Limits of logs that are kept for recovering followers.
     pub held_logs: Arc<HeldLogs>,
 }
@@ -116,7 +116,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         StoreFsm {
             store_id,
             raft_shards: 1,
-            directory: Arc::default(),
+            local_regions: Arc::default(),
             reservations: Reservations::new(snapshots),
             creations: Creations::new(
                 store_id,
@@ -134,7 +134,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 let region_id = region.id;
                 let within = self.creations.within(&region);
                 let result = match within.first().copied() {
-                    None => self.reservations.reserve(&self.directory.load(), &message),
+                    None => self
+                        .reservations
+                        .reserve(&self.local_regions.load(), &message),
                     // The leader sends it again once they are gone.
                     Some(other) => Err(SnapshotError::Overlapping { region_id, other }),
                 };
@@ -172,20 +174,21 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 self.retry_held(now)
             }
             StoreRequest::Unknown { message } => {
-                let (directory, reserved) = (self.directory.load(), self.reservations.regions());
+                let (local_regions, reserved) =
+                    (self.local_regions.load(), self.reservations.regions());
                 let covered = Covered {
-                    directory: &directory,
+                    local_regions: &local_regions,
                     reserved: &reserved,
                 };
                 let responses = self.creations.on_unknown(now, covered, message);
-                self.publish_creating(&directory);
+                self.publish_creating(&local_regions);
                 responses
             }
             StoreRequest::Destroyed { region } => {
                 self.reservations.release(region.id);
-                let directory = self.directory.load();
-                let next = directory.without(directory.generation + 1, region.id);
-                self.directory.swap(next);
+                let local_regions = self.local_regions.load();
+                let next = local_regions.without(local_regions.generation + 1, region.id);
+                self.local_regions.swap(next);
                 self.creations.on_destroyed(region.id);
                 self.retry_held(now)
             }
@@ -194,13 +197,13 @@ impl<E: SnapshotEngine> StoreFsm<E> {
 
     /// Decides held messages again, as ranges may have become free.
     fn retry_held(&mut self, now: Now) -> Vec<StoreResponse> {
-        let (directory, reserved) = (self.directory.load(), self.reservations.regions());
+        let (local_regions, reserved) = (self.local_regions.load(), self.reservations.regions());
         let covered = Covered {
-            directory: &directory,
+            local_regions: &local_regions,
             reserved: &reserved,
         };
         let responses = self.creations.retry_held(now, covered);
-        self.publish_creating(&directory);
+        self.publish_creating(&local_regions);
         responses
     }
 
@@ -211,11 +214,11 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         created: Vec<(Arc<Region>, PeerRecord)>,
         campaign: bool,
     ) -> Vec<StoreResponse> {
-        let directory = self.directory.load();
-        let old = directory.get(region.id);
+        let local_regions = self.local_regions.load();
+        let old = local_regions.get(region.id);
         let old = old.unwrap_or_else(|| panic!("region {}: split, and not here", region.id));
         let split_off = created.iter().map(|(region, _)| (**region).clone());
-        let mut entries = vec![DirectoryEntry {
+        let mut entries = vec![LocalRegion {
             region: region.clone(),
             peer: old.peer,
             shard: old.shard,
@@ -224,7 +227,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }];
         let mut responses = Vec::new();
         for (part, peer) in created {
-            let mut others = directory.overlapping(&part).map(|other| other.id);
+            let mut others = local_regions.overlapping(&part).map(|other| other.id);
             let overlapping = others.find(|other| *other != region.id);
             drop(others);
             assert_eq!(
@@ -235,7 +238,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             self.reservations.release_before(region.id, &part);
             let view = Arc::new(PeerView::new(&part));
             let shard = shard_of(part.id, self.raft_shards);
-            entries.push(DirectoryEntry {
+            entries.push(LocalRegion {
                 region: part.clone(),
                 peer,
                 shard,
@@ -250,25 +253,25 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             });
             responses.push(StoreResponse { shard, event });
         }
-        let next = directory.with(directory.generation + 1, entries);
-        self.directory.swap(next);
+        let next = local_regions.with(local_regions.generation + 1, entries);
+        self.local_regions.swap(next);
         responses
     }
 
     /// Publishes the peers that wait for their first snapshot, if they have changed.
-    fn publish_creating(&self, directory: &Directory) {
+    fn publish_creating(&self, local_regions: &LocalRegions) {
         let creating = self.creations.creating();
-        if directory.creating != creating {
-            let next = directory.with_creating(directory.generation + 1, creating);
-            self.directory.swap(next);
+        if local_regions.creating != creating {
+            let next = local_regions.with_creating(local_regions.generation + 1, creating);
+            self.local_regions.swap(next);
         }
     }
 
     /// Updates a region in the directory, or adds that of a created peer. Does nothing if it is unchanged.
     /// Returns whether ranges may have changed.
     fn set_region(&mut self, region: Arc<Region>, peer: PeerRecord) -> bool {
-        let directory = self.directory.load();
-        let old = directory.get(region.id);
+        let local_regions = self.local_regions.load();
+        let old = local_regions.get(region.id);
         if old.is_some_and(|old| old.region == region && old.peer == peer)
             || region.peers.is_empty()
         {
@@ -287,7 +290,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         let reserved = self.reservations.regions();
         let reserved = reserved.iter();
         let reserved = reserved.filter(|other| other.id != region.id && overlaps(&region, other));
-        let overlapping = directory.overlapping(&region).chain(reserved).next();
+        let overlapping = local_regions.overlapping(&region).chain(reserved).next();
         let overlapping = overlapping.map(|other| other.id);
         assert_eq!(
             overlapping, None,
@@ -303,15 +306,15 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             region.id,
             self.store_id
         );
-        let entry = DirectoryEntry {
+        let entry = LocalRegion {
             shard: shard_of(region.id, self.raft_shards),
             region,
             peer,
             view,
             split_off: old.map(|old| old.split_off.clone()).unwrap_or_default(),
         };
-        let next = directory.with(directory.generation + 1, [entry]);
-        self.directory.swap(next);
+        let next = local_regions.with(local_regions.generation + 1, [entry]);
+        self.local_regions.swap(next);
         !same_range
     }
 
@@ -364,11 +367,11 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
         check_overlap(&entries)?;
         self.raft_shards = options.raft_shards;
-        self.directory.swap(Directory::new(1, entries));
+        self.local_regions.swap(LocalRegions::new(1, entries));
         Ok(LoadedStore {
             shards,
             apply_shards,
-            directory: self.directory.clone(),
+            local_regions: self.local_regions.clone(),
             held_logs,
         })
     }
@@ -379,7 +382,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         engines: &Engines<E>,
         region: &Arc<Region>,
         now: Now,
-    ) -> Result<(Peer<E>, DirectoryEntry), LoadError> {
+    ) -> Result<(Peer<E>, LocalRegion), LoadError> {
         let region_id = region.id;
         let own = find_peer_on(region, self.store_id).ok_or(LoadError::NoPeerHere {
             region_id,
@@ -406,7 +409,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         let view = Arc::new(PeerView::default());
         let peer = Peer::new(options, region.clone(), *own, storage, view.clone(), now)
             .map_err(|error| LoadError::Raft { region_id, error })?;
-        let entry = DirectoryEntry {
+        let entry = LocalRegion {
             region: region.clone(),
             peer: *own,
             shard: shard_of(region_id, options.raft_shards),
@@ -450,7 +453,7 @@ fn regions_on_disk<E: Engine>(
     Ok((regions, tombstones))
 }
 
-fn check_overlap(entries: &[DirectoryEntry]) -> Result<(), LoadError> {
+fn check_overlap(entries: &[LocalRegion]) -> Result<(), LoadError> {
     let mut regions: Vec<&Region> = entries
         .iter()
         .map(|entry| &*entry.region)

@@ -141,7 +141,11 @@ fn empty_key_is_absent_at_the_leader_of_the_first_region_alone() {
 fn wrong_peer_term_and_epoch_are_told_in_this_order() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"a");
-    let entry = cluster.nodes[&1].core.directory().entry(region_id).unwrap();
+    let entry = cluster.nodes[&1]
+        .core
+        .local_regions()
+        .entry(region_id)
+        .unwrap();
     let term = entry.view.term();
     let mut header = cluster.header(region_id);
     header.peer = Some(Peer {
@@ -221,7 +225,7 @@ fn scan_that_begins_in_another_region_is_told_with_its_boundaries() {
     assert_ne!(low, last);
     let region = cluster.nodes[&1]
         .core
-        .directory()
+        .local_regions()
         .entry(low)
         .unwrap()
         .region

@@ -53,8 +53,12 @@ fn split(cluster: &mut Cluster, keys: &[&str]) -> Vec<Region> {
 }
 
 fn regions_on(cluster: &Cluster, store: u64, parts: &[Region]) -> Vec<Option<Region>> {
-    let directory = cluster.nodes[&store].core.directory().load();
-    let region = |part: &Region| directory.get(part.id).map(|entry| (*entry.region).clone());
+    let local_regions = cluster.nodes[&store].core.local_regions().load();
+    let region = |part: &Region| {
+        local_regions
+            .get(part.id)
+            .map(|entry| (*entry.region).clone())
+    };
     parts.iter().map(region).collect()
 }
 
@@ -118,7 +122,7 @@ fn split_region_serves_all_its_keys_in_parts() {
 fn bad_input_splits_are_refused_and_change_nothing() {
     let mut cluster = cluster_with(1, options());
     let region_id = cluster.region_of(b"d");
-    let before = cluster.nodes[&1].core.directory().load();
+    let before = cluster.nodes[&1].core.local_regions().load();
     let end_key = before.get(region_id).unwrap().region.end_key.clone();
     let mut fault = |region_id, body: RequestBody| match refused(cluster.call(region_id, body)) {
         Error::Invalid(InvalidRequest::Split { fault, .. }) => fault,
@@ -163,7 +167,7 @@ fn bad_input_splits_are_refused_and_change_nothing() {
     let stale = cluster.send_with(1, header, at(&["d"], IDS));
     let stale = refused(cluster.wait(&stale));
     assert!(matches!(stale, Error::EpochNotMatch { .. }), "{stale:?}");
-    let after = cluster.nodes[&1].core.directory().load();
+    let after = cluster.nodes[&1].core.local_regions().load();
     assert_eq!(after.generation, before.generation);
 }
 
@@ -254,9 +258,9 @@ fn crash_rule_split_that_is_synced_is_decided_by_a_later_leader() {
         cluster.cut.clear();
         cluster.run(Duration::from_secs(3));
         for id in 1..=3 {
-            let directory = cluster.nodes[&id].core.directory().load();
-            let old = &directory.get(region_id).unwrap().region;
-            let new = directory.get(IDS.start).map(|entry| &entry.region);
+            let local_regions = cluster.nodes[&id].core.local_regions().load();
+            let old = &local_regions.get(region_id).unwrap().region;
+            let new = local_regions.get(IDS.start).map(|entry| &entry.region);
             assert_eq!(new.is_some(), reaches_another, "store {id}");
             assert_eq!(&old.start_key[..] == b"d", reaches_another, "store {id}");
             assert!(

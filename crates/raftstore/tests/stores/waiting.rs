@@ -283,8 +283,8 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
     let new = cluster.leader(region_id).unwrap();
     cluster.cut = others.iter().copied().filter(|id| *id != new).collect();
     let term = |cluster: &Cluster, id| {
-        let directory = cluster.nodes[&id].core.directory();
-        directory.entry(region_id).unwrap().view.term()
+        let local_regions = cluster.nodes[&id].core.local_regions();
+        local_regions.entry(region_id).unwrap().view.term()
     };
     let behind = |cluster: &Cluster| term(cluster, old) < term(cluster, new);
     while behind(&cluster) {

@@ -10,7 +10,7 @@ use strata_proto::stratapb::MovePeerRequest;
 use super::Settings;
 use super::operator::{Plan, Reason, can_spare};
 use super::view::{RegionView, View};
-use crate::lead::{Lead, Update};
+use crate::leader_state::{LeaderState, Update};
 use crate::records::SYSTEM_REGION_ID;
 use crate::stores::ChangeRefused;
 
@@ -30,7 +30,7 @@ fn waiting(waits_for: impl Into<String>) -> MoveProgress {
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Starts an operator for the request if it needs one, even while scheduling is paused.
     ///
     /// # Errors
@@ -89,11 +89,17 @@ impl super::Schedule {
     fn start_move(
         &mut self,
         now: Duration,
-        lead: &Lead,
+        leader_state: &LeaderState,
         mut view: View,
         request: MovePeerRequest,
     ) -> Result<MoveProgress, String> {
-        let view_of = |id| Some(RegionView::new(lead, now, lead.directory.by_id(id)?));
+        let view_of = |id| {
+            Some(RegionView::new(
+                leader_state,
+                now,
+                leader_state.directory.by_id(id)?,
+            ))
+        };
         let region =
             view_of(request.region_id).ok_or("does not exist: see `strata region list`")?;
         view.count_region(&region);

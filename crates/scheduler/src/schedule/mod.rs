@@ -23,7 +23,7 @@ use strata_proto::stratapb::{OperatorStatus, PinnedLeader, RegionStep, Schedulin
 use strata_raftstore::is_joint;
 
 use crate::agent::PIN_TIME;
-use crate::lead::{Lead, Update};
+use crate::leader_state::{LeaderState, Update};
 use crate::level::is_left_out;
 use crate::stores::find_record;
 use operator::{Operator, Plan, Progress, Reason};
@@ -346,7 +346,7 @@ impl Schedule {
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Runs a round if one is due. Returns the request for the ids that its new operators need.
     pub(crate) fn run_round(&mut self, now: Duration, settings: &Settings) -> Option<Update> {
         if now < self.schedule.next_round {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::operator::{Plan, Reason};
 use super::view::{RegionView, View};
 use super::{FAILURE_REST, MOVE_REST, SEARCHES_MAX, Schedule};
-use crate::lead::Lead;
+use crate::leader_state::LeaderState;
 
 /// Most regions that wait to be scattered.
 const WAITING_MAX: usize = 16_384;
@@ -75,7 +75,7 @@ impl Schedule {
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Queues a region to be scattered. False if it is unknown, too many wait, or scheduling is paused.
     pub fn scatter(&mut self, now: Duration, region_id: u64) -> bool {
         let is_accepted = self.directory.by_id(region_id).is_some()

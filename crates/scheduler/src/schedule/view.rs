@@ -7,7 +7,7 @@ use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
 
 use super::Settings;
 use super::operator::Plan;
-use crate::lead::Lead;
+use crate::leader_state::LeaderState;
 use crate::level::is_left_out;
 use crate::records::SYSTEM_REGION_ID;
 use crate::stores::{PLACEMENT_LABELS, find_record};
@@ -68,8 +68,8 @@ pub(super) struct RegionView<'a> {
 }
 
 impl<'a> RegionView<'a> {
-    pub fn new(lead: &'a Lead, now: Duration, region: &'a Region) -> Self {
-        let report = lead
+    pub fn new(leader_state: &'a LeaderState, now: Duration, region: &'a Region) -> Self {
+        let report = leader_state
             .reports
             .recent(now, region.id)
             .map(|(report, _)| report);
@@ -84,7 +84,7 @@ impl<'a> RegionView<'a> {
             bytes: report
                 .map_or(0, |report| report.approximate_size)
                 .clamp(REGION_BYTES_MIN, REGION_BYTES_MAX),
-            load: lead.loads.of(region.id),
+            load: leader_state.loads.of(region.id),
         }
     }
 
@@ -130,19 +130,22 @@ pub(super) struct View {
 
 impl View {
     /// The stores, without regions.
-    pub fn new(lead: &Lead, now: Duration, settings: &Settings) -> Self {
-        let list = lead.stores.list();
+    pub fn new(leader_state: &LeaderState, now: Duration, settings: &Settings) -> Self {
+        let list = leader_state.stores.list();
         let state = |store: &Store| list.map_or(NodeState::Serving, |_| store.node_state());
-        let members = lead.stores().values().filter(|store| !is_left_out(store));
+        let members = leader_state
+            .stores()
+            .values()
+            .filter(|store| !is_left_out(store));
         let mut places = BTreeMap::new();
         let view = |store: &Store| {
-            let report = lead.reports.store(store.id);
+            let report = leader_state.reports.store(store.id);
             let condition = report.and_then(|report| report.condition);
             let is_lost = list
                 .and_then(|list| find_record(list, store.id))
                 .is_some_and(|(_, record)| record.lost);
             let stays = state(store) == NodeState::Serving && !is_lost;
-            let is_live = report.is_some() && !lead.reports.is_down(now, store.id);
+            let is_live = report.is_some() && !leader_state.reports.is_down(now, store.id);
             let takes_replicas =
                 stays && is_live && condition.is_some_and(|is| !is.stopping && is.spare_bytes > 0);
             let is_fit = is_live

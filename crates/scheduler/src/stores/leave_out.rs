@@ -8,7 +8,7 @@ use std::time::Duration;
 use strata_proto::metapb::{NodeState, PeerRole, Region, Store, StoreState};
 
 use super::set_state;
-use crate::lead::{Lead, Update};
+use crate::leader_state::{LeaderState, Update};
 use crate::level::is_left_out;
 
 /// Most stores that may be left out: every greeting lists them.
@@ -45,7 +45,7 @@ pub enum LeaveOutRefused {
     Busy,
 }
 
-impl Lead {
+impl LeaderState {
     /// Number of stores, other than this one, that are removed or about to be.
     pub(super) fn leaving_stores(&self, store_id: u64) -> usize {
         let others = self.stores().values().filter(|store| store.id != store_id);

@@ -25,7 +25,7 @@ use strata_proto::metapb::{NodeState, Store, StoreLabel, StoreState};
 use strata_proto::stratapb::{StoreCondition, StoreList, StoreRecord};
 
 use crate::command::Response;
-use crate::lead::Update;
+use crate::leader_state::Update;
 use crate::level::is_left_out;
 
 pub use leave_out::{LEFT_OUT_MAX, LeaveOutRefused};

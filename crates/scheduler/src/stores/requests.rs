@@ -12,7 +12,7 @@ use strata_proto::stratapb::{StoreList, StoreRecord};
 use strata_raftstore::MEMBERSHIP_LEVEL;
 
 use super::{LEFT_OUT_MAX, entries, find_record, set_state};
-use crate::lead::{Lead, Update};
+use crate::leader_state::{LeaderState, Update};
 use crate::level::{is_left_out, level_of, record_of};
 use crate::records::FIRST_ID;
 
@@ -45,7 +45,7 @@ macro_rules! refuse {
     };
 }
 
-impl Lead {
+impl LeaderState {
     /// Adds a store, and assigns its id if that is 0. The caller has proved that this incarnation listens at
     /// the store's address, so any other store at that address is lost.
     ///

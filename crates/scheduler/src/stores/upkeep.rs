@@ -7,14 +7,14 @@ use strata_proto::stratapb::{ClusterDecisions, StoreList, StoreRecord};
 use strata_raftstore::MEMBERSHIP_LEVEL;
 
 use super::set_state;
-use crate::lead::{Lead, Update};
+use crate::leader_state::{LeaderState, Update};
 use crate::level::{is_left_out, record_of};
 use crate::schedule::Settings;
 
 /// A silence is replicated in so many steps, so a new leader loses at most one of them.
 const SILENCE_STEPS: u32 = 10;
 
-impl Lead {
+impl LeaderState {
     pub(crate) fn maintain_stores(
         &mut self,
         now: Duration,

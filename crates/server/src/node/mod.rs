@@ -369,7 +369,7 @@ impl Node {
             store,
             self.admission.clone(),
             self.incarnations.clone(),
-            Arc::new(LeadershipLiveness(self.locator.clone())),
+            Arc::new(LeaderLiveness(self.locator.clone())),
             self.stop.subscribe(),
         );
         let locator = self.locator.clone().run();
@@ -533,9 +533,9 @@ async fn start_store<E: SnapshotEngine>(
 }
 
 /// Tells the leader of region 1, if that is this node, which stores live.
-struct LeadershipLiveness(Arc<Locator>);
+struct LeaderLiveness(Arc<Locator>);
 
-impl Liveness for LeadershipLiveness {
+impl Liveness for LeaderLiveness {
     fn connected(&self, store_id: u64) {
         if let Some(leadership) = self.0.leading() {
             leadership.on_connected(store_id);

@@ -12,7 +12,7 @@ use strata_txn::{SystemHost, Timestamp};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use super::locate::{Locator, forwarding};
 use super::timestamps::grant;
 use crate::rpc::store_call::read_system;
@@ -58,7 +58,7 @@ impl Locator {
     }
 }
 
-impl SystemHost for Leadership {
+impl SystemHost for SchedulerLeader {
     fn now(&self) -> Duration {
         self.store.now()
     }

@@ -27,7 +27,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use crate::cluster::Cluster;
 use crate::config::{Config, SchedulerConfig};
 use crate::rpc::deadline::scheduler_time;
@@ -60,7 +60,7 @@ pub(crate) struct Locator {
     bootstrap: Vec<Region>,
     random_cluster_id: u64,
     logger: Logger,
-    leading: watch::Sender<Option<Arc<Leadership>>>,
+    leading: watch::Sender<Option<Arc<SchedulerLeader>>>,
     /// Notified when this store's peer of region 1 may have won or lost leadership.
     wake: Arc<Notify>,
     /// The store that last answered as the leader. It is used unless the local peer is trusted.
@@ -118,12 +118,12 @@ impl Locator {
     }
 
     /// What this store holds as the leader of region 1, if it leads and has loaded it.
-    pub(crate) fn leading(&self) -> Option<Arc<Leadership>> {
+    pub(crate) fn leading(&self) -> Option<Arc<SchedulerLeader>> {
         self.leading.borrow().clone()
     }
 
     /// Changes of [`Locator::leading`].
-    pub(crate) fn leading_changes(&self) -> watch::Receiver<Option<Arc<Leadership>>> {
+    pub(crate) fn leading_changes(&self) -> watch::Receiver<Option<Arc<SchedulerLeader>>> {
         self.leading.subscribe()
     }
 
@@ -257,7 +257,7 @@ impl Locator {
         remote: R,
     ) -> Result<A, Status>
     where
-        L: Fn(Arc<Leadership>) -> LF + Send,
+        L: Fn(Arc<SchedulerLeader>) -> LF + Send,
         LF: Future<Output = Result<A, Status>> + Send,
         R: Fn(u64, Channel, Duration) -> RF + Send,
         RF: Future<Output = Result<A, Status>> + Send,
@@ -401,7 +401,7 @@ impl Locator {
         match SystemState::load(&*view, &self.bootstrap) {
             Ok(system) => {
                 info!(self.logger, "the scheduler's leader"; "term" => term);
-                let leadership = Leadership::new(
+                let leadership = SchedulerLeader::new(
                     term,
                     self.store.clone(),
                     self.cluster.clone(),

@@ -3,23 +3,23 @@
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::GetRegionResponse;
-use strata_scheduler::{Directory, substitute_leader};
+use strata_scheduler::{RegionDirectory, substitute_leader};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use super::locate::is_forwarded;
 use super::response;
 
 /// Looks the region up on the leader of region 1.
 pub(super) async fn region_response(
     cluster_id: u64,
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     deadline: Instant,
-    find: impl Fn(&Directory) -> Option<Region>,
+    find: impl Fn(&RegionDirectory) -> Option<Region>,
 ) -> Result<GetRegionResponse, Status> {
-    let find = |directory: &Directory| find(directory).into_iter().collect();
+    let find = |directory: &RegionDirectory| find(directory).into_iter().collect();
     let found = leadership.look_up(deadline, find).await.into_iter().next();
     let report = found
         .as_ref()

@@ -1,6 +1,6 @@
 //! The scheduler's side of a node: leading it, finding its leader, and PD's protocol.
 //!
-//! Lead     When this store leads region 1, [`Leadership`] holds directory, reports and
+//! Lead     When this store leads region 1, [`SchedulerLeader`] holds directory, reports and
 //!          timestamps; it is loaded anew for each term (`leadership`).
 //! Locate   Every node answers unary calls by asking the leader, for at most
 //!          `scheduler.forward-time`; a forwarded call is never forwarded again (`locate`).
@@ -15,7 +15,7 @@ mod batch_scan;
 mod coordinate;
 mod etcd;
 mod keyspace;
-mod leadership;
+mod leader;
 mod locate;
 mod lookup;
 mod query_region;
@@ -32,7 +32,7 @@ mod timestamps;
 
 pub(crate) use etcd::EtcdService;
 pub(crate) use keyspace::KeyspaceService;
-pub(crate) use leadership::Leadership;
+pub(crate) use leader::SchedulerLeader;
 pub(crate) use locate::{Locator, forwarding, is_forwarded, marked};
 pub(crate) use reporter::{ReportQueue, Reporter};
 pub(crate) use service::PdService;

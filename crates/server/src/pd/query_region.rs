@@ -17,13 +17,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::*;
-use strata_scheduler::Directory;
+use strata_scheduler::RegionDirectory;
 use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use super::locate::{Locator, forwarding};
 use super::response;
 
@@ -50,7 +50,7 @@ enum LookUp {
 }
 
 impl LookUp {
-    fn find<'a>(&self, directory: &'a Directory) -> Option<&'a Region> {
+    fn find<'a>(&self, directory: &'a RegionDirectory) -> Option<&'a Region> {
         match self {
             LookUp::Id(id) => directory.by_id(*id),
             LookUp::Key(key) => directory.find(key),
@@ -138,7 +138,7 @@ fn response(
 }
 
 /// Regions as this store knows them, in one view of the directory.
-fn known(leadership: &Leadership, look_ups: &[LookUp]) -> Vec<Option<RegionResponse>> {
+fn known(leadership: &SchedulerLeader, look_ups: &[LookUp]) -> Vec<Option<RegionResponse>> {
     let exists = RefCell::new(Vec::with_capacity(look_ups.len()));
     let found = leadership.look_up_now(&|directory| {
         let mut exists = exists.borrow_mut();

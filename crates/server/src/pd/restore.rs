@@ -5,9 +5,9 @@ use strata_raftstore::{InvalidRequest, RESTORE_LEVEL};
 use strata_scheduler::update_restore;
 use tonic::Status;
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 
-impl Leadership {
+impl SchedulerLeader {
     pub(crate) async fn update_restore(
         &self,
         update: UpdateRestore,

@@ -7,7 +7,7 @@ use strata_proto::stratapb::{self, ServiceSafePoint, UpdateGc};
 use strata_txn::SystemHost;
 use tonic::Status;
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use super::response;
 
 /// Longest time of a call, which may write to region 1.
@@ -15,14 +15,14 @@ pub(super) const CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_
 /// PD's name for garbage collection itself, among the services.
 const GC_WORKER: &[u8] = b"gc_worker";
 
-async fn read(leadership: &Leadership) -> Result<stratapb::GcState, Status> {
+async fn read(leadership: &SchedulerLeader) -> Result<stratapb::GcState, Status> {
     leadership
         .read_gc_state()
         .await
         .map_err(Status::unavailable)
 }
 
-fn header(leadership: &Leadership, error: Option<String>) -> Option<ResponseHeader> {
+fn header(leadership: &SchedulerLeader, error: Option<String>) -> Option<ResponseHeader> {
     match error {
         None => response::header(leadership.cluster.client_cluster_id()),
         Some(message) => response::error_header(
@@ -35,7 +35,7 @@ fn header(leadership: &Leadership, error: Option<String>) -> Option<ResponseHead
 
 /// Records a request to collect up to `point`. The inner error is for the response's header.
 async fn request(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     point: u64,
 ) -> Result<Result<stratapb::GcState, String>, Status> {
     let now = leadership.timestamp().await.map_err(Status::unavailable)?;
@@ -52,7 +52,7 @@ async fn request(
         .await)
 }
 
-pub(super) async fn get(leadership: &Leadership) -> Result<GetGcSafePointResponse, Status> {
+pub(super) async fn get(leadership: &SchedulerLeader) -> Result<GetGcSafePointResponse, Status> {
     let state = read(leadership).await?;
     Ok(GetGcSafePointResponse {
         header: header(leadership, None),
@@ -62,7 +62,7 @@ pub(super) async fn get(leadership: &Leadership) -> Result<GetGcSafePointRespons
 
 /// As PD does, it returns the highest requested value: clients take any other for a failure.
 pub(super) async fn update(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     point: u64,
 ) -> Result<UpdateGcSafePointResponse, Status> {
     let state = request(leadership, point).await?;
@@ -74,7 +74,7 @@ pub(super) async fn update(
 
 /// The caller goes on to remove all locks up to the returned point, so that does not pass a hold.
 pub(super) async fn advance(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     target: u64,
 ) -> Result<AdvanceSafePointResponse, Status> {
     let before = read(leadership).await?;
@@ -98,7 +98,7 @@ pub(super) async fn advance(
 }
 
 pub(super) async fn update_service(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     request: UpdateServiceGcSafePointRequest,
 ) -> Result<UpdateServiceGcSafePointResponse, Status> {
     let now_ms = leadership
@@ -137,7 +137,7 @@ pub(super) async fn update_service(
 }
 
 pub(super) async fn state(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     keyspace_scope: Option<KeyspaceScope>,
 ) -> Result<GetGcStateResponse, Status> {
     let (state, now_ms) = (read(leadership).await?, leadership.store.wall_ms());

@@ -3,14 +3,14 @@
 use strata_proto::pdpb::{ErrorType, GetOperatorResponse, OperatorStatus, ScatterRegionResponse};
 use tonic::Status;
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use super::response;
 use crate::pd::splitter::KEYS_MAX;
 
 /// # Errors
 /// `InvalidArgument` for more regions than one call can split off.
 pub(super) fn scatter(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     ids: &[u64],
 ) -> Result<ScatterRegionResponse, Status> {
     if ids.len() > KEYS_MAX {
@@ -23,10 +23,16 @@ pub(super) fn scatter(
         leadership.cluster.client_cluster_id(),
         leadership.store.now(),
     );
-    let mut lead = leadership.lead.lock();
-    let accepted = ids.iter().filter(|id| lead.scatter(now, **id)).count();
+    let mut leader_state = leadership.leader_state.lock();
+    let accepted = ids
+        .iter()
+        .filter(|id| leader_state.scatter(now, **id))
+        .count();
     // Clients retry on this error, and often call before a new region's first report.
-    let header = match ids.iter().find(|id| lead.directory().by_id(**id).is_none()) {
+    let header = match ids
+        .iter()
+        .find(|id| leader_state.directory().by_id(**id).is_none())
+    {
         Some(id) if accepted == 0 => response::error_header(
             cluster_id,
             ErrorType::RegionNotFound,
@@ -40,9 +46,9 @@ pub(super) fn scatter(
     })
 }
 
-pub(super) fn operator(leadership: &Leadership, region_id: u64) -> GetOperatorResponse {
+pub(super) fn operator(leadership: &SchedulerLeader, region_id: u64) -> GetOperatorResponse {
     let cluster_id = leadership.cluster.client_cluster_id();
-    match leadership.lead.lock().operator_reason(region_id) {
+    match leadership.leader_state.lock().operator_reason(region_id) {
         Some(reason) => GetOperatorResponse {
             header: response::header(cluster_id),
             region_id,

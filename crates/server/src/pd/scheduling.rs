@@ -1,5 +1,5 @@
 //! Drives the scheduling of the leader of region 1, and replicates requested changes of the store list. All
-//! decisions are those of [`Lead`].
+//! decisions are those of [`LeaderState`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,26 +8,28 @@ use slog::info;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{MovePeerRequest, MovePeerResponse, SchedulingResponse};
-use strata_scheduler::{ChangeRefused, Lead, LeaveOutRefused, SYSTEM_REGION_ID, Settings, Update};
+use strata_scheduler::{
+    ChangeRefused, LeaderState, LeaveOutRefused, SYSTEM_REGION_ID, Settings, Update,
+};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use crate::rpc::store_call::read_system;
 
 /// Pause before a request looks at the store list again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-impl Leadership {
+impl SchedulerLeader {
     pub(super) fn tick(self: &Arc<Self>, settings: &Settings) {
         let Some(system) = self.store.region_state(SYSTEM_REGION_ID) else {
             return;
         };
         let known = self.cluster.decisions().known();
-        let mut lead = self.lead.lock();
-        let updates = lead.tick(self.store.now(), settings, system.region, &known);
-        let ended = lead.take_ended();
-        drop(lead);
+        let mut leader_state = self.leader_state.lock();
+        let updates = leader_state.tick(self.store.now(), settings, system.region, &known);
+        let ended = leader_state.take_ended();
+        drop(leader_state);
         self.start_updates(updates, known.in_use);
         for operator in ended {
             let outcome = if operator.step == "done" {
@@ -42,7 +44,10 @@ impl Leadership {
     }
 
     pub(crate) fn scheduling(&self, settings: &Settings) -> Result<SchedulingResponse, Status> {
-        let response = self.lead.lock().scheduling(self.store.now(), settings);
+        let response = self
+            .leader_state
+            .lock()
+            .scheduling(self.store.now(), settings);
         response.ok_or_else(|| Status::unavailable("the scheduler is starting; try again"))
     }
 
@@ -51,8 +56,10 @@ impl Leadership {
         change: Change,
         deadline: Instant,
     ) -> Result<(), Status> {
-        self.change(deadline, |lead, now| lead.change_cluster(now, change))
-            .await?;
+        self.change(deadline, |leader_state, now| {
+            leader_state.change_cluster(now, change)
+        })
+        .await?;
         info!(self.logger, "cluster configuration changed"; "change" => ?change);
         Ok(())
     }
@@ -63,8 +70,10 @@ impl Leadership {
         incarnation: u64,
         deadline: Instant,
     ) -> Result<(), Status> {
-        self.change(deadline, |lead, now| lead.join(now, store, incarnation))
-            .await?;
+        self.change(deadline, |leader_state, now| {
+            leader_state.join(now, store, incarnation)
+        })
+        .await?;
         info!(self.logger, "a store joined"; "address" => &store.address);
         Ok(())
     }
@@ -76,8 +85,8 @@ impl Leadership {
         deadline: Instant,
     ) -> Result<MovePeerResponse, Status> {
         let mut waits_for = String::new();
-        self.change(deadline, |lead, now| {
-            let progress = lead.move_peer(now, settings, request)?;
+        self.change(deadline, |leader_state, now| {
+            let progress = leader_state.move_peer(now, settings, request)?;
             waits_for = progress.waits_for;
             Ok(progress.update)
         })
@@ -91,12 +100,12 @@ impl Leadership {
         store_id: u64,
         deadline: Instant,
     ) -> Result<(), Status> {
-        let forget = |lead: &mut Lead, now| {
+        let forget = |leader_state: &mut LeaderState, now| {
             let system = self
                 .store
                 .region_state(SYSTEM_REGION_ID)
                 .map(|state| state.region);
-            let decided = lead.leave_out(
+            let decided = leader_state.leave_out(
                 now,
                 store_id,
                 self.cluster.address(store_id),
@@ -115,7 +124,7 @@ impl Leadership {
     async fn change(
         self: &Arc<Self>,
         deadline: Instant,
-        mut decide: impl FnMut(&mut Lead, Duration) -> Result<Option<Update>, ChangeRefused>,
+        mut decide: impl FnMut(&mut LeaderState, Duration) -> Result<Option<Update>, ChangeRefused>,
     ) -> Result<(), Status> {
         // A deposed leader would judge the request by an old list.
         let confirmed = read_system(
@@ -125,7 +134,7 @@ impl Leadership {
         .await
         .is_ok();
         while confirmed && self.is_of_present_term() && Instant::now() < deadline {
-            let decided = decide(&mut self.lead.lock(), self.store.now());
+            let decided = decide(&mut self.leader_state.lock(), self.store.now());
             match decided {
                 Ok(None) => return Ok(()),
                 // In its own task, as the caller may disconnect.

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::batch_scan::{self, FoundRegions};
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use super::locate::{Locator, confirm, forwarding, is_forwarded, marked, not_leading};
 use super::lookup::{Substitution, region_response};
 use super::query_region::{self, QueryRegionStream};
@@ -44,7 +44,7 @@ pub(crate) struct PdService {
 
 /// Where a stream of timestamps is served.
 enum TsoPlace {
-    Here(Arc<Leadership>),
+    Here(Arc<SchedulerLeader>),
     At(Channel),
 }
 
@@ -79,7 +79,7 @@ impl PdService {
     ) -> Result<Response<A>, Status>
     where
         Q: Clone + Send + Sync + 'static,
-        L: Fn(Arc<Leadership>, Q, Instant) -> LF + Send + Sync,
+        L: Fn(Arc<SchedulerLeader>, Q, Instant) -> LF + Send + Sync,
         LF: Future<Output = Result<A, Status>> + Send,
         R: Fn(PdClient<Channel>, Request<Q>) -> RF + Send + Sync,
         RF: Future<Output = Result<Response<A>, Status>> + Send,
@@ -249,9 +249,9 @@ impl Pd for PdService {
             |leadership, message, _| async move {
                 let (header, store) =
                     response::store(self.cluster_id(), leadership.stores(), message.store_id);
-                let lead = leadership.lead.lock();
-                let stats =
-                    (lead.reports().store(message.store_id)).and_then(|report| report.stats);
+                let leader_state = leadership.leader_state.lock();
+                let stats = (leader_state.reports().store(message.store_id))
+                    .and_then(|report| report.stats);
                 Ok(GetStoreResponse {
                     header,
                     store,

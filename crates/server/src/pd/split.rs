@@ -17,7 +17,7 @@ use strata_raftstore::MAX_SPLIT_KEYS;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Status};
 
-use super::leadership::Leadership;
+use super::leader::SchedulerLeader;
 use super::locate::{forwarding, not_leading};
 use super::response;
 use crate::pd::splitter::KEYS_MAX;
@@ -37,7 +37,7 @@ const DIRECTORY_POLL: Duration = Duration::from_millis(20);
 /// # Errors
 /// `InvalidArgument` for too many keys, `Unavailable` if this node has lost the leadership of region 1.
 pub(super) async fn split(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     mut keys: Vec<Bytes>,
     retry_limit: u64,
     deadline: Instant,
@@ -79,10 +79,11 @@ pub(super) async fn split(
 }
 
 /// The regions that end at these keys. They are the new ones, as the right part of a split keeps the id.
-pub(super) fn ending_at(leadership: &Leadership, keys: &[Bytes]) -> Vec<u64> {
-    let lead = leadership.lead.lock();
+pub(super) fn ending_at(leadership: &SchedulerLeader, keys: &[Bytes]) -> Vec<u64> {
+    let leader_state = leadership.leader_state.lock();
     let find = |key: &Bytes| {
-        lead.directory()
+        leader_state
+            .directory()
             .previous(key)
             .filter(|region| region.end_key == *key)
     };
@@ -93,11 +94,11 @@ pub(super) fn ending_at(leadership: &Leadership, keys: &[Bytes]) -> Vec<u64> {
 }
 
 /// The keys at which no region begins, by the region that holds them.
-fn remaining(leadership: &Leadership, keys: &[Bytes]) -> BTreeMap<u64, Vec<Bytes>> {
-    let lead = leadership.lead.lock();
+fn remaining(leadership: &SchedulerLeader, keys: &[Bytes]) -> BTreeMap<u64, Vec<Bytes>> {
+    let leader_state = leadership.leader_state.lock();
     let mut by_region = BTreeMap::<u64, Vec<Bytes>>::new();
     for key in keys {
-        if let Some(region) = lead
+        if let Some(region) = leader_state
             .directory()
             .find(key)
             .filter(|region| region.start_key != *key)
@@ -109,7 +110,12 @@ fn remaining(leadership: &Leadership, keys: &[Bytes]) -> BTreeMap<u64, Vec<Bytes
 }
 
 /// Splits one region at ascending keys, and waits for the directory to show the parts.
-async fn split_one(leadership: &Leadership, region_id: u64, keys: Vec<Bytes>, deadline: Instant) {
+async fn split_one(
+    leadership: &SchedulerLeader,
+    region_id: u64,
+    keys: Vec<Bytes>,
+    deadline: Instant,
+) {
     let step_deadline = || deadline.min(Instant::now() + STEP_TIME);
     let (mut done, mut failure) = (Vec::new(), None);
     // The last part keeps the region's id, and holds the keys of the next group.
@@ -139,7 +145,7 @@ async fn split_one(leadership: &Leadership, region_id: u64, keys: Vec<Bytes>, de
 
 /// Sends one split to the region's leader.
 async fn send(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     region_id: u64,
     keys: &[Bytes],
     deadline: Instant,

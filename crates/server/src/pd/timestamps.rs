@@ -18,7 +18,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::leadership::{Leadership, WRITE_TIME};
+use super::leader::{SchedulerLeader, WRITE_TIME};
 use super::locate::{Locator, not_leading};
 use super::response;
 use crate::rpc::store_call::{call, system_request};
@@ -35,7 +35,7 @@ const RESPONSES_WAITING: usize = 64;
 /// Serves one stream until it ends or leadership is lost.
 pub(super) fn serve(
     locator: Arc<Locator>,
-    leadership: Arc<Leadership>,
+    leadership: Arc<SchedulerLeader>,
     requests: Streaming<TsoRequest>,
     ends_at: Option<Instant>,
     logger: Logger,
@@ -113,7 +113,7 @@ async fn time_up(ends_at: Option<Instant>) {
 }
 
 /// Returns when the term of this leadership is over.
-async fn lead_lost(locator: &Locator, leadership: &Leadership) {
+async fn lead_lost(locator: &Locator, leadership: &SchedulerLeader) {
     let mut changes = locator.leading_changes();
     loop {
         let same = changes
@@ -128,7 +128,7 @@ async fn lead_lost(locator: &Locator, leadership: &Leadership) {
 
 /// Responds until the client ends the stream (`None`) or something fails.
 async fn answer_all(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
     responses: &ResponseSender,
 ) -> Option<Status> {
@@ -164,7 +164,7 @@ async fn answer_all(
 
 /// Executes the steps of one request.
 pub(super) async fn grant(
-    leadership: &Leadership,
+    leadership: &SchedulerLeader,
     round: &mut TimestampRound,
     count: u32,
 ) -> Result<Timestamp, OracleError> {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     /// A store that leads region 1, and a leadership that began so many terms ago.
-    async fn leading(terms_ago: u64) -> (Store, Leadership) {
+    async fn leading(terms_ago: u64) -> (Store, SchedulerLeader) {
         let logger = Logger::root(slog::Discard, slog::o!());
         let spec = ClusterSpec::new(&[1], "test", 6, 1).unwrap();
         let engines = MemEngine::new_pair();
@@ -245,7 +245,7 @@ mod tests {
         let cluster = Arc::new(Cluster::new(9, 1, 7, 0, addresses, &config));
         let term = handle.region_state(SYSTEM_REGION_ID).unwrap().term - terms_ago;
         let system = SystemState::load(&*view, &spec.layout()).unwrap();
-        let leadership = Leadership::new(
+        let leadership = SchedulerLeader::new(
             term,
             handle,
             cluster,

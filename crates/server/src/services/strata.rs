@@ -26,7 +26,7 @@ use crate::config::ServerConfig;
 use crate::membership::{admit, name_old_store};
 use crate::overview::{self, Overview};
 use crate::pd::splitter::Splitter;
-use crate::pd::{Leadership, Locator, ReportQueue, forwarding, is_forwarded, marked};
+use crate::pd::{Locator, ReportQueue, SchedulerLeader, forwarding, is_forwarded, marked};
 use crate::rpc::deadline::request_time;
 use crate::rpc::store_call::call;
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
@@ -180,7 +180,7 @@ impl ToolService {
         &self,
         request: Request<Q>,
         deadline: Instant,
-        local: impl Fn(Arc<Leadership>) -> LF + Send,
+        local: impl Fn(Arc<SchedulerLeader>) -> LF + Send,
         remote: impl Fn(StrataClient<Channel>, Request<Q>) -> RF + Send + Sync,
     ) -> Result<Response<A>, Status>
     where
@@ -496,7 +496,7 @@ impl Strata for ToolService {
 }
 
 /// Reports known now, then those that come in, until the lead is lost.
-fn watch(locator: Arc<Locator>, leadership: &Arc<Leadership>) -> Boxed<WatchRegionsResponse> {
+fn watch(locator: Arc<Locator>, leadership: &Arc<SchedulerLeader>) -> Boxed<WatchRegionsResponse> {
     let (messages, stream) = mpsc::channel(BATCHES_IN_STREAM);
     let (known, news) = leadership.watch();
     let term = leadership.term;

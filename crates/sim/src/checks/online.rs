@@ -16,7 +16,7 @@ use prost::Message as _;
 use strata_proto::eraftpb::{Entry, EntryType, MessageType};
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftMessage};
-use strata_raftstore::{ApplyTask, ApplyWork, Directory};
+use strata_raftstore::{ApplyTask, ApplyWork, LocalRegions};
 use strata_storage::bootstrap::{BOOTSTRAP_INDEX, FIRST_ALLOCATED_ID};
 use strata_storage::{
     Cf, Engines, MemEngine, ReadView as _, keys, read_all_region_states, read_apply_state,
@@ -244,9 +244,14 @@ impl OnlineChecker {
     }
 
     /// Notes the regions that a store has published when it ends. `engines` are those before the crash.
-    pub fn on_end(&mut self, store_id: u64, directory: &Directory, engines: &Engines<MemEngine>) {
+    pub fn on_end(
+        &mut self,
+        store_id: u64,
+        local_regions: &LocalRegions,
+        engines: &Engines<MemEngine>,
+    ) {
         self.shown.retain(|(id, _), _| *id != store_id);
-        for entry in directory.iter() {
+        for entry in local_regions.iter() {
             let shown = (entry.peer.id, revision_of(&entry.region));
             self.shown.insert((store_id, entry.region.id), shown);
         }
@@ -296,14 +301,19 @@ impl OnlineChecker {
     }
 
     /// Compares the regions with which a store starts with those that it had published before.
-    pub fn on_start(&mut self, store_id: u64, directory: &Directory, engines: &Engines<MemEngine>) {
+    pub fn on_start(
+        &mut self,
+        store_id: u64,
+        local_regions: &LocalRegions,
+        engines: &Engines<MemEngine>,
+    ) {
         let shown: Vec<_> = self
             .shown
             .range((store_id, 0)..=(store_id, u64::MAX))
             .map(|((_, region_id), shown)| (*region_id, *shown))
             .collect();
         for (region_id, (peer_id, revision)) in shown {
-            let found = match directory.get(region_id) {
+            let found = match local_regions.get(region_id) {
                 // A later peer has replaced the published one.
                 Some(entry) if entry.peer.id != peer_id => continue,
                 Some(entry) => revision_of(&entry.region),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use strata_raftstore::{CommandOutcome, Directory, Error, RegionResponse};
+use strata_raftstore::{CommandOutcome, Error, LocalRegions, RegionResponse};
 use strata_storage::{Engines, MemEngine, read_apply_state, read_raft_state};
 
 macro_rules! counters {
@@ -155,11 +155,11 @@ impl Counters {
 }
 
 /// The applied index of each region of a store.
-pub(crate) fn applied_indexes(directory: &Directory) -> Vec<(u64, u64)> {
-    let applied = |entry: &std::sync::Arc<strata_raftstore::DirectoryEntry>| {
+pub(crate) fn applied_indexes(local_regions: &LocalRegions) -> Vec<(u64, u64)> {
+    let applied = |entry: &std::sync::Arc<strata_raftstore::LocalRegion>| {
         (entry.region.id, entry.view.numbers().applied)
     };
-    directory.iter().map(applied).collect()
+    local_regions.iter().map(applied).collect()
 }
 
 /// Counts changes of leaders.

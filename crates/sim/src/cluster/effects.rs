@@ -411,12 +411,12 @@ impl Cluster {
         assert!(store.is_up(), "store {id} crashes while it is down");
         let mut shown = Vec::new();
         if let Some(core) = &store.core {
-            let directory = core.directory().load();
-            self.checker.on_end(id, &directory, &store.engines);
+            let local_regions = core.local_regions().load();
+            self.checker.on_end(id, &local_regions, &store.engines);
             self.counters.add_metrics(&core.metrics().snapshot());
-            let installing = directory.iter().any(|entry| entry.view.is_installing());
+            let installing = local_regions.iter().any(|entry| entry.view.is_installing());
             self.counters.crash_while_installing += u64::from(installing);
-            shown = applied_indexes(&directory);
+            shown = applied_indexes(&local_regions);
         }
         // Batches that were being written are unsynced: a power cut may leave a part of them.
         let writing = store.logs.iter_mut().filter_map(|lane| lane.writing.take());

@@ -32,7 +32,7 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};
 use strata_raftstore::{
-    ClusterLevel, DirectoryEntry, Error, KNOWN_LEVEL, ReadTask, RegionResponse, SYSTEM_REGION_ID,
+    ClusterLevel, Error, KNOWN_LEVEL, LocalRegion, ReadTask, RegionResponse, SYSTEM_REGION_ID,
     StoreEvent, StoreOptions, SystemStateMachine,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
@@ -443,7 +443,7 @@ impl Cluster {
     }
 
     /// The region's directory entry on the store that leads it.
-    pub(crate) fn leader_entry(&self, region_id: u64) -> Option<Arc<DirectoryEntry>> {
+    pub(crate) fn leader_entry(&self, region_id: u64) -> Option<Arc<LocalRegion>> {
         self.store(self.leader_of(region_id)?).entry(region_id)
     }
 

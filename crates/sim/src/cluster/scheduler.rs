@@ -1,6 +1,6 @@
 //! The scheduler of a simulated cluster. The production code decides; this module is its runtime.
 //!
-//! Lead    A store that leads region 1 reads its records and keeps a [`Lead`] for the term.
+//! Lead    A store that leads region 1 reads its records and keeps a [`LeaderState`] for the term.
 //! Report  Each store runs an [`Agent`], which reports to that leader and executes its steps.
 //! Write   Updates of the lead are replicated by writes to region 1. Their outcome may stay unknown.
 //! Check   At all times every key has a region in the directory. At the end the directory holds each region
@@ -19,7 +19,7 @@ use strata_proto::stratapb::{
 };
 use strata_raftstore::{KNOWN_LEVEL, RegionResponse, RequestBody, SYSTEM_REGION_ID, StoreEvent};
 use strata_scheduler::{
-    Action, Agent, Directory, Lead, SystemState, Update, read_response, set_level,
+    Action, Agent, LeaderState, RegionDirectory, SystemState, Update, read_response, set_level,
 };
 
 use crate::checks::violation::Violation;
@@ -50,7 +50,7 @@ struct Leading {
     life: u64,
     term: u64,
     /// `None` while the records are being read.
-    lead: Option<Lead>,
+    leader_state: Option<LeaderState>,
     /// Pending calls to region 1: the first read, which has no update, and writes.
     calls: Vec<(CallId, Option<Update>)>,
 }
@@ -74,20 +74,26 @@ impl Cluster {
     }
 
     /// The scheduler on the store that leads region 1, with that store's clock.
-    pub(crate) fn lead(&self) -> Option<(&Lead, Duration)> {
+    pub(crate) fn leader_state(&self) -> Option<(&LeaderState, Duration)> {
         let id = self.leader_of(SYSTEM_REGION_ID)?;
-        let lead = self.scheduler.leading.get(&id)?.lead.as_ref()?;
-        Some((lead, self.store(id).clock.monotonic(self.queue.now())))
+        let leader_state = self.scheduler.leading.get(&id)?.leader_state.as_ref()?;
+        Some((
+            leader_state,
+            self.store(id).clock.monotonic(self.queue.now()),
+        ))
     }
 
     /// Calls the scheduler of a store, if it has one, and replicates the updates that the call returns.
-    pub(crate) fn with_lead<T>(
+    pub(crate) fn with_leader_state<T>(
         &mut self,
         id: u64,
-        call: impl FnOnce(&mut Lead, Duration) -> (T, Vec<Update>),
+        call: impl FnOnce(&mut LeaderState, Duration) -> (T, Vec<Update>),
     ) -> Option<T> {
         let local = self.store(id).clock.monotonic(self.queue.now());
-        let (result, updates) = call(self.scheduler.leading.get_mut(&id)?.lead.as_mut()?, local);
+        let (result, updates) = call(
+            self.scheduler.leading.get_mut(&id)?.leader_state.as_mut()?,
+            local,
+        );
         for update in updates {
             let call = self.write_update(id, update);
             self.scheduler.leading.get_mut(&id)?.calls.push(call);
@@ -103,9 +109,9 @@ impl Cluster {
             return;
         };
         let bootstrap_stores = self.options.stores as usize;
-        let ended = self.with_lead(id, |lead, now| {
+        let ended = self.with_leader_state(id, |leader_state, now| {
             // The level rises only when every bootstrap store has a record.
-            let level = if lead.stores().len() >= bootstrap_stores {
+            let level = if leader_state.stores().len() >= bootstrap_stores {
                 KNOWN_LEVEL
             } else {
                 0
@@ -115,8 +121,8 @@ impl Cluster {
                 ..ClusterDecisions::default()
             };
             (
-                lead.take_ended(),
-                lead.tick(now, &settings, (*system.region).clone(), &known),
+                leader_state.take_ended(),
+                leader_state.tick(now, &settings, (*system.region).clone(), &known),
             )
         });
         if let Some(ended) = ended {
@@ -162,7 +168,7 @@ impl Cluster {
         Some((leader.store_id, entry.view.term()))
     }
 
-    /// Starts a [`Lead`] if the store leads region 1 in a new term, or ends the old one.
+    /// Starts a [`LeaderState`] if the store leads region 1 in a new term, or ends the old one.
     fn follow_lead(&mut self, id: u64) {
         let life = self.store(id).life;
         let term = self.system_leader(id).filter(|(leader, _)| *leader == id);
@@ -178,7 +184,7 @@ impl Cluster {
         let leading = Leading {
             life,
             term,
-            lead: None,
+            leader_state: None,
             calls,
         };
         self.scheduler.leading.insert(id, leading);
@@ -206,7 +212,8 @@ impl Cluster {
                     match SystemState::load(&*view, &self.layout) {
                         Ok(state) => {
                             self.open_timestamps(id, leading.term, state.reserved_until_ms);
-                            leading.lead = Some(Lead::new(id, local, down_time, state));
+                            leading.leader_state =
+                                Some(LeaderState::new(id, local, down_time, state));
                         }
                         Err(error) => return self.store_failed(id, error.to_string()),
                     }
@@ -219,20 +226,23 @@ impl Cluster {
                         }
                         _ => None,
                     };
-                    let lead = leading.lead.as_mut();
-                    let next = lead.and_then(|lead| lead.on_response(update, response).next);
+                    let leader_state = leading.leader_state.as_mut();
+                    let next = leader_state
+                        .and_then(|leader_state| leader_state.on_response(update, response).next);
                     leading
                         .calls
                         .extend(next.map(|next| self.write_update(id, next)));
                 }
             }
-            self.check_holes(leading.lead.as_ref());
+            self.check_holes(leading.leader_state.as_ref());
         }
         self.scheduler.leading.insert(id, leading);
     }
 
-    fn check_holes(&mut self, lead: Option<&Lead>) {
-        if let Some(key) = lead.and_then(|lead| lead.directory().first_hole()) {
+    fn check_holes(&mut self, leader_state: Option<&LeaderState>) {
+        if let Some(key) =
+            leader_state.and_then(|leader_state| leader_state.directory().first_hole())
+        {
             let key = key.escape_ascii();
             let detail = format!("no region holds the key \"{key}\"");
             self.checker.report(Violation::Directory(detail));
@@ -286,8 +296,8 @@ impl Cluster {
             in_use: KNOWN_LEVEL,
             ..ClusterDecisions::default()
         };
-        let report = |lead: &mut Lead, now| {
-            let outcome = lead.on_reports(now, message.clone(), members, &known);
+        let report = |leader_state: &mut LeaderState, now| {
+            let outcome = leader_state.on_reports(now, message.clone(), members, &known);
             let reply = RegionReportsReply {
                 term,
                 ..outcome.reply
@@ -295,7 +305,9 @@ impl Cluster {
             ((reply, outcome.decisions.v1()), outcome.updates)
         };
         let arrives = up(self, &leader) && !self.network.is_cut(id, leader);
-        let reply = arrives.then(|| self.with_lead(leader, report)).flatten();
+        let reply = arrives
+            .then(|| self.with_leader_state(leader, report))
+            .flatten();
         let Some((reply, v1)) = reply.filter(|_| !self.network.is_cut(leader, id)) else {
             return self.agent_of(id).on_failure(message);
         };
@@ -331,15 +343,15 @@ impl Cluster {
 
     /// How the scheduler's directory differs from the regions as their leaders have them.
     pub(crate) fn directory_fault(&self) -> Option<String> {
-        let Some((lead, _)) = self.lead() else {
+        let Some((leader_state, _)) = self.leader_state() else {
             return Some("the scheduler has no leader".to_owned());
         };
         let regions = self.regions.iter();
         let mut regions = regions.filter(|region| region.id != SYSTEM_REGION_ID);
-        regions.find_map(|region| self.differs(lead.directory(), region.id))
+        regions.find_map(|region| self.differs(leader_state.directory(), region.id))
     }
 
-    fn differs(&self, directory: &Directory, region_id: u64) -> Option<String> {
+    fn differs(&self, directory: &RegionDirectory, region_id: u64) -> Option<String> {
         let Some(entry) = self.leader_entry(region_id) else {
             return Some(format!("region {region_id} has no leader"));
         };

@@ -108,9 +108,12 @@ impl Cluster {
         let Some(core) = &self.store(id).core else {
             return;
         };
-        let (samples, directory) = (core.metrics().key_samples.take(), core.directory().load());
+        let (samples, local_regions) = (
+            core.metrics().key_samples.take(),
+            core.local_regions().load(),
+        );
         let led = |region_id| {
-            let entry = directory.get(region_id).filter(|entry| entry.leads())?;
+            let entry = local_regions.get(region_id).filter(|entry| entry.leads())?;
             Some((*entry.region).clone())
         };
         let v1 = self.version1_use(id);

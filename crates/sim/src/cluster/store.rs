@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_raftstore::{
-    ApplyWork, DataWrite, DirectoryEntry, LogBatch, Peer, StoreCore, StoreEvent, StoreOptions,
-    Ticker, Workers,
+    ApplyWork, DataWrite, LocalRegion, LogBatch, Peer, StoreCore, StoreEvent, StoreOptions, Ticker,
+    Workers,
 };
 use strata_storage::snapshot::MemFiles;
 use strata_storage::{Engines, MemEngine};
@@ -206,8 +206,8 @@ impl SimStore {
 
     /// The directory entry of a region; `None` without a peer of it, or while the store is down.
     #[must_use]
-    pub fn entry(&self, region_id: u64) -> Option<Arc<DirectoryEntry>> {
-        self.core.as_ref()?.directory().entry(region_id)
+    pub fn entry(&self, region_id: u64) -> Option<Arc<LocalRegion>> {
+        self.core.as_ref()?.local_regions().entry(region_id)
     }
 
     /// The peers of the running process.

@@ -77,11 +77,11 @@ impl Cluster {
         let store = self.store_mut(id);
         match loaded {
             Ok(core) => {
-                let directory = core.directory().load();
+                let local_regions = core.local_regions().load();
                 store.start(core, now);
                 let life = store.life;
                 let engines = &self.stores[&id].engines;
-                self.checker.on_start(id, &directory, engines);
+                self.checker.on_start(id, &local_regions, engines);
                 self.trace.note(now, "start", [id, life, 0, 0]);
                 self.observe_start(id);
                 self.start_node(id);

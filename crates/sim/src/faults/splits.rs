@@ -75,8 +75,11 @@ impl Cluster {
 
     fn shared_keys_of(&self, store_id: u64) -> Option<Violation> {
         let core = self.store(store_id).core.as_ref()?;
-        let directory = core.directory().load();
-        let regions: Vec<_> = directory.iter().map(|entry| entry.region.clone()).collect();
+        let local_regions = core.local_regions().load();
+        let regions: Vec<_> = local_regions
+            .iter()
+            .map(|entry| entry.region.clone())
+            .collect();
         let (first, second) = first_overlap(&regions)?;
         Some(Violation::RangesOverlap {
             store_id,
@@ -93,7 +96,7 @@ impl Cluster {
                 continue;
             };
             let local = store.clock.now(now).monotonic;
-            for entry in core.directory().load().iter() {
+            for entry in core.local_regions().load().iter() {
                 let view = &entry.view;
                 let serves =
                     entry.leads() && view.holds_lease(local) && view.is_applied_to_commit();

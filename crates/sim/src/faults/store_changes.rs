@@ -64,7 +64,7 @@ impl Cluster {
     /// The state of a store, if the scheduler has a leader that knows it.
     #[must_use]
     pub fn store_state(&self, id: u64) -> Option<NodeState> {
-        Some(self.lead()?.0.stores().get(&id)?.node_state())
+        Some(self.leader_state()?.0.stores().get(&id)?.node_state())
     }
 
     pub(crate) fn draw_join(&mut self) {
@@ -86,19 +86,21 @@ impl Cluster {
         let Some(&change) = self.scheduler.changes.first() else {
             return;
         };
-        let has_ended = self.with_lead(leader, |lead, now| {
+        let has_ended = self.with_leader_state(leader, |leader_state, now| {
             let decided = match change {
-                StoreChange::Join(id) => lead.join(now, &record(id), id),
-                StoreChange::Cluster(change) => lead.change_cluster(now, change),
-                StoreChange::Peer(request) => match lead.move_peer(now, settings, request) {
-                    Ok(progress) => {
-                        return (
-                            progress.waits_for.is_empty(),
-                            Vec::from_iter(progress.update),
-                        );
+                StoreChange::Join(id) => leader_state.join(now, &record(id), id),
+                StoreChange::Cluster(change) => leader_state.change_cluster(now, change),
+                StoreChange::Peer(request) => {
+                    match leader_state.move_peer(now, settings, request) {
+                        Ok(progress) => {
+                            return (
+                                progress.waits_for.is_empty(),
+                                Vec::from_iter(progress.update),
+                            );
+                        }
+                        Err(refused) => Err(refused),
                     }
-                    Err(refused) => Err(refused),
-                },
+                }
             };
             match decided {
                 Ok(update) => (update.is_none(), Vec::from_iter(update)),
@@ -161,9 +163,9 @@ impl Cluster {
 
     fn check_placement(&self) -> Result<(), String> {
         let status = self
-            .lead()
+            .leader_state()
             .zip(self.options.scheduling)
-            .and_then(|((lead, now), settings)| lead.scheduling(now, &settings));
+            .and_then(|((leader_state, now), settings)| leader_state.scheduling(now, &settings));
         let status = status.ok_or("the scheduler has no leader")?;
         let Some(list) = &status.stores else {
             // Such a store blocks the level until a user forgets it.

@@ -11,7 +11,7 @@ use strata_proto::kvrpcpb::Action;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
 use strata_raftstore::{
-    Directory, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse, Reply, ReplyFn, SYSTEM_REGION_ID,
+    KNOWN_LEVEL, LocalRegions, ReadClass, ReadJob, RegionResponse, Reply, ReplyFn, SYSTEM_REGION_ID,
 };
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
 use strata_txn::{Call, GcOptions, Host, Refusal, Request, Response, TxnOptions, TxnService};
@@ -43,7 +43,7 @@ pub(super) struct SimHost {
 
 /// What a task can read without waiting. It is refreshed before every poll.
 struct View {
-    directory: Arc<Directory>,
+    local_regions: Arc<LocalRegions>,
     v1: Version1Use,
     wall_ms: u64,
 }
@@ -56,7 +56,7 @@ impl SimHost {
     /// The term of this store's peer of region 1, or 0.
     pub(super) fn system_term(&self) -> u64 {
         let view = self.view.lock();
-        let entry = view.directory.get(SYSTEM_REGION_ID);
+        let entry = view.local_regions.get(SYSTEM_REGION_ID);
         entry.map_or(0, |entry| entry.view.term())
     }
 
@@ -142,7 +142,7 @@ impl Host for SimHost {
 
     fn led_regions(&self) -> Vec<(Region, u64)> {
         let view = self.view.lock();
-        let led = view.directory.iter().filter(|entry| entry.leads());
+        let led = view.local_regions.iter().filter(|entry| entry.leads());
         led.filter(|entry| entry.region.id != SYSTEM_REGION_ID)
             .map(|entry| ((*entry.region).clone(), entry.view.term()))
             .collect()
@@ -286,7 +286,7 @@ impl Cluster {
     fn view_of(&self, id: u64) -> Option<View> {
         let store = self.store(id);
         Some(View {
-            directory: store.core.as_ref()?.directory().load(),
+            local_regions: store.core.as_ref()?.local_regions().load(),
             v1: self.version1_use(id),
             wall_ms: store.clock.now(self.now()).wall_ms,
         })

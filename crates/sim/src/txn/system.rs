@@ -222,15 +222,16 @@ impl Cluster {
     }
 
     fn find_route(&mut self, id: u64, position: &Position) -> Option<(Region, Peer)> {
-        let found = self.with_lead(id, |lead, now| {
+        let found = self.with_leader_state(id, |leader_state, now| {
             let region = match position {
-                Position::At(key) => lead.directory().find(key),
+                Position::At(key) => leader_state.directory().find(key),
                 Position::Before(_) => {
-                    let regions = lead.directory().ranges();
+                    let regions = leader_state.directory().ranges();
                     regions.filter(|region| covers(region, position)).last()
                 }
             };
-            let route = region.map(|region| (region.clone(), lead.leader(now, region, None)));
+            let route =
+                region.map(|region| (region.clone(), leader_state.leader(now, region, None)));
             (route, Vec::new())
         });
         let (region, leader) = found??;

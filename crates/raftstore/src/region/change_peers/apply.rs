@@ -17,8 +17,8 @@ use strata_storage::{Engine, write_region_state};
 
 use super::{change_region, changes_of, raft_change_of};
 use crate::apply::{ApplyBatch, ApplyFault, ApplyPeer};
-use crate::directory::find_peer_on;
 use crate::error::{Error, InvalidRequest};
+use crate::local_regions::find_peer_on;
 use crate::message::apply::{RegionChange, Waiting};
 use crate::region::destroy::tombstone_of;
 use crate::request::RegionResponse;

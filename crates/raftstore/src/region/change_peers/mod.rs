@@ -39,8 +39,8 @@ use strata_proto::stratapb::EntryCommand;
 use strata_raft::{ConfChangeError, Membership};
 use strata_storage::{Engine, conf_state_of};
 
-use crate::directory::{find_peer, find_peer_on};
 use crate::error::{Error, InvalidRequest, PeerChangeFault};
+use crate::local_regions::{find_peer, find_peer_on};
 use crate::message::apply::Waiting;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;

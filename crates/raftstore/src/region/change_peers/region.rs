@@ -12,8 +12,8 @@
 
 use strata_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 
-use crate::directory::{find_peer, find_peer_on};
 use crate::error::PeerChangeFault;
+use crate::local_regions::{find_peer, find_peer_on};
 use crate::request::{PeerChange, PeerChangeKind};
 
 /// Most changes of one request.

@@ -28,8 +28,8 @@ use strata_raft::{Ready, planted};
 use strata_storage::Engine;
 use strata_storage::snapshot::{MetaFault, SnapshotError, begin_install, check_install};
 
-use crate::directory::{find_peer, find_peer_on, range_version};
 use crate::error::Error;
+use crate::local_regions::{find_peer, find_peer_on, range_version};
 use crate::message::apply::{ApplyTask, Proposal};
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;

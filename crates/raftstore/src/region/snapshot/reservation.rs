@@ -23,7 +23,7 @@ use strata_storage::snapshot::{
     overlaps,
 };
 
-use crate::directory::{Directory, find_peer_on};
+use crate::local_regions::{LocalRegions, find_peer_on};
 
 /// The reservations of a store.
 pub(crate) struct Reservations<F: FileStore> {
@@ -47,7 +47,7 @@ impl<F: FileStore> Reservations<F> {
     /// `BadMeta`; `FilesMissing` if the snapshot's files are not here whole; `Overlapping`.
     pub(crate) fn reserve(
         &mut self,
-        directory: &Directory,
+        local_regions: &LocalRegions,
         message: &RaftMessage,
     ) -> Result<(), SnapshotError> {
         let snapshot = message.message.as_ref().and_then(|m| m.snapshot.as_ref());
@@ -59,7 +59,7 @@ impl<F: FileStore> Reservations<F> {
             });
         }
         let region = meta.region.clone().unwrap_or_default();
-        let live = directory.overlapping(&region);
+        let live = local_regions.overlapping(&region);
         let reserved = self.by_region.values().map(SnapshotRef::region);
         check_install(&meta, None, live.chain(reserved))?;
         // Compared by id, as another leader's snapshot of the same index may be here, too.
@@ -101,7 +101,7 @@ impl<F: FileStore> Reservations<F> {
 /// # Errors
 /// `NoSuchRegion`, `Stale`, `StaleEpoch`, `Overlapping`, `BadMeta`.
 pub(crate) fn check_offer(
-    directory: &Directory,
+    local_regions: &LocalRegions,
     meta: &SnapshotMeta,
     to_peer: &Peer,
 ) -> Result<(), SnapshotError> {
@@ -111,8 +111,11 @@ pub(crate) fn check_offer(
     if find_peer_on(region, to_peer.store_id).is_none_or(|own| own.id != to_peer.id) {
         return Err(absent);
     }
-    let others = directory.overlapping(region);
-    match (directory.get(region_id), directory.creating.get(&region_id)) {
+    let others = local_regions.overlapping(region);
+    match (
+        local_regions.get(region_id),
+        local_regions.creating.get(&region_id),
+    ) {
         (Some(entry), _) if entry.peer.id == to_peer.id => {
             let applied = entry.view.numbers().applied;
             check_install(meta, Some((&entry.region, applied)), others)
@@ -143,9 +146,9 @@ mod tests {
             }),
             ..SnapshotMeta::default()
         };
-        let mut directory = Directory::default();
-        directory.creating.insert(7, peer(74, 4));
-        let check = |meta: &SnapshotMeta| check_offer(&directory, meta, &peer(74, 4));
+        let mut local_regions = LocalRegions::default();
+        local_regions.creating.insert(7, peer(74, 4));
+        let check = |meta: &SnapshotMeta| check_offer(&local_regions, meta, &peer(74, 4));
         assert_eq!(check(&named(vec![peer(71, 1), peer(74, 4)])), Ok(()));
         let absent = Err(SnapshotError::NoSuchRegion { region_id: 7 });
         for wrong in [

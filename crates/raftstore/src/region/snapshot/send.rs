@@ -27,7 +27,7 @@ use strata_raft::SnapshotStatus;
 use strata_storage::Engine;
 use strata_storage::snapshot::SnapshotError;
 
-use crate::directory::range_version;
+use crate::local_regions::range_version;
 use crate::message::job::{JobDone, RegionJob};
 use crate::peer::Peer;
 use crate::peer::context::StepContext;

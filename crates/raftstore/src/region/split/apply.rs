@@ -18,8 +18,8 @@ use strata_storage::{Cf, Engine, RecordKind, keys, record, write_apply_state, wr
 use super::region::split_region;
 use crate::apply::sessions::{SessionContext, SessionId, SessionTable};
 use crate::apply::{ApplyBatch, ApplyFault, ApplyPeer, clock_of};
-use crate::directory::find_peer_on;
 use crate::error::{Error, InvalidRequest};
+use crate::local_regions::find_peer_on;
 use crate::message::apply::SplitApplied;
 use crate::message::apply::{RegionChange, Waiting};
 use crate::request::RegionResponse;

@@ -12,8 +12,8 @@ use strata_storage::Engine;
 
 use super::proposal::{SplitCause, SplitProposal};
 use super::size::Measured;
-use crate::directory::{SYSTEM_REGION_ID, range_version};
 use crate::level::SPLIT_LEVEL;
+use crate::local_regions::{SYSTEM_REGION_ID, range_version};
 use crate::message::job::RegionJob;
 use crate::options::StoreOptions;
 use crate::peer::Peer;

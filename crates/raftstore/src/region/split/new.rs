@@ -5,7 +5,7 @@ use std::sync::Arc;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_storage::{Engine, PeerStorage, PeerStorageOptions};
 
-use crate::directory::PeerView;
+use crate::local_regions::PeerView;
 use crate::message::apply::ApplyTask;
 use crate::peer::Peer;
 use crate::shard::Shard;

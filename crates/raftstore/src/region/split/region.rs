@@ -16,8 +16,8 @@ use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
 
-use crate::directory::SYSTEM_REGION_ID;
 use crate::error::SplitFault;
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::region::change_peers::region::is_joint;
 
 /// Most keys at which a region is split at once.

@@ -164,8 +164,8 @@ mod tests {
     /// in each part after a split at 2 MB.
     fn parts_after_deleting(deleted: std::ops::Range<usize>) -> Vec<usize> {
         use rand::{RngCore as _, SeedableRng as _};
-        let directory = tempfile::tempdir().unwrap();
-        let kv = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+        let local_regions = tempfile::tempdir().unwrap();
+        let kv = RocksEngine::open(local_regions.path(), &EngineOptions::default()).unwrap();
         let key = |n: usize| keys::data_key(format!("log/{n:08}").as_bytes());
         let (mut batch, mut random) =
             (WriteBatch::new(), rand_chacha::ChaCha8Rng::seed_from_u64(1));

@@ -152,7 +152,7 @@ impl<E: SnapshotEngine> Generators<E> {
 }
 
 fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64, WorkerFault> {
-    let Some(entry) = shared.directory.entry(region_id) else {
+    let Some(entry) = shared.local_regions.entry(region_id) else {
         return Ok(0);
     };
     let mut bytes = 0;

@@ -23,7 +23,7 @@ use strata_proto::raft_serverpb::PeerState;
 use strata_storage::Error;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 
-use crate::directory::{DirectoryCell, range_version};
+use crate::local_regions::{LocalRegionsCell, range_version};
 use crate::message::job::{JobDone, RegionJob};
 use crate::options::StoreOptions;
 use crate::region::split::{Measured, measure};
@@ -64,7 +64,7 @@ pub struct RunningJob {
 struct Shared<E: SnapshotEngine> {
     kv: E,
     snapshots: SnapshotManager<E::Files>,
-    directory: Arc<DirectoryCell>,
+    local_regions: Arc<LocalRegionsCell>,
 }
 
 /// Generates, installs and clears regions.
@@ -86,13 +86,13 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         options: &StoreOptions,
         kv: E,
         snapshots: SnapshotManager<E::Files>,
-        directory: Arc<DirectoryCell>,
+        local_regions: Arc<LocalRegionsCell>,
     ) -> Self {
         RegionWorker {
             shared: Shared {
                 kv,
                 snapshots,
-                directory,
+                local_regions,
             },
             inspections: Vec::new(),
             writer: Writer::new(),
@@ -214,7 +214,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
     }
 
     fn measure(&self, region_id: u64, bytes_max: u64) -> Result<JobDone, WorkerFault> {
-        let entry = self.shared.directory.entry(region_id);
+        let entry = self.shared.local_regions.entry(region_id);
         let region = entry.map(|entry| entry.region.clone()).unwrap_or_default();
         let found = match region.id {
             0 => Measured::default(),

@@ -11,7 +11,7 @@ use strata_storage::{
 };
 
 use super::*;
-use crate::directory::{Directory, DirectoryEntry, PeerView};
+use crate::local_regions::{LocalRegion, LocalRegions, PeerView};
 
 const NOW: Duration = Duration::from_secs(1);
 /// Bytes of a value, and the budget of a step.
@@ -54,7 +54,7 @@ fn worker(regions: &[(u64, u8)]) -> RegionWorker<MemEngine> {
         write_region_state(&mut batch, &state);
         write_apply_state(&mut batch, id, &apply);
         (0..keys).for_each(|number| batch.put(Cf::Raw, key(id, number), vec![7; VALUE_BYTES]));
-        entries.push(DirectoryEntry {
+        entries.push(LocalRegion {
             peer: region(id).peers[0],
             shard: 0,
             split_off: Arc::new([]),
@@ -65,8 +65,8 @@ fn worker(regions: &[(u64, u8)]) -> RegionWorker<MemEngine> {
     let kv = MemEngine::new(EngineKind::Kv);
     kv.write(&batch, Durability::Synced).unwrap();
     let snapshots = SnapshotManager::open(MemFiles::new(), 1 << 30).unwrap();
-    let directory = Arc::new(DirectoryCell::new(Directory::new(1, entries)));
-    RegionWorker::new(&StoreOptions::default(), kv, snapshots, directory)
+    let local_regions = Arc::new(LocalRegionsCell::new(LocalRegions::new(1, entries)));
+    RegionWorker::new(&StoreOptions::default(), kv, snapshots, local_regions)
 }
 
 /// Steps until the worker is idle. Returns the jobs that have ended, each with its step.

@@ -190,17 +190,17 @@ impl<E: SnapshotEngine> Writer<E> {
 
     /// The regions whose data must stay. Installs and clears ignore their own region in it.
     fn live_regions(&mut self, shared: &Shared<E>) -> Vec<Region> {
-        let directory = shared.directory.load();
+        let local_regions = shared.local_regions.load();
         self.installed.retain(|region_id, region| {
             // Once the directory shows the region, it replaces this entry.
-            let shown = directory.get(*region_id);
+            let shown = local_regions.get(*region_id);
             let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
             shown.is_none_or(|entry| {
                 let (shown, own) = (epoch(&entry.region), epoch(region));
                 shown.version < own.version || shown.conf_ver < own.conf_ver
             })
         });
-        let shown = directory.iter().map(|entry| (*entry.region).clone());
+        let shown = local_regions.iter().map(|entry| (*entry.region).clone());
         shown.chain(self.installed.values().cloned()).collect()
     }
 }

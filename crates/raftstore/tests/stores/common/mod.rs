@@ -406,7 +406,7 @@ impl Cluster {
     /// Store that leads a region according to a majority of stores that are not cut.
     pub fn leader(&self, region_id: u64) -> Option<u64> {
         self.nodes.iter().find_map(|(id, node)| {
-            let entry = node.core.directory().entry(region_id)?;
+            let entry = node.core.local_regions().entry(region_id)?;
             (!self.cut.contains(id) && entry.leads()).then_some(*id)
         })
     }

@@ -16,8 +16,8 @@ fn peer_created_by_message_becomes_whole_by_snapshot() {
     cluster.until("the new peer is in the directory", |cluster| {
         region_on(cluster, spare, region.id).as_ref() == Some(&region)
     });
-    let directory = cluster.nodes[&spare].core.directory().load();
-    assert!(directory.creating.is_empty());
+    let local_regions = cluster.nodes[&spare].core.local_regions().load();
+    assert!(local_regions.creating.is_empty());
     let stored = stored_region(&cluster, spare, region.id);
     assert_eq!(stored, (PeerState::Normal, region.clone()));
     let to_store_id = spare;
@@ -61,9 +61,9 @@ fn peer_created_by_message_votes_and_waits_for_its_snapshot() {
         "by the first heartbeat"
     );
     let new = *find_peer_on(&changed, spare).unwrap();
-    let directory = cluster.nodes[&spare].core.directory().load();
-    assert!(directory.get(region.id).is_none(), "it serves nothing");
-    assert_eq!(directory.creating[&region.id].id, new.id);
+    let local_regions = cluster.nodes[&spare].core.local_regions().load();
+    assert!(local_regions.get(region.id).is_none(), "it serves nothing");
+    assert_eq!(local_regions.creating[&region.id].id, new.id);
     let leader = cluster.leader(region.id).unwrap();
     let term = hard_state(&cluster, leader, region.id).unwrap().term;
     let created = hard_state(&cluster, spare, region.id).unwrap();

@@ -177,7 +177,7 @@ fn crash_rule_destroy() {
         }
         assert!(is_gone(&cluster, other, region_id), "step {step}");
         assert_eq!(cluster.stored(other, "a"), None, "step {step}");
-        let own_regions = cluster.nodes[&other].core.directory().load();
+        let own_regions = cluster.nodes[&other].core.local_regions().load();
         assert!(own_regions.iter().count() > 1, "the other regions are here");
     }
 }

@@ -66,7 +66,7 @@ fn refused(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -> Pee
 /// The region as a store's directory has it.
 fn region_on(cluster: &Cluster, id: u64, region_id: u64) -> Option<Region> {
     let node = cluster.nodes.get(&id)?;
-    let entry = node.core.directory().entry(region_id)?;
+    let entry = node.core.local_regions().entry(region_id)?;
     Some((*entry.region).clone())
 }
 

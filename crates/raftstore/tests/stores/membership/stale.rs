@@ -77,7 +77,7 @@ fn stale_peer_collected_before_its_snapshot() {
     assert!(
         cluster.nodes[&spare]
             .core
-            .directory()
+            .local_regions()
             .load()
             .creating
             .is_empty()

@@ -45,7 +45,11 @@ fn a_snapshot_whose_files_are_gone_is_made_anew() {
     cluster.until("a snapshot is sent", |cluster| sent(cluster) == 1);
     let key = generated(&cluster).unwrap();
     cluster.nodes[&leader].core.snapshots().mark_damaged(&key);
-    let entry = cluster.nodes[&away].core.directory().entry(region).unwrap();
+    let entry = cluster.nodes[&away]
+        .core
+        .local_regions()
+        .entry(region)
+        .unwrap();
     cluster.answer_snapshots = true;
     let failed = StoreEvent::SnapshotSent {
         region_id: region,
@@ -74,7 +78,11 @@ fn a_snapshot_whose_sending_failed_is_offered_again() {
     let made = metrics.snapshots_generated.get();
     cluster.until("a snapshot is sent", |_| metrics.snapshots_sent.get() == 1);
     assert_eq!(metrics.snapshots_generated.get(), made + 1);
-    let entry = cluster.nodes[&away].core.directory().entry(region).unwrap();
+    let entry = cluster.nodes[&away]
+        .core
+        .local_regions()
+        .entry(region)
+        .unwrap();
     for sending in 2..5 {
         let failed = StoreEvent::SnapshotSent {
             region_id: region,
@@ -142,13 +150,13 @@ fn a_reservation_outlives_a_change_of_peers() {
     let (store, region_id) = (1, 2);
     let node = &cluster.nodes[&store];
     let files = node.core.snapshots().clone();
-    let (mut fsm, directory) = store_fsm(&cluster, store);
+    let (mut fsm, local_regions) = store_fsm(&cluster, store);
     let message = received_from(&cluster, 2, store, region_id);
     let uses = || files.list().iter().map(|info| info.uses).sum::<usize>();
     assert_eq!(uses(), 0);
     let now = cluster.clock(store);
     let reservation = StoreRequest::Reserve {
-        region: (*directory.entry(region_id).unwrap().region).clone(),
+        region: (*local_regions.entry(region_id).unwrap().region).clone(),
         message: Box::new(message),
     };
     let responses = fsm.handle(now, reservation);
@@ -160,7 +168,7 @@ fn a_reservation_outlives_a_change_of_peers() {
         "{responses:?}"
     );
     assert_eq!(uses(), 1);
-    let entry = directory.entry(region_id).unwrap();
+    let entry = local_regions.entry(region_id).unwrap();
     let mut region = (*entry.region).clone();
     region.region_epoch.as_mut().unwrap().conf_ver += 1;
     let peer = entry.peer;
@@ -177,8 +185,8 @@ fn a_reservation_outlives_a_change_of_peers() {
 fn a_reservation_from_before_a_split_holds_no_range_of_the_new_region() {
     let cluster = Cluster::new(3, short_logs());
     let (store, region_id) = (1, 2);
-    let (mut fsm, directory) = store_fsm(&cluster, store);
-    let entry = directory.entry(region_id).unwrap();
+    let (mut fsm, local_regions) = store_fsm(&cluster, store);
+    let entry = local_regions.entry(region_id).unwrap();
     let (whole, peer, now) = ((*entry.region).clone(), entry.peer, cluster.clock(store));
     let reservation = StoreRequest::Reserve {
         region: whole.clone(),
@@ -199,7 +207,7 @@ fn a_reservation_from_before_a_split_holds_no_range_of_the_new_region() {
     new.region_epoch.as_mut().unwrap().conf_ver += 1;
     let region = Arc::new(new.clone());
     fsm.handle(now, StoreRequest::SetRegion { region, peer });
-    assert_eq!(*directory.entry(77).unwrap().region, new);
+    assert_eq!(*local_regions.entry(77).unwrap().region, new);
 }
 
 /// Two leaders made a snapshot at the same place of the log; their files are not the same
@@ -234,7 +242,7 @@ fn a_snapshot_is_taken_beside_another_of_the_same_index() {
 }
 
 /// The store FSM of a store that was loaded from what the cluster's store holds.
-fn store_fsm(cluster: &Cluster, id: u64) -> (StoreFsm<MemEngine>, Arc<DirectoryCell>) {
+fn store_fsm(cluster: &Cluster, id: u64) -> (StoreFsm<MemEngine>, Arc<LocalRegionsCell>) {
     let node = &cluster.nodes[&id];
     let mut fsm = StoreFsm::new(id, node.core.snapshots().clone());
     let system: Arc<dyn SystemStateMachine> = Arc::new(common::Journal);
@@ -248,7 +256,7 @@ fn store_fsm(cluster: &Cluster, id: u64) -> (StoreFsm<MemEngine>, Arc<DirectoryC
             cluster.clock(id),
         )
         .unwrap();
-    (fsm, loaded.directory)
+    (fsm, loaded.local_regions)
 }
 
 /// Makes a snapshot on one store and takes its files to another; the raft message for it.
@@ -317,7 +325,7 @@ fn bad_input_snapshot_that_describes_another_region() {
         .clone()
         .find(|other| shard(other.id) != shard(region_id));
     let other = other.expect("the regions lie on two shards");
-    let entry = cluster.nodes[&away].core.directory().entry(region_id);
+    let entry = cluster.nodes[&away].core.local_regions().entry(region_id);
     let entry = entry.unwrap();
     let from = entry.region.peers.iter().find(|peer| peer.store_id != away);
     let forged = message_with(&bare_snapshot(other), region_id, *from.unwrap(), entry.peer);
@@ -334,7 +342,7 @@ fn bad_input_snapshot_that_describes_another_region() {
 fn bad_input_snapshot_for_absent_region() {
     let mut cluster = Cluster::new(3, short_logs());
     cluster.elect_all();
-    let entry = cluster.nodes[&1].core.directory().entry(2).unwrap();
+    let entry = cluster.nodes[&1].core.local_regions().entry(2).unwrap();
     let mut region = (*entry.region).clone();
     let from = *region.peers.iter().find(|peer| peer.store_id == 2).unwrap();
     let meta = bare_snapshot(&region);
@@ -419,7 +427,7 @@ fn a_worker_tells_what_it_read_for_snapshots() {
         worker.step(now, 16).unwrap();
         told.push(worker.take_read_bytes());
     }
-    let of_region = node.core.directory().entry(region).unwrap();
+    let of_region = node.core.local_regions().entry(region).unwrap();
     let (start, end) = (&of_region.region.start_key, &of_region.region.end_key);
     let mut held = 0;
     for cf in [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw, Cf::Raw2] {

@@ -34,12 +34,12 @@ fn write_kilobytes(cluster: &mut Cluster) {
 }
 
 fn hold_of(cluster: &Cluster, leader: u64, region: u64) -> LogHold {
-    let entry = cluster.nodes[&leader].core.directory().entry(region);
+    let entry = cluster.nodes[&leader].core.local_regions().entry(region);
     entry.unwrap().view.log_hold()
 }
 
 fn truncated(cluster: &Cluster, id: u64, region: u64) -> u64 {
-    let entry = cluster.nodes[&id].core.directory().entry(region);
+    let entry = cluster.nodes[&id].core.local_regions().entry(region);
     entry.unwrap().view.numbers().truncated
 }
 
@@ -148,7 +148,11 @@ fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
     });
     cluster.run(SECOND / 2);
     cluster.no_entries_to.insert(away);
-    let before = cluster.nodes[&away].core.directory().entry(region).unwrap();
+    let before = cluster.nodes[&away]
+        .core
+        .local_regions()
+        .entry(region)
+        .unwrap();
     let last = before.view.numbers().last;
     // On its way to the limit of its log it asks the others for room.
     for _ in 0..7 {

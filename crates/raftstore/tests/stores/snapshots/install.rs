@@ -9,13 +9,21 @@ fn reads_never_see_a_range_that_is_being_replaced() {
     let (mut cluster, region, away) = one_away();
     cluster.nodes.get_mut(&away).unwrap().jobs_work = false;
     // A read that the store has let go and that no reader has served yet.
-    let before = cluster.nodes[&away].core.directory().entry(region).unwrap();
+    let before = cluster.nodes[&away]
+        .core
+        .local_regions()
+        .entry(region)
+        .unwrap();
     let epoch = before.view.data_epoch();
     cluster.cut.remove(&away);
     cluster.until("the install begins", |cluster| {
         local_state(cluster, away, region) == PeerState::Applying
     });
-    let view = cluster.nodes[&away].core.directory().entry(region).unwrap();
+    let view = cluster.nodes[&away]
+        .core
+        .local_regions()
+        .entry(region)
+        .unwrap();
     assert_ne!(view.view.data_epoch(), epoch, "a late read is told apart");
     let mut header = cluster.header(region);
     header.replica_read = true;

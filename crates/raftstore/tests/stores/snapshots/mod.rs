@@ -11,7 +11,7 @@ use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::{PeerState, RaftMessage};
 use strata_proto::stratapb::{SnapshotForm, SnapshotMeta};
 use strata_raftstore::{
-    DirectoryCell, Error, RegionJob, RegionResponse, RequestBody, ShardEvent, StoreEffect,
+    Error, LocalRegionsCell, RegionJob, RegionResponse, RequestBody, ShardEvent, StoreEffect,
     StoreEvent, StoreFsm, StoreOptions, StoreRequest, SystemStateMachine, shard_of,
 };
 use strata_storage::snapshot::{
@@ -61,7 +61,7 @@ fn one_away_with(options: StoreOptions) -> (Cluster, u64, u64) {
         .call(region, common::write(&[("b9", None, 0)]))
         .unwrap();
     cluster.run(3 * SECOND);
-    let first = cluster.nodes[&leader].core.directory().entry(region);
+    let first = cluster.nodes[&leader].core.local_regions().entry(region);
     let truncated = first.unwrap().view.numbers().truncated;
     assert!(truncated > 30, "the leader is truncated at {truncated}");
     (cluster, region, away)

@@ -300,7 +300,7 @@ fn proposed_changes_are_answered_only_after_lost_leadership_is_published() {
     assert!(
         !cluster.nodes[&leader]
             .core
-            .directory()
+            .local_regions()
             .entry(region_id)
             .unwrap()
             .leads()

@@ -22,7 +22,7 @@ fn heartbeats_do_not_wait_for_the_disk() {
     let term = |cluster: &Cluster| {
         cluster.nodes[&leader]
             .core
-            .directory()
+            .local_regions()
             .entry(region_id)
             .unwrap()
             .view

@@ -36,7 +36,7 @@ fn cluster(stores: u64) -> Cluster {
 fn applied(cluster: &Cluster, id: u64, region_id: u64) -> u64 {
     cluster.nodes[&id]
         .core
-        .directory()
+        .local_regions()
         .entry(region_id)
         .unwrap()
         .view

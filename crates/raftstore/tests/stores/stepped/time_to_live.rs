@@ -5,7 +5,7 @@ use super::*;
 fn clock_of(cluster: &Cluster, id: u64, region_id: u64) -> u64 {
     cluster.nodes[&id]
         .core
-        .directory()
+        .local_regions()
         .entry(region_id)
         .unwrap()
         .view
@@ -185,7 +185,7 @@ fn clock_entry_does_not_meet_a_newer_leader_in_one_drain() {
     let leader = cluster.leader(region_id).unwrap();
     let entry = cluster.nodes[&leader]
         .core
-        .directory()
+        .local_regions()
         .entry(region_id)
         .unwrap();
     let (numbers, own) = (entry.view.numbers(), entry.peer);
@@ -258,7 +258,7 @@ fn expired_data_advances_the_clock_of_an_idle_region_once() {
         let (kv, core) = (&cluster.nodes[&id].engines.kv, &cluster.nodes[&id].core);
         let behind = strata_raftstore::ClockPublisher::default().publish(
             kv,
-            core.directory().load(),
+            core.local_regions().load(),
             &expired,
         );
         let state = read_durable_apply_state(kv, region_id).unwrap().unwrap();

@@ -10,7 +10,7 @@ fn new_cluster() -> Model {
 
 /// What a store shows that has the leader's decisions.
 fn shown(model: &Model) -> Option<u64> {
-    client_cluster_id(&model.lead.decisions([], &model.known()), HASHED)
+    client_cluster_id(&model.leader_state.decisions([], &model.known()), HASHED)
 }
 
 #[test]
@@ -38,7 +38,9 @@ fn an_id_of_an_earlier_leader_counts_only_if_it_is_written_first() {
         model.run(1);
         model.level = KNOWN_LEVEL;
         let (system, known) = (model.layout[0].clone(), model.known());
-        let updates = model.lead.tick(model.now, &model.settings, system, &known);
+        let updates = model
+            .leader_state
+            .tick(model.now, &model.settings, system, &known);
         assert!(matches!(updates[..], [Update::Stores(_)]), "{updates:?}");
         assert_eq!(shown(&model), None, "it is not replicated yet");
         model.settings.random_cluster_id = 5;
@@ -61,7 +63,7 @@ fn a_cluster_with_one_old_store_keeps_the_hashed_id() {
         assert_eq!(shown(&model), Some(HASHED));
         model.level = KNOWN_LEVEL;
         model.run(2);
-        assert!(model.lead.stores.has_list());
+        assert!(model.leader_state.stores.has_list());
         assert_eq!(shown(&model), Some(HASHED));
     }
 }

@@ -54,7 +54,7 @@ fn check(reports: &[RegionHeartbeatRequest], is_replicated: bool, known: &Region
         .map(|report| hear(&mut model, report.clone()))
         .collect();
     assert_eq!(replicated.last(), Some(&is_replicated));
-    let kept = model.lead.reports().region(2).unwrap();
+    let kept = model.leader_state.reports().region(2).unwrap();
     assert_eq!(
         RegionHeartbeatRequest {
             approximate_size: 0,
@@ -63,12 +63,15 @@ fn check(reports: &[RegionHeartbeatRequest], is_replicated: bool, known: &Region
         *known
     );
     model.new_term();
-    assert_eq!(model.lead.directory().by_id(2), known.region.as_ref());
+    assert_eq!(
+        model.leader_state.directory().by_id(2),
+        known.region.as_ref()
+    );
 }
 
 fn ranges(model: &Model, start: &str, end: &str) -> Vec<u64> {
     model
-        .lead
+        .leader_state
         .directory()
         .scan(start.as_bytes(), end.as_bytes())
         .map(|region| region.id)
@@ -149,7 +152,12 @@ fn region_changes_its_approximate_size_once_it_is_measured() {
             },
         );
         assert_eq!(
-            model.lead.reports().region(2).unwrap().approximate_size,
+            model
+                .leader_state
+                .reports()
+                .region(2)
+                .unwrap()
+                .approximate_size,
             known
         );
     }
@@ -214,7 +222,7 @@ fn get_region_with_info_on_its_down_stores() {
     };
     assert_eq!(
         model
-            .lead
+            .leader_state
             .reports()
             .with_down_peers(model.now, 2)
             .unwrap()
@@ -229,7 +237,10 @@ fn concurrent_reports_of_a_region_are_handled_in_order() {
     let in_flight = model.send(1, vec![at(6, 5)]).updates;
     assert!(!hear(&mut model, at(8, 5)) && !hear(&mut model, at(7, 5)));
     model.replicate(in_flight);
-    assert_eq!(model.lead.directory().by_id(2), at(8, 5).region.as_ref());
+    assert_eq!(
+        model.leader_state.directory().by_id(2),
+        at(8, 5).region.as_ref()
+    );
 }
 
 #[test]

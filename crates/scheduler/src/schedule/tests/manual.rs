@@ -14,7 +14,9 @@ impl Model {
             from_store_id,
             to_store_id,
         };
-        let progress = self.lead.move_peer(self.now, &self.settings, request);
+        let progress = self
+            .leader_state
+            .move_peer(self.now, &self.settings, request);
         let progress = progress.map_err(|refused| refused.to_string())?;
         self.replicate(progress.update);
         Ok(progress.waits_for)

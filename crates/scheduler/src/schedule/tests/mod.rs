@@ -28,7 +28,7 @@ const MIB: u64 = 1 << 20;
 
 struct Model {
     now: Duration,
-    lead: Lead,
+    leader_state: LeaderState,
     settings: Settings,
     layout: Vec<Region>,
     machine: SchedulerMachine,
@@ -95,7 +95,7 @@ impl Model {
         let system = SystemState::load(&Records::default(), &layout).unwrap();
         Model {
             now: SECOND,
-            lead: Lead::new(1, SECOND, 15 * SECOND, system),
+            leader_state: LeaderState::new(1, SECOND, 15 * SECOND, system),
             settings: Settings {
                 max_store_down_time: 600 * SECOND,
                 balance_delay: 10 * SECOND,
@@ -131,7 +131,7 @@ impl Model {
 
     fn new_term(&mut self) {
         let system = SystemState::load(&self.records, &self.layout).unwrap();
-        self.lead = Lead::new(1, self.now, 15 * SECOND, system);
+        self.leader_state = LeaderState::new(1, self.now, 15 * SECOND, system);
     }
 
     fn apply(&mut self, update: &Update) -> Response {
@@ -153,7 +153,7 @@ impl Model {
             let mut next = Some(update);
             while let Some(update) = next {
                 let response = self.apply(&update);
-                next = self.lead.on_response(update, Some(response)).next;
+                next = self.leader_state.on_response(update, Some(response)).next;
             }
         }
     }
@@ -169,7 +169,8 @@ impl Model {
             is_new_cluster: !self.old.contains(&store_id),
             ..Default::default()
         };
-        self.lead.on_reports(self.now, message, [], &self.known())
+        self.leader_state
+            .on_reports(self.now, message, [], &self.known())
     }
 
     fn known(&self) -> ClusterDecisions {
@@ -215,7 +216,7 @@ impl Model {
             }
             let system = self.regions[&1].region.clone().unwrap();
             let updates = self
-                .lead
+                .leader_state
                 .tick(self.now, &self.settings, system, &self.known());
             self.replicate(updates);
         }
@@ -256,14 +257,14 @@ impl Model {
     }
 
     fn join(&mut self, id: u64) {
-        let update = self.lead.join(self.now, &store(id).0, id).unwrap();
+        let update = self.leader_state.join(self.now, &store(id).0, id).unwrap();
         self.replicate(update);
         self.stores.insert(id, store(id));
     }
 
     fn change(&mut self, change: Change) -> Result<(), String> {
         let update = self
-            .lead
+            .leader_state
             .change_cluster(self.now, change)
             .map_err(|refused| refused.to_string())?;
         self.replicate(update);
@@ -271,11 +272,13 @@ impl Model {
     }
 
     fn status(&self) -> SchedulingResponse {
-        self.lead.scheduling(self.now, &self.settings).unwrap()
+        self.leader_state
+            .scheduling(self.now, &self.settings)
+            .unwrap()
     }
 
     fn state(&self, id: u64) -> NodeState {
-        self.lead.stores()[&id].node_state()
+        self.leader_state.stores()[&id].node_state()
     }
 
     fn peers(&self, region_id: u64) -> &[Peer] {
@@ -295,7 +298,7 @@ impl Model {
     fn leaders(&self) -> Vec<u64> {
         self.stores
             .keys()
-            .map(|id| self.lead.reports().leader_count(*id))
+            .map(|id| self.leader_state.reports().leader_count(*id))
             .collect()
     }
 

@@ -115,7 +115,7 @@ fn a_manual_transfer_stands_for_ten_minutes() {
         ..agent.next_message(model.now, store(1).1, false).unwrap()
     };
     model
-        .lead
+        .leader_state
         .on_reports(model.now, message, [], &ClusterDecisions::default());
     model.run(598);
     assert_eq!(model.leaders(), [3, 0, 0]);

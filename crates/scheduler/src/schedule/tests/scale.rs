@@ -34,7 +34,7 @@ fn region_view((region, leader): &(Region, u64)) -> RegionView<'_> {
 /// Runs the policies over all regions with their leaders, and completes each plan at once: with the limits on
 /// snapshots, the same moves would take simulated days. Returns the view before, the moves and the transfers.
 fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u64) {
-    let mut view = View::new(&model.lead, model.now, &model.settings);
+    let mut view = View::new(&model.leader_state, model.now, &model.settings);
     (regions.iter()).for_each(|region| view.count_region(&region_view(region)));
     let before = Vec::from_iter(view.stores.iter().map(|store| [store.bytes, store.leaders]));
     let (mut moves, mut transfers) = (0, 0);
@@ -117,9 +117,9 @@ fn round_over_a_hundred_stores_keeps_the_limits_on_operators() {
     model.settings.balance_delay = Duration::ZERO;
     model.run(6);
     let round = |_| {
-        model.lead.schedule.next_round = Duration::ZERO;
+        model.leader_state.schedule.next_round = Duration::ZERO;
         let started = std::time::Instant::now();
-        model.lead.run_round(model.now, &model.settings);
+        model.leader_state.run_round(model.now, &model.settings);
         started.elapsed()
     };
     let mut times = Vec::from_iter((0..5).map(round));

@@ -16,11 +16,14 @@ fn model() -> Model {
 #[test]
 fn more_regions_than_the_transfer_limit_are_spread_evenly() {
     let mut model = model();
-    assert!((2..302).all(|id| model.lead.scatter(model.now, id)));
-    assert_eq!(model.lead.operator_reason(301), Some("scatter-region"));
+    assert!((2..302).all(|id| model.leader_state.scatter(model.now, id)));
+    assert_eq!(
+        model.leader_state.operator_reason(301),
+        Some("scatter-region")
+    );
     model.run(30);
     assert_eq!(model.leaders(), [100, 400, 400]);
-    assert!((2..302).all(|id| model.lead.operator_reason(id).is_none()));
+    assert!((2..302).all(|id| model.leader_state.operator_reason(id).is_none()));
 }
 
 #[test]
@@ -28,7 +31,7 @@ fn an_unfit_store_is_skipped_and_a_manual_transfer_stands() {
     let mut model = model();
     model.stores.get_mut(&3).unwrap().1.disk_slow = true;
     for region_id in 2..12 {
-        model.lead.schedule.pin(
+        model.leader_state.schedule.pin(
             model.now,
             PinnedLeader {
                 region_id,
@@ -36,7 +39,7 @@ fn an_unfit_store_is_skipped_and_a_manual_transfer_stands() {
             },
         );
     }
-    assert!((2..22).all(|id| model.lead.scatter(model.now, id)));
+    assert!((2..22).all(|id| model.leader_state.scatter(model.now, id)));
     model.run(30);
     assert_eq!(model.leaders(), [295, 305, 300]);
 }
@@ -44,19 +47,21 @@ fn an_unfit_store_is_skipped_and_a_manual_transfer_stands() {
 #[test]
 fn no_client_waits_forever() {
     let mut model = model();
-    assert!(!model.lead.scatter(model.now, 1) && !model.lead.scatter(model.now, 999));
-    assert!(model.lead.scatter(model.now, 2));
+    assert!(
+        !model.leader_state.scatter(model.now, 1) && !model.leader_state.scatter(model.now, 999)
+    );
+    assert!(model.leader_state.scatter(model.now, 2));
     model.change(Change::Paused(true)).unwrap();
-    assert!(!model.lead.scatter(model.now, 3));
+    assert!(!model.leader_state.scatter(model.now, 3));
     model.run(61);
-    assert_eq!(model.lead.operator_reason(2), None);
+    assert_eq!(model.leader_state.operator_reason(2), None);
 }
 
 #[test]
 fn balancing_restores_the_totals_with_other_regions() {
     let mut model = model();
     model.settings.balance_delay = SECOND;
-    assert!((2..302).all(|id| model.lead.scatter(model.now, id)));
+    assert!((2..302).all(|id| model.leader_state.scatter(model.now, id)));
     model.run(120);
     let stayed = (2..302).filter(|id| model.regions[id].leader.unwrap().store_id == 1);
     assert_eq!(stayed.count(), 100);

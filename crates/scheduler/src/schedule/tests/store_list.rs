@@ -40,11 +40,17 @@ fn a_join_at_a_known_address_starts_repair_at_once() {
     };
     // The first attempt is interrupted, and the second takes over its id.
     for incarnation in [77, 4] {
-        let update = model.lead.join(model.now, &wiped, incarnation).unwrap();
+        let update = model
+            .leader_state
+            .join(model.now, &wiped, incarnation)
+            .unwrap();
         model.replicate(update);
-        assert_eq!(model.lead.join(model.now, &wiped, incarnation), Ok(None));
+        assert_eq!(
+            model.leader_state.join(model.now, &wiped, incarnation),
+            Ok(None)
+        );
     }
-    assert!(model.lead.stores().keys().eq(&[1, 2, 3, 4]));
+    assert!(model.leader_state.stores().keys().eq(&[1, 2, 3, 4]));
     model
         .stores
         .insert(4, (Store { id: 4, ..wiped }, store(4).1));
@@ -71,7 +77,7 @@ fn a_store_that_never_starts_gets_nothing_and_its_id_is_not_reused() {
     assert!(model.change(Change::CancelDrain(4)).is_err());
     assert!(
         model
-            .lead
+            .leader_state
             .join(model.now, &store(4).0, 99)
             .unwrap_err()
             .to_string()
@@ -112,9 +118,15 @@ fn the_wait_for_a_joining_store_ends_with_a_refusal_that_names_it() {
         from_store_id: Some(1),
         to_store_id: Some(4),
     };
-    let move_peer = |model: &mut Model| model.lead.move_peer(model.now, &model.settings, request);
+    let move_peer = |model: &mut Model| {
+        model
+            .leader_state
+            .move_peer(model.now, &model.settings, request)
+    };
     assert_eq!(
-        model.lead.change_cluster(model.now, Change::Drain(3)),
+        model
+            .leader_state
+            .change_cluster(model.now, Change::Drain(3)),
         Err(ChangeRefused::Joining(4))
     );
     assert_eq!(
@@ -131,7 +143,9 @@ fn the_wait_for_a_joining_store_ends_with_a_refusal_that_names_it() {
     // It does not hold up a store that joins in its place.
     model.join(5);
     assert_eq!(
-        model.lead.change_cluster(model.now, Change::Drain(3)),
+        model
+            .leader_state
+            .change_cluster(model.now, Change::Drain(3)),
         Err(ChangeRefused::Joining(5))
     );
 }
@@ -145,7 +159,9 @@ fn a_drain_waits_for_a_lost_store_that_has_reported_again() {
     model.down.clear();
     model.send(4, Vec::new());
     assert_eq!(
-        model.lead.change_cluster(model.now, Change::Drain(1)),
+        model
+            .leader_state
+            .change_cluster(model.now, Change::Drain(1)),
         Err(ChangeRefused::Busy)
     );
     model.run(1);
@@ -156,14 +172,16 @@ fn a_drain_waits_for_a_lost_store_that_has_reported_again() {
 fn bad_input_second_drain_is_refused_even_if_the_first_has_an_unknown_outcome() {
     let mut model = Model::balanced(4);
     let first = model
-        .lead
+        .leader_state
         .change_cluster(model.now, Change::Drain(1))
         .unwrap()
         .unwrap();
     model.apply(&first);
-    model.lead.on_response(first, None);
+    model.leader_state.on_response(first, None);
     assert_eq!(
-        model.lead.change_cluster(model.now, Change::Drain(2)),
+        model
+            .leader_state
+            .change_cluster(model.now, Change::Drain(2)),
         Err(ChangeRefused::Busy)
     );
     model.run(1);
@@ -179,7 +197,7 @@ fn bad_input_second_drain_is_refused_even_if_the_first_has_an_unknown_outcome() 
 fn a_late_change_of_an_earlier_leader_has_no_effect() {
     let mut model = Model::balanced(4);
     let late = model
-        .lead
+        .leader_state
         .change_cluster(model.now, Change::Drain(1))
         .unwrap()
         .unwrap();
@@ -202,7 +220,10 @@ fn a_store_forgotten_at_any_level_is_repaired() {
         model.run(2);
         model.down.insert(3);
         model.run(20);
-        let update = model.lead.leave_out(model.now, 3, None, None).unwrap();
+        let update = model
+            .leader_state
+            .leave_out(model.now, 3, None, None)
+            .unwrap();
         model.replicate(update);
         model.level = KNOWN_LEVEL;
         model.run(60);
@@ -222,7 +243,9 @@ fn forget_needs_both_majorities_of_a_joint_configuration() {
     joint.peers[..2]
         .iter_mut()
         .for_each(|peer| peer.set_role(PeerRole::IncomingVoter));
-    let refused = model.lead.leave_out(model.now, 3, None, Some(&joint));
+    let refused = model
+        .leader_state
+        .leave_out(model.now, 3, None, Some(&joint));
     assert_eq!(
         refused,
         Err(LeaveOutRefused::Needed {
@@ -237,7 +260,7 @@ fn reports_of_another_incarnation_are_no_sign_of_life() {
     let mut model = Model::balanced(3);
     model.stores.get_mut(&3).unwrap().1.incarnation = 77;
     model.run(20);
-    assert!(model.lead.reports().is_silent(model.now, 3));
+    assert!(model.leader_state.reports().is_silent(model.now, 3));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What the leader of region 1 holds in memory for one term.
 //!
 //! Load     After it wins region 1: one linearizable read of the replicated state.
-//! Report   Reports of stores go to the [`Lead`], which decides what is written to region 1.
+//! Report   Reports of stores go to the [`LeaderState`], which decides what is written to region 1.
 //! Look up  The directory finds the region, the lead its leader. If no leader is known, the look-up waits
 //!          for a report until its deadline.
 //! End      When the term is over, the [`Locator`] drops the object, and streams that use it end.
@@ -20,7 +20,7 @@ use strata_proto::stratapb::{
 };
 use strata_raftstore::{Now, StoreHandle};
 use strata_scheduler::{
-    Directory, Lead, Response, SYSTEM_REGION_ID, SystemState, TimestampOracle, Update,
+    LeaderState, RegionDirectory, Response, SYSTEM_REGION_ID, SystemState, TimestampOracle, Update,
     UpdateOutcome, allocate_ids, level_of, read_response,
 };
 use strata_txn::{Coordinator, GcOptions};
@@ -41,14 +41,14 @@ const OWN_PEER_POLL: Duration = Duration::from_millis(20);
 pub(super) type Found = (Region, Option<Peer>);
 
 /// One term of leading region 1.
-pub(crate) struct Leadership {
+pub(crate) struct SchedulerLeader {
     /// The term of region 1 that this belongs to.
     pub(crate) term: u64,
     pub(super) store: StoreHandle,
     pub(super) cluster: Arc<Cluster>,
     pub(super) logger: Logger,
     pub(super) config: SchedulerConfig,
-    pub(super) lead: Mutex<Lead>,
+    pub(super) leader_state: Mutex<LeaderState>,
     pub(crate) coordinator: Coordinator,
     pub(super) restore: Mutex<Option<RestoreMarker>>,
     pub(super) oracle: Mutex<TimestampOracle>,
@@ -59,7 +59,7 @@ pub(crate) struct Leadership {
     watchers: broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>,
 }
 
-impl Leadership {
+impl SchedulerLeader {
     pub(super) fn new(
         term: u64,
         store: StoreHandle,
@@ -71,18 +71,18 @@ impl Leadership {
         let window_ms = config.timestamp_window.as_millis() as u64;
         let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms, store.now());
         let restore = Mutex::new(system.restore);
-        let lead = Lead::new(
+        let leader_state = LeaderState::new(
             cluster.store_id,
             store.now(),
             config.store_down_time,
             system,
         );
         let (watchers, _) = broadcast::channel(config.watch_queue_messages as usize);
-        Leadership {
+        SchedulerLeader {
             term,
             cluster,
             logger,
-            lead: Mutex::new(lead),
+            leader_state: Mutex::new(leader_state),
             coordinator: Coordinator::new(gc, store.now()),
             restore,
             oracle: Mutex::new(oracle),
@@ -124,7 +124,10 @@ impl Leadership {
         let now = self.store.now();
         let known = self.cluster.decisions().known();
         let members = self.cluster.addresses().into_keys();
-        let heard = self.lead.lock().on_reports(now, reports, members, &known);
+        let heard = self
+            .leader_state
+            .lock()
+            .on_reports(now, reports, members, &known);
         self.reported.notify_waiters();
         if !heard.fresh.is_empty() {
             // Fails if there is no watcher.
@@ -149,7 +152,7 @@ impl Leadership {
     pub(crate) fn decisions(&self) -> ClusterDecisions {
         let members = self.cluster.addresses().into_keys();
         let known = self.cluster.decisions().known();
-        self.lead.lock().decisions(members, &known)
+        self.leader_state.lock().decisions(members, &known)
     }
 
     /// Writes an update to region 1, then what has changed meanwhile. A failed update is repeated with the
@@ -162,8 +165,10 @@ impl Leadership {
                 debug!(self.logger, "an update was not recorded";
                     "update" => %update, "reason" => reason);
             }
-            let UpdateOutcome { next, refused } =
-                self.lead.lock().on_response(update, written.clone().ok());
+            let UpdateOutcome { next, refused } = self
+                .leader_state
+                .lock()
+                .on_response(update, written.clone().ok());
             if let Some((region_id, reason)) = refused {
                 warn!(self.logger, "a region changed while it was written";
                     "region" => region_id, "reason" => %reason);
@@ -201,14 +206,14 @@ impl Leadership {
 
     /// A connection to a store was opened.
     pub(crate) fn on_connected(&self, store_id: u64) {
-        self.lead.lock().on_connected(store_id);
+        self.leader_state.lock().on_connected(store_id);
         self.reported.notify_waiters();
     }
 
     /// A store's machine refuses connections.
     pub(crate) fn on_refused(&self, store_id: u64) {
         let now = self.store.now();
-        self.lead.lock().on_refused(now, store_id);
+        self.leader_state.lock().on_refused(now, store_id);
     }
 
     /// Regions with their leaders. Waits until each has a leader that is not known to be
@@ -216,7 +221,7 @@ impl Leadership {
     pub(crate) async fn look_up(
         &self,
         deadline: Instant,
-        find: impl Fn(&Directory) -> Vec<Region>,
+        find: impl Fn(&RegionDirectory) -> Vec<Region>,
     ) -> Vec<Found> {
         loop {
             let reported = self.reported.notified();
@@ -236,14 +241,17 @@ impl Leadership {
     }
 
     /// Regions with their leaders as they are known now.
-    pub(super) fn look_up_now(&self, find: &impl Fn(&Directory) -> Vec<Region>) -> Vec<Found> {
+    pub(super) fn look_up_now(
+        &self,
+        find: &impl Fn(&RegionDirectory) -> Vec<Region>,
+    ) -> Vec<Found> {
         let now = self.store.now();
-        let lead = self.lead.lock();
-        find(lead.directory())
+        let leader_state = self.leader_state.lock();
+        find(leader_state.directory())
             .into_iter()
             .map(|region| {
                 let own = self.store.leader_of(region.id);
-                let leader = lead.leader(now, &region, own.as_ref());
+                let leader = leader_state.leader(now, &region, own.as_ref());
                 (region, leader)
             })
             .collect()
@@ -251,7 +259,7 @@ impl Leadership {
 
     /// The last report of a region's leader, with the peers on silent stores as down.
     pub(crate) fn region_report(&self, region_id: u64) -> Option<RegionHeartbeatRequest> {
-        self.lead
+        self.leader_state
             .lock()
             .reports()
             .with_down_peers(self.store.now(), region_id)
@@ -261,10 +269,10 @@ impl Leadership {
     /// addresses may be older than `--initial-cluster`, and lead to the cluster from which this one was copied.
     pub(crate) fn stores(&self) -> Vec<Store> {
         let now = self.store.now();
-        let lead = self.lead.lock();
-        let mut stores = lead.stores().clone();
+        let leader_state = self.leader_state.lock();
+        let mut stores = leader_state.stores().clone();
         for (id, known) in self.cluster.addresses() {
-            let reported = lead
+            let reported = leader_state
                 .reports()
                 .store(id)
                 .and_then(|report| report.store.as_ref());
@@ -278,7 +286,7 @@ impl Leadership {
         }
         let wall_ms = self.store.wall_ms();
         for store in stores.values_mut() {
-            if let Some(report) = lead.reports().store(store.id) {
+            if let Some(report) = leader_state.reports().store(store.id) {
                 let ago = now.saturating_sub(report.at);
                 let at = Duration::from_millis(wall_ms).saturating_sub(ago);
                 store.last_heartbeat = i64::try_from(at.as_nanos()).unwrap_or(i64::MAX);
@@ -294,12 +302,12 @@ impl Leadership {
     pub(crate) fn store_statuses(&self) -> Vec<StoreStatus> {
         let stores = self.stores();
         let now = self.store.now();
-        let lead = self.lead.lock();
-        let leaders = lead.reports().leader_counts();
+        let leader_state = self.leader_state.lock();
+        let leaders = leader_state.reports().leader_counts();
         stores
             .into_iter()
             .map(|store| {
-                let report = lead.reports().store(store.id);
+                let report = leader_state.reports().store(store.id);
                 StoreStatus {
                     stats: report.and_then(|report| report.stats),
                     leader_count: leaders.get(&store.id).copied().unwrap_or(0),
@@ -319,8 +327,11 @@ impl Leadership {
         Vec<RegionHeartbeatRequest>,
         broadcast::Receiver<Arc<Vec<RegionHeartbeatRequest>>>,
     ) {
-        let lead = self.lead.lock();
+        let leader_state = self.leader_state.lock();
         let receiver = self.watchers.subscribe();
-        (lead.reports().regions().cloned().collect(), receiver)
+        (
+            leader_state.reports().regions().cloned().collect(),
+            receiver,
+        )
     }
 }

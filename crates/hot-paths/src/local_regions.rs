@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
-use strata_raftstore::{Directory, DirectoryEntry, PeerView};
+use strata_raftstore::{LocalRegion, LocalRegions, PeerView};
 
 use crate::paths::HotPath;
 
@@ -14,7 +14,7 @@ const REGIONS: u64 = 50_000;
 
 /// Changes one region after the other in a store's directory.
 pub struct RegionChange {
-    directory: Directory,
+    local_regions: LocalRegions,
     changed: u64,
 }
 
@@ -25,7 +25,7 @@ fn boundary(number: u64) -> Bytes {
     }
 }
 
-fn entry(number: u64, version: u64) -> DirectoryEntry {
+fn entry(number: u64, version: u64) -> LocalRegion {
     let peer = Peer {
         id: number + 1_000_000,
         store_id: 1,
@@ -42,7 +42,7 @@ fn entry(number: u64, version: u64) -> DirectoryEntry {
         peers: vec![peer],
         ..Region::default()
     };
-    DirectoryEntry {
+    LocalRegion {
         region: Arc::new(region),
         peer,
         shard: 0,
@@ -56,7 +56,7 @@ impl RegionChange {
     pub fn new() -> Self {
         let entries = (0..REGIONS).map(|number| entry(number, 1)).collect();
         Self {
-            directory: Directory::new(1, entries),
+            local_regions: LocalRegions::new(1, entries),
             changed: 0,
         }
     }
@@ -67,18 +67,18 @@ impl HotPath for RegionChange {
         for _ in 0..operations {
             self.changed += 1;
             let next = entry(self.changed * 7919 % REGIONS, 1 + self.changed);
-            let others = self.directory.overlapping(&next.region).count();
+            let others = self.local_regions.overlapping(&next.region).count();
             ensure!(
                 others == 0,
                 "{others} regions overlap one that keeps its range"
             );
-            self.directory = self.directory.with(1 + self.changed, [next]);
+            self.local_regions = self.local_regions.with(1 + self.changed, [next]);
         }
         Ok(())
     }
 
     fn check(&self, operations: u64) -> anyhow::Result<()> {
-        let generation = self.directory.generation;
+        let generation = self.local_regions.generation;
         ensure!(generation == operations + 1, "{} changes", generation - 1);
         Ok(())
     }

@@ -1,13 +1,13 @@
 //! What the leader of region 1 knows and decides for one term.
 //!
-//! Load     [`Lead::new`] starts with the replicated state of region 1.
-//! Report   [`Lead::on_reports`] takes the reports of a store. Differences from the replicated state are
+//! Load     [`LeaderState::new`] starts with the replicated state of region 1.
+//! Report   [`LeaderState::on_reports`] takes the reports of a store. Differences from the replicated state are
 //!          returned as [`Update`]s, each to be replicated as one command.
-//! Written  [`Lead::on_response`] takes the outcome of each. Only then does the directory change, so that
+//! Written  [`LeaderState::on_response`] takes the outcome of each. Only then does the directory change, so that
 //!          lookups find replicated regions only. A failed update is repeated with the next report of the
 //!          region or store. Changes that were reported during a successful write are written next, at
 //!          once.
-//! Tick     [`Lead::tick`] updates the store list and runs the scheduling policies.
+//! Tick     [`LeaderState::tick`] updates the store list and runs the scheduling policies.
 //! End      The object is dropped at the end of the term, as another leader may write then.
 //!
 //! Invariants
@@ -31,7 +31,7 @@ use crate::command::{
     Response, allocate_ids, decide_version1, put_store, replace_stores, report_region,
     report_regions,
 };
-use crate::directory::{Directory, ReportRefused, ReportVerdict};
+use crate::directory::{RegionDirectory, ReportRefused, ReportVerdict};
 use crate::level::{decisions, is_left_out, record_of};
 use crate::loads::Loads;
 use crate::lookup::choose_leader;
@@ -114,9 +114,9 @@ pub struct UpdateOutcome {
 
 /// See the module.
 #[derive(Debug)]
-pub struct Lead {
+pub struct LeaderState {
     own_store: u64,
-    pub(crate) directory: Directory,
+    pub(crate) directory: RegionDirectory,
     /// Region 1 as of the last tick.
     pub(crate) system: Option<Region>,
     pub(crate) stores: Stores,
@@ -140,11 +140,11 @@ pub struct Lead {
     leaving: BTreeSet<u64>,
 }
 
-impl Lead {
+impl LeaderState {
     /// The lead of a store over what region 1 holds. `down_time`: how long a store may be silent.
     #[must_use]
     pub fn new(own_store: u64, now: Duration, down_time: Duration, system: SystemState) -> Self {
-        Lead {
+        LeaderState {
             own_store,
             directory: system.directory,
             system: None,
@@ -421,7 +421,7 @@ impl Lead {
 
     /// The regions as they are replicated.
     #[must_use]
-    pub fn directory(&self) -> &Directory {
+    pub fn directory(&self) -> &RegionDirectory {
         &self.directory
     }
 

@@ -26,7 +26,7 @@ fn overlapping_regions_are_all_that_share_keys() {
         peers: vec![Peer::default()],
         ..Region::default()
     };
-    let entry = |region: &Region| DirectoryEntry {
+    let entry = |region: &Region| LocalRegion {
         region: Arc::new(region.clone()),
         peer: Peer::default(),
         shard: 0,
@@ -39,7 +39,7 @@ fn overlapping_regions_are_all_that_share_keys() {
         .zip(all)
         .map(|(id, (s, e))| region(id, s, e))
         .collect();
-    let directory = Directory::new(1, all.iter().map(entry).collect());
+    let local_regions = LocalRegions::new(1, all.iter().map(entry).collect());
     let keys = ["", "a", "c", "d", "f", "h", "k", "m", "p", "z"];
     for (start, end) in keys.iter().flat_map(|start| keys.map(|end| (*start, end))) {
         if !end.is_empty() && start >= end {
@@ -49,7 +49,10 @@ fn overlapping_regions_are_all_that_share_keys() {
             let asked = region(id, start, end);
             let shares = |other: &&Region| other.id != id && overlaps(&asked, other);
             let expected: Vec<u64> = all.iter().filter(shares).map(|one| one.id).collect();
-            let found: Vec<u64> = directory.overlapping(&asked).map(|one| one.id).collect();
+            let found: Vec<u64> = local_regions
+                .overlapping(&asked)
+                .map(|one| one.id)
+                .collect();
             assert_eq!(found, expected, "region {id}, {start:?} to {end:?}");
         }
     }
@@ -142,14 +145,14 @@ fn applied_index_never_goes_back() {
 #[test]
 #[should_panic(expected = "the directory went from generation 2 to 2")]
 fn directory_is_replaced_by_a_later_one_only() {
-    let cell = DirectoryCell::new(Directory::new(1, Vec::new()));
-    cell.swap(Directory::new(2, Vec::new()));
-    cell.swap(Directory::new(2, Vec::new()));
+    let cell = LocalRegionsCell::new(LocalRegions::new(1, Vec::new()));
+    cell.swap(LocalRegions::new(2, Vec::new()));
+    cell.swap(LocalRegions::new(2, Vec::new()));
 }
 
 #[test]
 fn directory_finds_regions_by_id_and_key() {
-    let entry = |id, start: &'static [u8], end: &'static [u8]| DirectoryEntry {
+    let entry = |id, start: &'static [u8], end: &'static [u8]| LocalRegion {
         region: Arc::new(Region {
             id,
             start_key: Bytes::from_static(start),
@@ -161,7 +164,7 @@ fn directory_finds_regions_by_id_and_key() {
         view: Arc::default(),
         split_off: Arc::default(),
     };
-    let directory = Directory::new(
+    let local_regions = LocalRegions::new(
         1,
         vec![
             entry(SYSTEM_REGION_ID, b"", b""),
@@ -169,12 +172,12 @@ fn directory_finds_regions_by_id_and_key() {
             entry(3, b"f", b""),
         ],
     );
-    let covering = |key: &[u8]| directory.covering(key).map(|entry| entry.region.id);
+    let covering = |key: &[u8]| local_regions.covering(key).map(|entry| entry.region.id);
     assert_eq!(covering(b"a"), None, "the system region covers nothing");
     assert_eq!(
         (covering(b"b"), covering(b"czz"), covering(b"d")),
         (Some(2), Some(2), None)
     );
     assert_eq!((covering(b"f"), covering(b"\xff")), (Some(3), Some(3)));
-    assert!(directory.get(1).is_some() && directory.get(4).is_none());
+    assert!(local_regions.get(1).is_some() && local_regions.get(4).is_none());
 }

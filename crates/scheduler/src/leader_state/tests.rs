@@ -6,7 +6,7 @@ use crate::level::set_level;
 use crate::machine::tests::Records;
 use crate::stores::LeaveOutRefused;
 
-impl Lead {
+impl LeaderState {
     fn written(&mut self, update: Update, is_done: bool) -> UpdateOutcome {
         self.on_response(update, is_done.then(Response::default))
     }
@@ -15,14 +15,14 @@ impl Lead {
 const NOW: Duration = Duration::from_secs(5);
 
 /// Over regions 2 and 3, with the cut at `m`, on stores 1 to 3.
-pub(crate) fn lead() -> Lead {
+pub(crate) fn leader_state() -> LeaderState {
     let layout = [
         region(1, "", "", 1, 1),
         region(2, "", "m", 1, 1),
         region(3, "m", "", 1, 1),
     ];
     let system = SystemState::load(&Records::default(), &layout).unwrap();
-    Lead::new(1, NOW, Duration::from_secs(10), system)
+    LeaderState::new(1, NOW, Duration::from_secs(10), system)
 }
 
 fn reports(store_id: u64, regions: Vec<Region>) -> RegionReports {
@@ -47,19 +47,19 @@ fn reports(store_id: u64, regions: Vec<Region>) -> RegionReports {
     }
 }
 
-fn hear(lead: &mut Lead, told: RegionReports) -> ReportOutcome {
-    lead.on_reports(NOW, told, [1, 2, 3], &ClusterDecisions::default())
+fn hear(leader_state: &mut LeaderState, told: RegionReports) -> ReportOutcome {
+    leader_state.on_reports(NOW, told, [1, 2, 3], &ClusterDecisions::default())
 }
 
 /// All stores are recorded and follow the level of splits.
-pub(crate) fn at_split_level() -> Lead {
-    let mut lead = lead();
+pub(crate) fn at_split_level() -> LeaderState {
+    let mut leader_state = leader_state();
     for store_id in 1..=3 {
-        for update in hear(&mut lead, reports(store_id, Vec::new())).updates {
-            assert_eq!(lead.written(update, true), UpdateOutcome::default());
+        for update in hear(&mut leader_state, reports(store_id, Vec::new())).updates {
+            assert_eq!(leader_state.written(update, true), UpdateOutcome::default());
         }
     }
-    lead
+    leader_state
 }
 
 fn parts() -> Vec<Region> {
@@ -68,61 +68,68 @@ fn parts() -> Vec<Region> {
 
 #[test]
 fn all_parts_of_a_split_are_written_once_and_then_found() {
-    let mut lead = at_split_level();
-    let heard = hear(&mut lead, reports(1, parts()));
+    let mut leader_state = at_split_level();
+    let heard = hear(&mut leader_state, reports(1, parts()));
     assert_eq!(heard.updates, [Update::Regions(parts())]);
     assert_eq!(heard.fresh.len(), 2);
     assert_eq!(
-        hear(&mut lead, reports(1, parts())).updates,
+        hear(&mut leader_state, reports(1, parts())).updates,
         [],
         "under way"
     );
     assert_eq!(
-        lead.directory().find(b"a").unwrap().id,
+        leader_state.directory().find(b"a").unwrap().id,
         2,
         "not replicated yet"
     );
     assert_eq!(
-        lead.written(heard.updates[0].clone(), false),
+        leader_state.written(heard.updates[0].clone(), false),
         UpdateOutcome::default()
     );
-    let again = hear(&mut lead, reports(1, parts())).updates;
+    let again = hear(&mut leader_state, reports(1, parts())).updates;
     assert_eq!(again, heard.updates, "it failed");
     assert_eq!(
-        lead.written(again[0].clone(), true),
+        leader_state.written(again[0].clone(), true),
         UpdateOutcome::default()
     );
-    assert_eq!(lead.directory().find(b"a").unwrap().id, 9);
-    assert_eq!(lead.directory().find(b"g").unwrap().id, 2);
-    assert_eq!(hear(&mut lead, reports(1, parts())).updates, [], "known");
+    assert_eq!(leader_state.directory().find(b"a").unwrap().id, 9);
+    assert_eq!(leader_state.directory().find(b"g").unwrap().id, 2);
+    assert_eq!(
+        hear(&mut leader_state, reports(1, parts())).updates,
+        [],
+        "known"
+    );
 }
 
 #[test]
 fn region_that_is_split_again_while_it_is_written_is_written_again() {
-    let mut lead = at_split_level();
-    let first = hear(&mut lead, reports(1, parts())).updates;
+    let mut leader_state = at_split_level();
+    let first = hear(&mut leader_state, reports(1, parts())).updates;
     let again = vec![region(10, "f", "h", 1, 3), region(2, "h", "m", 1, 3)];
-    let second = hear(&mut lead, reports(1, again.clone())).updates;
+    let second = hear(&mut leader_state, reports(1, again.clone())).updates;
     assert_eq!(
         second,
         [Update::Regions(again[..1].to_vec())],
         "2 is under way"
     );
     assert_eq!(
-        lead.written(second[0].clone(), true),
+        leader_state.written(second[0].clone(), true),
         UpdateOutcome::default()
     );
-    let next = lead.written(first[0].clone(), true).next;
+    let next = leader_state.written(first[0].clone(), true).next;
     assert_eq!(next, Some(Update::Regions(again[1..].to_vec())));
-    assert_eq!(lead.written(next.unwrap(), true), UpdateOutcome::default());
-    assert_eq!(lead.directory().find(b"g").unwrap().id, 10);
-    assert_eq!(lead.directory().find(b"k"), Some(&again[1]));
+    assert_eq!(
+        leader_state.written(next.unwrap(), true),
+        UpdateOutcome::default()
+    );
+    assert_eq!(leader_state.directory().find(b"g").unwrap().id, 10);
+    assert_eq!(leader_state.directory().find(b"k"), Some(&again[1]));
 }
 
 #[test]
 fn regions_are_written_one_by_one_while_a_store_may_not_know_more() {
-    let mut lead = lead();
-    let updates = hear(&mut lead, reports(1, parts())).updates;
+    let mut leader_state = leader_state();
+    let updates = hear(&mut leader_state, reports(1, parts())).updates;
     let regions = updates.iter().filter_map(|update| match update {
         Update::Regions(regions) => Some(regions.len()),
         _ => None,
@@ -145,65 +152,85 @@ fn first_wish_decides_what_keys_of_version_1_are() {
     };
     let (raw, other) = (Version1Use::Raw, Version1Use::Transactional);
     assert_eq!(
-        hear(&mut lead(), wishing(1, raw)).updates.len(),
+        hear(&mut leader_state(), wishing(1, raw)).updates.len(),
         1,
         "too early"
     );
-    let mut lead = at_split_level();
+    let mut leader_state = at_split_level();
     assert_eq!(
-        hear(&mut lead, wishing(1, raw)).updates,
+        hear(&mut leader_state, wishing(1, raw)).updates,
         [Update::Version1(raw)]
     );
-    assert_eq!(hear(&mut lead, wishing(2, other)).updates, [], "under way");
+    assert_eq!(
+        hear(&mut leader_state, wishing(2, other)).updates,
+        [],
+        "under way"
+    );
     // It may have been replicated all the same.
     assert_eq!(
-        lead.written(Update::Version1(raw), false),
+        leader_state.written(Update::Version1(raw), false),
         UpdateOutcome::default()
     );
     assert_eq!(
-        hear(&mut lead, wishing(2, other)).updates,
+        hear(&mut leader_state, wishing(2, other)).updates,
         [Update::Version1(raw)]
     );
     assert_eq!(
-        lead.written(Update::Version1(raw), true),
+        leader_state.written(Update::Version1(raw), true),
         UpdateOutcome::default()
     );
-    let heard = hear(&mut lead, wishing(2, other));
+    let heard = hear(&mut leader_state, wishing(2, other));
     assert_eq!((heard.updates, heard.decisions.v1()), (vec![], raw));
 }
 
 /// Nobody knows whether the last write was replicated.
 #[test]
 fn store_that_may_have_been_left_out_counts_as_gone_and_is_written_when_it_reports() {
-    let mut lead = at_split_level();
+    let mut leader_state = at_split_level();
     let later = NOW * 100;
-    let update = lead.leave_out(later, 2, None, None).unwrap().unwrap();
-    assert_eq!(lead.written(update, false), UpdateOutcome::default());
-    let needed = lead.leave_out(later, 3, None, None);
+    let update = leader_state
+        .leave_out(later, 2, None, None)
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        leader_state.written(update, false),
+        UpdateOutcome::default()
+    );
+    let needed = leader_state.leave_out(later, 3, None, None);
     assert!(
         matches!(needed, Err(LeaveOutRefused::Needed { .. })),
         "{needed:?}"
     );
-    let updates = hear(&mut lead, reports(2, Vec::new())).updates;
+    let updates = hear(&mut leader_state, reports(2, Vec::new())).updates;
     let [Update::Store(record)] = &updates[..] else {
         panic!("{updates:?}");
     };
     assert!(record.id == 2 && !is_left_out(record));
     assert_eq!(
-        lead.written(updates[0].clone(), true),
+        leader_state.written(updates[0].clone(), true),
         UpdateOutcome::default()
     );
-    assert_eq!(hear(&mut lead, reports(2, Vec::new())).updates, []);
-    assert!(lead.leave_out(later * 2, 3, None, None).unwrap().is_some());
+    assert_eq!(hear(&mut leader_state, reports(2, Vec::new())).updates, []);
+    assert!(
+        leader_state
+            .leave_out(later * 2, 3, None, None)
+            .unwrap()
+            .is_some()
+    );
 }
 
 /// Either could go alone; together they are the majority of each region.
 #[test]
 fn store_that_is_being_left_out_counts_as_gone() {
-    let mut lead = at_split_level();
+    let mut leader_state = at_split_level();
     let later = NOW * 100;
-    assert!(lead.leave_out(later, 2, None, None).unwrap().is_some());
-    let needed = lead.leave_out(later, 3, None, None);
+    assert!(
+        leader_state
+            .leave_out(later, 2, None, None)
+            .unwrap()
+            .is_some()
+    );
+    let needed = leader_state.leave_out(later, 3, None, None);
     assert!(
         matches!(needed, Err(LeaveOutRefused::Needed { .. })),
         "{needed:?}"
@@ -212,13 +239,13 @@ fn store_that_is_being_left_out_counts_as_gone() {
 
 #[test]
 fn own_store_leads_whatever_reports_say() {
-    let mut lead = lead();
+    let mut leader_state = leader_state();
     let region = region(2, "", "m", 1, 1);
     let peer = |store_id| region.peers.iter().find(|peer| peer.store_id == store_id);
-    lead.on_refused(NOW, 1);
-    lead.on_refused(NOW, 2);
-    assert_eq!(lead.leader(NOW, &region, peer(1)).as_ref(), peer(1));
-    assert_eq!(lead.leader(NOW, &region, peer(2)), None);
-    lead.on_connected(2);
-    assert_eq!(lead.leader(NOW, &region, peer(2)).as_ref(), peer(2));
+    leader_state.on_refused(NOW, 1);
+    leader_state.on_refused(NOW, 2);
+    assert_eq!(leader_state.leader(NOW, &region, peer(1)).as_ref(), peer(1));
+    assert_eq!(leader_state.leader(NOW, &region, peer(2)), None);
+    leader_state.on_connected(2);
+    assert_eq!(leader_state.leader(NOW, &region, peer(2)).as_ref(), peer(2));
 }

@@ -1,6 +1,6 @@
 //! The regions of this store, and the published state of their peers.
 //!
-//! Only the store FSM changes the [`Directory`]. All others read immutable copies, each with a generation.
+//! Only the store FSM changes the [`LocalRegions`]. All others read immutable copies, each with a generation.
 //! State that changes often (leader, lease, indexes) is in a [`PeerView`]: the shard that owns the peer
 //! publishes it, and any thread may read it.
 //!
@@ -313,7 +313,7 @@ fn whole_ms(time: Duration) -> u64 {
 
 /// One region of this store.
 #[derive(Debug)]
-pub struct DirectoryEntry {
+pub struct LocalRegion {
     /// The region.
     pub region: Arc<Region>,
     /// Its peer on this store.
@@ -326,7 +326,7 @@ pub struct DirectoryEntry {
     pub split_off: Arc<[Region]>,
 }
 
-impl DirectoryEntry {
+impl LocalRegion {
     /// The leader of the region as the peer knows it.
     pub fn leader(&self) -> Option<Peer> {
         find_peer(&self.region, self.view.leader())
@@ -355,31 +355,31 @@ pub fn find_peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
 
 /// All regions of this store at one generation.
 #[derive(Clone, Debug, Default)]
-pub struct Directory {
+pub struct LocalRegions {
     /// Number of changes so far.
     pub generation: u64,
     /// Peers that messages have created, by region. They have no range before their first snapshot.
     pub creating: OrdMap<u64, Peer>,
     // Persistent maps share unchanged parts with their copies, so a change stays cheap with 50,000 regions.
-    by_id: OrdMap<u64, Arc<DirectoryEntry>>,
+    by_id: OrdMap<u64, Arc<LocalRegion>>,
     /// Region ids by start key. The system region has none.
     by_start: OrdMap<Bytes, u64>,
 }
 
-impl Directory {
+impl LocalRegions {
     /// A directory of the given regions.
-    pub fn new(generation: u64, entries: Vec<DirectoryEntry>) -> Self {
-        let mut directory = Directory {
+    pub fn new(generation: u64, entries: Vec<LocalRegion>) -> Self {
+        let mut local_regions = LocalRegions {
             generation,
-            ..Directory::default()
+            ..LocalRegions::default()
         };
         for entry in entries {
-            directory.insert(entry);
+            local_regions.insert(entry);
         }
-        directory
+        local_regions
     }
 
-    fn insert(&mut self, entry: DirectoryEntry) {
+    fn insert(&mut self, entry: LocalRegion) {
         let id = entry.region.id;
         self.remove(id);
         if id != SYSTEM_REGION_ID {
@@ -403,7 +403,7 @@ impl Directory {
     /// # Panics
     /// If two regions share a key then.
     #[must_use]
-    pub fn with(&self, generation: u64, entries: impl IntoIterator<Item = DirectoryEntry>) -> Self {
+    pub fn with(&self, generation: u64, entries: impl IntoIterator<Item = LocalRegion>) -> Self {
         let mut next = self.clone();
         next.generation = generation;
         let mut changed = Vec::new();
@@ -441,12 +441,12 @@ impl Directory {
     }
 
     /// The region with an id.
-    pub fn get(&self, region_id: u64) -> Option<&Arc<DirectoryEntry>> {
+    pub fn get(&self, region_id: u64) -> Option<&Arc<LocalRegion>> {
         self.by_id.get(&region_id)
     }
 
     /// The region of this store that covers a key, given in the form of boundaries.
-    pub fn covering(&self, compared: &[u8]) -> Option<&Arc<DirectoryEntry>> {
+    pub fn covering(&self, compared: &[u8]) -> Option<&Arc<LocalRegion>> {
         let (_, id) = self
             .by_start
             .range::<_, [u8]>((Bound::Unbounded, Bound::Included(compared)))
@@ -461,7 +461,7 @@ impl Directory {
         &'a self,
         start: &'a [u8],
         end: &'a [u8],
-    ) -> impl Iterator<Item = &'a Arc<DirectoryEntry>> {
+    ) -> impl Iterator<Item = &'a Arc<LocalRegion>> {
         let later = self
             .by_start
             .range::<_, [u8]>((Bound::Excluded(start), Bound::Unbounded));
@@ -478,48 +478,48 @@ impl Directory {
     }
 
     /// All regions in the order of their ids.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<DirectoryEntry>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<LocalRegion>> {
         self.by_id.values()
     }
 }
 
 /// Holder of the present directory, shared by all threads.
 #[derive(Debug, Default)]
-pub struct DirectoryCell {
-    current: RwLock<Arc<Directory>>,
+pub struct LocalRegionsCell {
+    current: RwLock<Arc<LocalRegions>>,
 }
 
-impl DirectoryCell {
+impl LocalRegionsCell {
     /// A cell that holds a directory.
-    pub fn new(directory: Directory) -> Self {
-        DirectoryCell {
-            current: RwLock::new(Arc::new(directory)),
+    pub fn new(local_regions: LocalRegions) -> Self {
+        LocalRegionsCell {
+            current: RwLock::new(Arc::new(local_regions)),
         }
     }
 
     /// Replaces the directory. Only the store FSM calls this.
-    pub(crate) fn swap(&self, directory: Directory) {
+    pub(crate) fn swap(&self, local_regions: LocalRegions) {
         let mut current = self.current.write();
         assert!(
-            directory.generation > current.generation,
+            local_regions.generation > current.generation,
             "the directory went from generation {} to {}",
             current.generation,
-            directory.generation
+            local_regions.generation
         );
-        *current = Arc::new(directory);
+        *current = Arc::new(local_regions);
     }
 
     /// The present directory.
-    pub fn load(&self) -> Arc<Directory> {
+    pub fn load(&self) -> Arc<LocalRegions> {
         self.current.read().clone()
     }
 
     /// The present entry of a region.
-    pub fn entry(&self, region_id: u64) -> Option<Arc<DirectoryEntry>> {
+    pub fn entry(&self, region_id: u64) -> Option<Arc<LocalRegion>> {
         self.current.read().get(region_id).cloned()
     }
 }
 
 #[cfg(test)]
-#[path = "directory_tests.rs"]
+#[path = "local_regions_tests.rs"]
 mod tests;
