@@ -1,19 +1,20 @@
 //! Compiles the messages of `proto/` to Rust without protoc.
 //!
-//! protobuf-parse's pure-Rust parser reads the files into descriptors; those are encoded
-//! once and decoded as prost's own descriptors, which feed the tonic generator.
+//! protobuf-parse's pure-Rust parser reads the files into descriptors. These are encoded and then
+//! decoded as prost's descriptors, which are the input of the tonic generator.
 
 use prost::Message;
 use protobuf::Message as _;
 
 fn main() {
-    // Asked for at run time: one target folder may serve several checkouts.
-    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo names the package's folder");
+    // Read at run time, because several checkouts may share one target directory.
+    let package =
+        std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo names the package directory");
     let dir = std::path::PathBuf::from(package).join("proto");
     println!("cargo:rerun-if-changed=proto");
     let mut files: Vec<_> = std::fs::read_dir(&dir)
-        .expect("the folder of .proto files can be read")
-        .map(|entry| entry.expect("a folder entry can be read").path())
+        .expect("the .proto directory can be read")
+        .map(|entry| entry.expect("a directory entry can be read").path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "proto"))
         .collect();
     files.sort();
@@ -30,13 +31,13 @@ fn main() {
         .bytes(".")
         .btree_map(".stratapb")
         .codec_path("crate::codec::BoundedCodec")
-        // Servers of tests and benchmarks answer few calls.
+        // Servers in tests and benchmarks implement only a few calls.
         .generate_default_stubs(true)
-        // Large and seldom there: heartbeats and appends, which are moved from queue to queue
-        // all the time, would carry the room for them along.
+        // These fields are large and rarely set. Unboxed, they would inflate every heartbeat and
+        // append, which are constantly moved between queues.
         .boxed("eraftpb.Message.snapshot")
         .boxed("raft_serverpb.RaftMessage.merge_target")
-        // The same for the pairs of a scan, of which there are thousands in an answer.
+        // The same applies to key-value pairs, of which a scan response has thousands.
         .boxed("kvrpcpb.KvPair.error")
         .compile_fds(descriptors)
         .expect("the messages generate Rust code");

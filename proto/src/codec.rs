@@ -1,10 +1,11 @@
-//! How messages leave and arrive: prost's coding, with a bound on the memory that decoding takes.
+//! A gRPC codec that wraps prost and bounds the memory that decoding uses.
 //!
-//! An element of a repeated field may be two bytes on the wire and some hundred in memory. A limit
-//! on a message's bytes alone would let one of 256 MiB take tens of gigabytes before anyone could
-//! look at it, so the elements of a large message are counted first.
+//! An element of a repeated field can take two bytes on the wire and hundreds in memory. With only
+//! a limit on message size, a 256 MiB message could allocate tens of gigabytes before it could be
+//! checked. The elements of a large message are therefore counted before it is decoded.
 //!
-//! Invariant: whatever prost makes an element of is counted, or prost refuses the message.
+//! Invariant: every element that prost would allocate is counted, or else prost refuses the
+//! message.
 
 use std::any::TypeId;
 use std::marker::PhantomData;
@@ -17,19 +18,19 @@ use tonic_prost::ProstEncoder;
 
 use crate::tikvpb::BatchCommandsRequest;
 
-/// Commands in a `BatchCommands` message. Clients send 128 at most by default.
+/// Maximum commands per `BatchCommands` message. By default, clients send at most 128.
 pub const COMMANDS_MAX: usize = 1 << 16;
-/// Fields of a message, and so keys, pairs or ranges in it: about 150 MB of pairs.
-/// Clients send 16,384 at most.
+/// Maximum fields per message, which limits its keys, pairs or ranges. This many pairs take about
+/// 150 MB. Clients send at most 16,384.
 pub const ELEMENTS_MAX: usize = 1 << 21;
-/// Bytes of a message that is decoded without counting.
+/// Messages up to this size are decoded without counting their elements.
 const UNCOUNTED_BYTES: usize = 64 << 10;
-/// Bytes of a message that is copied out of the buffer in which it arrived.
+/// Messages up to this size are copied out of the receive buffer.
 const COPIED_BYTES: usize = 4 << 10;
-/// Bytes of an id on the wire, at most.
+/// Maximum encoded size of a request ID.
 const ID_BYTES: usize = 10;
 
-/// The coding of every service of this crate.
+/// The codec that all services in this crate use.
 pub struct BoundedCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for BoundedCodec<T, U> {
@@ -57,7 +58,7 @@ where
     }
 }
 
-/// Decodes messages that have a bounded number of elements.
+/// A decoder that refuses messages with too many elements.
 pub struct BoundedDecoder<U>(PhantomData<U>);
 
 impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
@@ -66,8 +67,9 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
 
     fn decode(&mut self, arrived: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let is_batch = TypeId::of::<U>() == TypeId::of::<BatchCommandsRequest>();
-        // Keys and values point into the message, and some wait for long. A small message would keep
-        // the buffer in which it arrived. One that lies in one piece moves no bytes here.
+        // Decoded keys and values point into the message, and some are held for a long time. Copy a
+        // small message, so that it does not pin the whole receive buffer. A larger contiguous
+        // message is not copied.
         let message = match arrived.chunk() {
             whole if whole.len() == arrived.remaining() && whole.len() <= COPIED_BYTES => {
                 let copied = Bytes::copy_from_slice(whole);
@@ -84,7 +86,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
             }
         }
         let message = match is_batch {
-            // Each key and value on its own: one command that waits must not keep all others.
+            // Copy each key and value, so that one waiting command does not pin the whole batch.
             true => U::decode(&message[..]),
             false => U::decode(message),
         };
@@ -101,7 +103,7 @@ fn check_elements(elements: usize) -> Result<(), Status> {
     )))
 }
 
-/// What the fields of a `BatchCommands` message hold so far.
+/// Running totals for the fields of a `BatchCommands` message.
 #[derive(Default)]
 struct Counts {
     commands: usize,
@@ -117,15 +119,15 @@ impl Counts {
             complete = fields.len() - rest.0.len();
             if number == 1 {
                 self.commands += 1;
-                // A command is a message that has one field, the call.
+                // A command is a message whose only field is the call.
                 self.elements += Fields(content)
                     .map(|(_, call)| 1 + Fields(call).count())
                     .sum::<usize>();
             } else {
-                // Either one field with all ids, or one for each.
+                // The IDs are either packed into one field or have one field each.
                 self.id_bytes += content.len().max(1);
             }
-            // At once: what follows may be as long as the message.
+            // Check after every field, to avoid scanning the rest of an oversized message.
             if self.commands > COMMANDS_MAX || self.id_bytes > COMMANDS_MAX * ID_BYTES {
                 return Err(Status::resource_exhausted(format!(
                     "a message came with more than {COMMANDS_MAX} commands; send several"
@@ -141,7 +143,7 @@ impl Counts {
 pub struct BatchDecoder {
     message: BatchCommandsRequest,
     counts: Counts,
-    /// The start of a field whose end has not arrived.
+    /// The bytes of a field that has not fully arrived.
     incomplete: Vec<u8>,
 }
 
@@ -157,10 +159,10 @@ impl BatchDecoder {
         BatchCommandsRequest::decode(message).map_err(malformed)
     }
 
-    /// Takes the next bytes of a message.
+    /// Decodes the next bytes of a message.
     ///
     /// # Errors
-    /// As [`BatchDecoder::decode`].
+    /// Same as [`BatchDecoder::decode`].
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Status> {
         self.incomplete.extend_from_slice(bytes);
         let complete = self.counts.add(&self.incomplete)?;
@@ -170,10 +172,10 @@ impl BatchDecoder {
         Ok(())
     }
 
-    /// Returns the message after its last byte.
+    /// Returns the decoded message. Call it after pushing the last byte.
     ///
     /// # Errors
-    /// It ends within a field.
+    /// The message ends in the middle of a field.
     pub fn finish(self) -> Result<BatchCommandsRequest, Status> {
         match self.incomplete.is_empty() {
             true => Ok(self.message),
@@ -182,13 +184,13 @@ impl BatchDecoder {
     }
 }
 
-/// The status that gRPC specifies for a message that cannot be decoded.
+/// Returns the status that gRPC specifies for a message that cannot be decoded.
 fn malformed(error: prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Numbers and contents of a message's fields, until its end or the first that is malformed.
-/// A number or a fixed value has no content; groups are seen as the fields that they hold.
+/// Iterates over the number and content of a message's fields, stopping at the first malformed one.
+/// Varints and fixed-width values yield empty content, and groups are flattened.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_commands_as_are_served_pass_and_one_more_does_not() {
+    fn batch_is_refused_only_above_the_command_limit() {
         let delete = || Cmd::RawDelete(RawDeleteRequest::default());
         let full = batch(COMMANDS_MAX, delete()).encode_to_vec();
         assert_eq!(refusal(&full), None);
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_commands_and_ids_without_commands_are_refused_before_they_take_memory() {
+    fn floods_of_empty_commands_or_ids_are_refused_before_decoding() {
         let empty = [0x0a, 0].repeat(COMMANDS_MAX + 1);
         assert!(refusal(&empty).is_some());
         let single_ids = [0x10, 1].repeat(COMMANDS_MAX * ID_BYTES + 1);
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_decoded_alike_in_pieces_of_any_size() {
+    fn message_decodes_the_same_in_pieces_of_any_size() {
         let delete = RawDeleteRequest {
             key: vec![7; 200].into(),
             ..Default::default()
@@ -297,8 +299,8 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_every_kind_are_seen() {
-        // A number, eight bytes, a text, a group with a number in it, four bytes.
+    fn field_iterator_handles_every_wire_type() {
+        // A varint, a fixed64, a string, a group that contains a varint, and a fixed32.
         let message = [
             &[0x08, 0x96, 0x01][..],
             &[0x11, 1, 2, 3, 4, 5, 6, 7, 8],
@@ -322,7 +324,7 @@ mod tests {
                 (5, none)
             ]
         );
-        // One that ends too early is what prost refuses.
+        // A truncated field is not counted, because prost refuses it.
         assert_eq!(Fields(&[0x1a, 3, b'a']).count(), 0);
     }
 }

@@ -1,17 +1,16 @@
-//! Messages of StrataKV on the wire and on disk.
+//! StrataKV's wire and storage messages.
 //!
-//! The `.proto` files beside this crate are the definition; the build script compiles
-//! them without protoc. Field numbers of the TiKV and PD packages are those that
-//! published clients use. `stratapb` is StrataKV's own: entries of the raft log, state
-//! records, the service between stores.
+//! The messages are defined in this crate's `.proto` files, which the build script compiles without
+//! protoc. The TiKV and PD packages use the same field numbers as the published clients. `stratapb`
+//! is specific to StrataKV: Raft log entries, state records and the service between stores.
 //!
-//! All `bytes` fields are [`bytes::Bytes`], so that a value is not copied on its way from
-//! the socket into the log.
+//! All `bytes` fields are [`bytes::Bytes`], so that a value is not copied between the socket and
+//! the log.
 
 pub mod codec;
 
-/// A gRPC header of region lookups. The caller wants no leader in the response unless one is known. Other
-/// callers get a live peer instead.
+/// A gRPC header for region lookups. If it is set, the response names a leader only if one is
+/// known. Otherwise a live peer is returned in place of an unknown leader.
 pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
 
 macro_rules! package {
@@ -29,7 +28,7 @@ package!(
     metapb
 );
 package!(
-    /// Region errors: why a store refused a request, and what the client needs to go on.
+    /// Region errors: why a store refused a request, and what the client needs to retry it.
     errorpb
 );
 package!(
@@ -37,7 +36,7 @@ package!(
     kvrpcpb
 );
 package!(
-    /// Waits between transactions.
+    /// Lock waits between transactions.
     deadlock
 );
 package!(
@@ -45,7 +44,7 @@ package!(
     etcdserverpb
 );
 package!(
-    /// Work that is pushed down to a store; refused.
+    /// Coprocessor requests, which StrataKV refuses.
     coprocessor
 );
 package!(

@@ -1,11 +1,11 @@
-//! Every message that comes from the network or from a disk, made of any bytes.
+//! Fuzzes the decoding of every message that is read from the network or from disk.
 //!
-//! The corpus is made by the test itself: the fields that a message has are found by trying
-//! (a field that a message does not know leaves nothing behind when it is encoded again), and
-//! a message with all its fields, some levels deep, is its own example.
+//! The test generates its own corpus. It discovers a message's fields by trial, because unknown
+//! fields disappear when the message is re-encoded. It then builds an example with every field set,
+//! several levels deep.
 //!
-//! What holds for any bytes: decoding ends, takes memory in proportion to them, whatever
-//! lengths they claim, and refuses or gives a message that encodes and decodes to itself.
+//! For any input, decoding must terminate, use memory proportional to the input regardless of the
+//! lengths that it claims, and either fail or return a message that survives a round trip.
 
 use prost::Message;
 use strata_fuzz::memory::{CountingAllocator, peak_of};
@@ -18,16 +18,16 @@ use strata_proto::{
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Cases of each message.
+/// Number of cases per message type.
 const CASES: u64 = 400;
-/// Numbers that are tried for fields.
+/// Highest field number to try.
 const FIELD_MAX: u32 = 70;
-/// Levels of messages within messages in an example.
+/// Nesting depth of an example.
 const DEPTH: u32 = 5;
-/// Bytes in memory that a byte of input may cost: an empty message in a list takes two bytes
-/// on the wire and a few hundred here, and lists grow by doubling.
+/// Memory allowed per byte of input. An empty message in a list takes two bytes on the wire and a
+/// few hundred in memory, and lists grow by doubling.
 const BYTES_PER_BYTE: usize = 1_000;
-/// Bytes that any decoding may cost.
+/// Memory allowed for any input, regardless of its size.
 const BYTES_AT_LEAST: usize = 64 << 10;
 
 fn within(path: &[u32], bytes: Vec<u8>) -> Vec<u8> {
@@ -39,23 +39,25 @@ fn within(path: &[u32], bytes: Vec<u8>) -> Vec<u8> {
     })
 }
 
-/// Bytes that `M` keeps of what stands at a path of messages; `None` if it is malformed.
+/// Decodes `bytes`, nested at `path`, as an `M`. Returns the re-encoded size, or `None` if it is
+/// malformed.
 fn kept<M: Message + Default>(path: &[u32], bytes: Vec<u8>) -> Option<usize> {
     let message = M::decode(&within(path, bytes)[..]).ok()?;
     Some(message.encoded_len())
 }
 
-/// True if `M` keeps this field at this path.
+/// Returns whether `M` has this field at this path.
 fn knows<M: Message + Default>(path: &[u32], field: &Field) -> bool {
     let bytes = wire::write(std::slice::from_ref(field));
     kept::<M>(path, bytes) > kept::<M>(path, Vec::new())
 }
 
-/// The message at `path` of `M` with all the fields that it has.
+/// Builds the message at `path` in `M`, with every field set.
 fn example<M: Message + Default>(path: &mut Vec<u32>, depth: u32) -> Vec<Field> {
     let mut fields = Vec::new();
     for number in 1..=FIELD_MAX {
-        // Text and bytes take the first of these, and messages do not: a key without value.
+        // The bytes value matches string and bytes fields, but not message fields, because "a" is a
+        // key without a value.
         let plain = [
             Value::Varint(1),
             Value::Fixed64(f64::to_bits(1.5)),
@@ -94,15 +96,15 @@ fn try_bytes<M: Message + Default + PartialEq>(name: &str, bytes: &[u8]) -> bool
     };
     let again = message.encode_to_vec();
     assert_eq!(again.len(), message.encoded_len(), "{name}: {bytes:02x?}");
-    // A number that is none is not equal to itself: then the bytes are compared.
+    // NaN is not equal to itself, so fall back on comparing the encodings.
     let same =
         M::decode(&again[..]).is_ok_and(|back| back == message || back.encode_to_vec() == again);
-    assert!(same, "{name} does not come back: {bytes:02x?}");
+    assert!(same, "{name} does not survive a round trip: {bytes:02x?}");
     true
 }
 
-/// A length that claims far more than there is, or nesting without end.
-fn claims(mutator: &mut Mutator) -> Vec<u8> {
+/// Returns a field whose length far exceeds the input, or very deeply nested messages.
+fn oversized_length_or_nesting(mutator: &mut Mutator) -> Vec<u8> {
     let number = rand_field(mutator);
     if mutator.one_in(2) {
         return within(&[number; 200], Vec::new());
@@ -120,34 +122,34 @@ fn rand_field(mutator: &mut Mutator) -> u32 {
 fn fuzz<M: Message + Default + PartialEq>(name: &str) {
     let corpus = wire::write(&example::<M>(&mut Vec::new(), DEPTH));
     assert!(try_bytes::<M>(name, &corpus), "{name}: no example");
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut refused) = (0, 0);
     run(name, CASES, |mutator| {
         for bytes in [
             mutator.message(&corpus),
             mutator.bytes(&corpus),
             mutator.noise(40),
-            claims(mutator),
+            oversized_length_or_nesting(mutator),
         ] {
             if try_bytes::<M>(name, &bytes) {
-                taken += 1;
+                accepted += 1;
             } else {
                 refused += 1;
             }
         }
     });
     println!(
-        "{name}: {} bytes, {taken} taken, {refused} refused",
+        "{name}: {} bytes, {accepted} taken, {refused} refused",
         corpus.len()
     );
     if corpus.len() > 20 && strata_fuzz::is_whole_run() {
         assert!(
-            taken * 10 > refused && refused > 0,
-            "{name}: {taken}, {refused}"
+            accepted * 10 > refused && refused > 0,
+            "{name}: {accepted}, {refused}"
         );
     }
 }
 
-/// The examples reach as deep as they should.
+/// The generated examples include deeply nested fields.
 #[test]
 fn examples_have_all_fields() {
     let encoded = wire::write(&example::<raft_serverpb::RaftMessage>(
@@ -193,7 +195,7 @@ fuzz_messages! {
             RawBatchPutRequest, RawDeleteRequest, RawBatchDeleteRequest, RawDeleteRangeRequest,
             RawScanRequest, RawBatchScanRequest, RawCompareAndSwapRequest, RawChecksumRequest,
         };
-    fuzz_raw_answers:
+    fuzz_raw_responses:
         kvrpcpb::{
             RawGetResponse, RawBatchGetResponse, RawPutResponse, RawScanResponse,
             RawCompareAndSwapResponse, RawChecksumResponse,
@@ -209,7 +211,7 @@ fuzz_messages! {
             GetClusterInfoRequest, GetClusterInfoResponse, AllocIdRequest, AllocIdResponse,
             RegionHeartbeatRequest, ScatterRegionRequest, SplitAndScatterRegionsRequest,
         };
-    fuzz_own_service_messages:
+    fuzz_strata_service_messages:
         stratapb::{
             OpenSessionRequest, OpenSessionResponse, ExecuteRequest, ExecuteResponse,
             RegionReports, WatchRegionsRequest, WatchRegionsResponse, TransferLeaderRequest,

@@ -1,6 +1,6 @@
-//! Counts what a thread allocates, so that a test can bound it.
+//! Counts each thread's allocations, so that a test can bound them.
 //!
-//! A test binary that uses [`peak_of`] names [`CountingAllocator`] as its global allocator.
+//! A test binary that uses [`peak_of`] must set [`CountingAllocator`] as its global allocator.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -11,35 +11,35 @@ thread_local! {
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, with a count for each thread.
+/// The system allocator, with a byte count per thread.
 #[derive(Clone, Copy, Debug)]
 pub struct CountingAllocator;
 
 fn count(bytes: isize) {
-    // The cells of a thread that ends may be gone. Its count is not needed any more.
+    // An exiting thread may have destroyed its cells already. Its count is no longer needed.
     let _ = HELD.try_with(|held| {
         held.set(held.get() + bytes);
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(held.get())));
     });
 }
 
-// SAFETY: every call goes to the system's allocator as it came; the counts touch nothing but
-// cells of the thread that need no allocation.
+// SAFETY: every call is forwarded unchanged to the system allocator. Counting only touches
+// thread-local cells, which do not allocate.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         count(-(layout.size() as isize));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
 
-/// Runs `work`. Returns its result, and the peak of the bytes that it had allocated.
+/// Runs `work`, and returns its result and its peak allocation in bytes.
 pub fn peak_of<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = HELD.get();
     PEAK.set(before);
@@ -56,7 +56,7 @@ mod tests {
     static ALLOCATOR: CountingAllocator = CountingAllocator;
 
     #[test]
-    fn the_peak_counts_what_was_freed_again() {
+    fn peak_includes_memory_that_was_freed() {
         let (length, peak) = peak_of(|| {
             drop(std::hint::black_box(vec![1u8; 1 << 20]));
             std::hint::black_box(vec![1u8; 1 << 10]).len()

@@ -1,25 +1,25 @@
-//! Draws random input: numbers at the limits of their range, noise, and mutations of a given input.
+//! Generates random input: boundary values, noise, and mutations of a given input.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::wire::{self, Field, Value};
 
-/// Highest number of changes to one input.
+/// Maximum number of changes to one input.
 const CHANGES_MAX: u32 = 4;
-/// Longest piece that is inserted or repeated.
+/// Maximum length of a piece that is inserted or repeated.
 const PIECE_BYTES_MAX: usize = 64;
-/// Highest depth of nested messages that are changed.
+/// Maximum nesting depth at which messages are mutated.
 const DEPTH_MAX: u32 = 8;
 
-/// A source of mutations; equal seeds give equal ones.
+/// A source of mutations. The same seed yields the same mutations.
 #[derive(Clone, Debug)]
 pub struct Mutator {
     rng: ChaCha8Rng,
 }
 
 impl Mutator {
-    /// The mutations of a seed.
+    /// Creates a mutator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Mutator {
@@ -27,12 +27,12 @@ impl Mutator {
         }
     }
 
-    /// The generator, for a test's own random choices.
+    /// Returns the random number generator, for a test's own random choices.
     pub fn rng(&mut self) -> &mut ChaCha8Rng {
         &mut self.rng
     }
 
-    /// True in one of `of` cases.
+    /// Returns true with a probability of 1 in `of`.
     ///
     /// # Panics
     /// If `of` is 0.
@@ -40,16 +40,16 @@ impl Mutator {
         self.rng.random_range(0..of) == 0
     }
 
-    /// One of several things.
+    /// Returns a random element of the slice.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the slice is empty.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.rng.random_range(0..of.len())]
     }
 
-    /// A number, mostly at a limit: 0, a power of two or the largest number of some width, or a neighbour of
-    /// these.
+    /// Returns a random number, usually at or next to a boundary: 0, a power of two, or the maximum
+    /// of an integer type.
     pub fn number(&mut self) -> u64 {
         let offset = self.rng.random_range(0..3u64).wrapping_sub(1);
         match self.rng.random_range(0..6) {
@@ -64,7 +64,7 @@ impl Mutator {
         }
     }
 
-    /// A number close to `value`, or sometimes any number.
+    /// Returns a number close to `value`, or occasionally an arbitrary number.
     pub fn near(&mut self, value: u64) -> u64 {
         if self.one_in(8) {
             return self.number();
@@ -74,15 +74,15 @@ impl Mutator {
             .wrapping_sub(3)
     }
 
-    /// Up to `bytes_max` random bytes.
+    /// Returns up to `bytes_max` random bytes.
     pub fn noise(&mut self, bytes_max: usize) -> Vec<u8> {
         let length = self.rng.random_range(0..=bytes_max);
         (0..length).map(|_| self.rng.random()).collect()
     }
 
-    /// Random text of `words`, separators, numbers and random characters.
+    /// Returns random text that consists of `words`, separators, numbers and random characters.
     pub fn text(&mut self, words: &[&str]) -> String {
-        const BETWEEN: [&str; 16] = [
+        const SEPARATORS: [&str; 16] = [
             "", " ", "=", ",", ":", ".", "-", "\n", "\t", "\"", "[", "]", "{", "}", "\\", "0",
         ];
         let pieces = self.rng.random_range(0..12);
@@ -92,13 +92,13 @@ impl Mutator {
                 0 => text.push(self.rng.random()),
                 1 => text.push_str(&self.number().to_string()),
                 2..5 if !words.is_empty() => text.push_str(self.pick::<&str>(words)),
-                _ => text.push_str(self.pick::<&str>(&BETWEEN)),
+                _ => text.push_str(self.pick::<&str>(&SEPARATORS)),
             }
         }
         text
     }
 
-    /// A damaged form of bytes, with up to four changes.
+    /// Returns a copy of `input` with up to four random changes.
     pub fn bytes(&mut self, input: &[u8]) -> Vec<u8> {
         let mut bytes = input.to_vec();
         for _ in 0..self.rng.random_range(1..=CHANGES_MAX) {
@@ -107,7 +107,7 @@ impl Mutator {
         bytes
     }
 
-    /// As [`Mutator::bytes`] for text. Bytes that are not UTF-8 become replacement characters.
+    /// Like [`Mutator::bytes`], but for text. Invalid UTF-8 becomes replacement characters.
     pub fn damaged_text(&mut self, input: &str) -> String {
         String::from_utf8_lossy(&self.bytes(input.as_bytes())).into_owned()
     }
@@ -115,7 +115,7 @@ impl Mutator {
     /// Flips one bit.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the input is empty.
     pub fn flip(&mut self, input: &[u8]) -> Vec<u8> {
         let mut bytes = input.to_vec();
         let bit = self.rng.random_range(0..bytes.len() * 8);
@@ -123,13 +123,13 @@ impl Mutator {
         bytes
     }
 
-    /// The beginning of one input with the end of another.
+    /// Joins a random prefix of one input with a random suffix of the other.
     pub fn splice(&mut self, one: &[u8], other: &[u8]) -> Vec<u8> {
-        let (head, tail) = (self.place(one.len()), self.place(other.len()));
+        let (head, tail) = (self.position(one.len()), self.position(other.len()));
         [&one[..head], &other[tail..]].concat()
     }
 
-    fn place(&mut self, length: usize) -> usize {
+    fn position(&mut self, length: usize) -> usize {
         self.rng.random_range(0..=length)
     }
 
@@ -148,7 +148,7 @@ impl Mutator {
             4 => drop(bytes.drain(at..end)),
             5 => {
                 let piece = bytes[at..end].to_vec();
-                let to = self.place(bytes.len());
+                let to = self.position(bytes.len());
                 bytes.splice(to..to, piece);
             }
             6 => {
@@ -157,7 +157,7 @@ impl Mutator {
             }
             7 => bytes[at..end].fill(0),
             _ => {
-                // A number in place of four or eight bytes, in either order.
+                // Overwrite two, four or eight bytes with a number, in either byte order.
                 let number = self.number().to_be_bytes();
                 let width = *self.pick(&[2, 4, 8]);
                 let mut number = number[8 - width..].to_vec();
@@ -170,8 +170,9 @@ impl Mutator {
         }
     }
 
-    /// A damaged form of an encoded message. Mostly it is still well-formed, and a field at any depth
-    /// has another value, number or position; otherwise as [`Mutator::bytes`].
+    /// Returns a corrupted copy of an encoded message. Usually the result is still well-formed, but
+    /// a field at some depth has a different value, number or position. Otherwise it is corrupted
+    /// as by [`Mutator::bytes`].
     pub fn message(&mut self, encoded: &[u8]) -> Vec<u8> {
         if self.one_in(8) {
             return self.bytes(encoded);
@@ -188,7 +189,7 @@ impl Mutator {
             return self.bytes(encoded);
         };
         if fields.is_empty() || self.one_in(12) {
-            let at = self.place(fields.len());
+            let at = self.position(fields.len());
             let field = self.field();
             fields.insert(at, field);
             return wire::write(&fields);
@@ -264,9 +265,9 @@ mod tests {
         assert_ne!(drawn(7), drawn(8));
     }
 
-    /// Every kind of change happens, and messages stay well-formed more often than not.
+    /// Messages change, shrink and grow, and most of them stay well-formed.
     #[test]
-    fn mutations_change_their_input_and_messages_stay_messages() {
+    fn mutated_messages_differ_and_mostly_stay_well_formed() {
         let inner = wire::write(&[Field {
             number: 2,
             value: Value::Varint(300),
@@ -282,21 +283,21 @@ mod tests {
             },
         ]);
         let mut mutator = Mutator::new(1);
-        let (mut changed, mut formed, mut shorter, mut longer) = (0, 0, 0, 0);
+        let (mut changed, mut well_formed, mut shorter, mut longer) = (0, 0, 0, 0);
         for _ in 0..1_000 {
             let mutated = mutator.message(&message);
             changed += u32::from(mutated != message);
-            formed += u32::from(wire::parse(&mutated).is_some());
+            well_formed += u32::from(wire::parse(&mutated).is_some());
             shorter += u32::from(mutated.len() < message.len());
             longer += u32::from(mutated.len() > message.len());
         }
         assert!(changed > 850, "{changed} of 1000 differ");
-        assert!(formed > 600, "{formed} of 1000 are well-formed");
+        assert!(well_formed > 600, "{well_formed} of 1000 are well-formed");
         assert!(shorter > 100 && longer > 100, "{shorter} {longer}");
     }
 
     #[test]
-    fn numbers_reach_the_ends_of_their_range() {
+    fn numbers_include_boundary_values() {
         let mut mutator = Mutator::new(2);
         let drawn: Vec<u64> = (0..2_000).map(|_| mutator.number()).collect();
         for edge in [0, 1, u64::MAX, u64::MAX - 1, 1 << 63, u64::from(u32::MAX)] {

@@ -1,21 +1,21 @@
-//! Runs a test case under many seeds.
+//! Runs a test case with many seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::Mutator;
 
-/// Number of cases of each test, for longer runs.
+/// Overrides the number of cases per test, for longer runs.
 const CASES_VARIABLE: &str = "FUZZ_CASES";
 /// The only seed to run, as printed by a failed run.
 const SEED_VARIABLE: &str = "FUZZ_SEED";
 /// A number that selects a different set of seeds for every test.
 const SALT_VARIABLE: &str = "FUZZ_SALT";
 
-/// Runs `case` under `cases` seeds that depend only on `name`. `FUZZ_CASES` changes their number,
-/// `FUZZ_SALT` selects other seeds, and `FUZZ_SEED` repeats a single case.
+/// Runs `case` with `cases` seeds that depend only on `name`. `FUZZ_CASES` changes the number of
+/// seeds, `FUZZ_SALT` selects other seeds, and `FUZZ_SEED` repeats a single case.
 ///
 /// # Panics
-/// As the case does; the seed is printed first. Also if a variable is not a number.
+/// If the case panics (its seed is printed first), or if an environment variable is not a number.
 pub fn run(name: &str, cases: u64, mut case: impl FnMut(&mut Mutator)) {
     let one = |seed| {
         let mut mutator = Mutator::new(seed);
@@ -28,11 +28,11 @@ pub fn run(name: &str, cases: u64, mut case: impl FnMut(&mut Mutator)) {
     seeds(name, cases).into_iter().for_each(one);
 }
 
-/// The seeds that [`run`] uses, for tests that run their cases in parallel. Such a test must print the
-/// seed of a failed case itself, as `FUZZ_SEED=...`.
+/// Returns the seeds that [`run`] uses, for tests that run their cases in parallel. Such a test
+/// must print the seed of a failed case itself, as `FUZZ_SEED=...`.
 ///
 /// # Panics
-/// If a variable is not a number.
+/// If an environment variable is not a number.
 #[must_use]
 pub fn seeds(name: &str, cases: u64) -> Vec<u64> {
     if let Some(seed) = number(SEED_VARIABLE) {
@@ -46,7 +46,8 @@ pub fn seeds(name: &str, cases: u64) -> Vec<u64> {
     (0..cases).map(|case| first.wrapping_add(case)).collect()
 }
 
-/// True if none of the variables is set. Only then a test can expect to reach certain code often enough.
+/// Returns whether all `FUZZ_*` variables are unset. Only then may a test assert how often it
+/// reached certain code.
 #[must_use]
 pub fn is_whole_run() -> bool {
     [SEED_VARIABLE, CASES_VARIABLE, SALT_VARIABLE]
@@ -60,7 +61,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
-/// FNV-1a: the same on every machine and in every version.
+/// FNV-1a, which is stable across machines and versions.
 fn hash(name: &str) -> u64 {
     name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

@@ -1,4 +1,4 @@
-//! The wire format of protobuf without a schema: fields with number and value.
+//! Parses and encodes the protobuf wire format without a schema, as a list of numbered fields.
 //!
 //! A length-delimited value may be text, bytes or a message. The format does not distinguish them, so
 //! [`looks_like_message`] guesses. Groups are not supported.
@@ -14,16 +14,16 @@ const TYPE_FIXED32: u64 = 5;
 /// One field on the wire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its number, 1 to [`FIELD_NUMBER_MAX`].
+    /// The field number, 1 to [`FIELD_NUMBER_MAX`].
     pub number: u32,
-    /// Its value.
+    /// The field's value.
     pub value: Value,
 }
 
-/// A value by its wire type.
+/// A field value, classified by wire type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// Integers, truth values and enums.
+    /// Integers, booleans and enums.
     Varint(u64),
     /// Eight bytes.
     Fixed64(u64),
@@ -33,7 +33,7 @@ pub enum Value {
     Bytes(Vec<u8>),
 }
 
-/// Parses the fields of a message; `None` if the bytes are no message.
+/// Parses the fields of a message. Returns `None` if the bytes are not a valid message.
 #[must_use]
 pub fn parse(mut bytes: &[u8]) -> Option<Vec<Field>> {
     let mut fields = Vec::new();
@@ -97,7 +97,8 @@ pub fn write(fields: &[Field]) -> Vec<u8> {
     out
 }
 
-/// True if bytes parse as a message with small field numbers, which is unlikely for other bytes.
+/// Returns whether the bytes parse as a message with small field numbers, which arbitrary bytes
+/// rarely do.
 #[must_use]
 pub fn looks_like_message(bytes: &[u8]) -> bool {
     parse(bytes)
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_go_both_ways() {
+    fn fields_survive_a_round_trip() {
         let values = [
             Value::Varint(0),
             Value::Varint(u64::MAX),
@@ -147,10 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
+    fn malformed_messages_are_refused() {
         for wrong in [
             &b"\x08"[..],                                        // no value
-            b"\x0a\x05abc",                                      // longer than what is there
+            b"\x0a\x05abc",                                      // length exceeds the input
             b"\x00\x01",                                         // field 0
             b"\x0b\x01",                                         // a group
             b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", // eleven bytes

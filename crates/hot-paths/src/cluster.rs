@@ -1,11 +1,11 @@
-//! Three whole stores in one thread, with engines in memory.
+//! Three complete stores on one thread, with in-memory engines.
 //!
-//! The stores run the production core ([`StoreCore`]). Its effects are executed at once, and the resulting
-//! events wait in an inbox until the store's next step. The simulator does the same, but its faults and
-//! checkers would take most of the instructions.
+//! The stores run the production core ([`StoreCore`]). Its effects are executed immediately, and
+//! the resulting events wait in an inbox until the store's next step. The simulator does the same,
+//! but its fault injection and checkers would dominate the instruction count.
 //!
-//! The clocks advance only in [`Cluster::tick`]. So no lease ends, and no path counts the instructions of
-//! ticks that do not belong to it.
+//! The clocks advance only in [`Cluster::tick`], so leases never expire and no path is charged for
+//! unrelated ticks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const ELECTION_TICKS_MAX: u64 = 200;
 /// Monotonic time at the start.
 const START: Duration = Duration::from_secs(1000);
 const START_WALL_MS: u64 = 1_700_000_000_000;
-/// An interval longer than any run: no log is compacted, and stores do not report.
+/// An interval longer than any run, which disables log compaction and store reports.
 const NEVER: Duration = Duration::from_secs(1_000_000);
 
 /// A state machine for region 1, which no path uses.
@@ -66,7 +66,7 @@ impl Cluster {
     /// Starts the stores with this number of user regions, and waits for leaders.
     ///
     /// # Errors
-    /// A store does not start or has an unexpected effect, or no leaders are elected.
+    /// A store fails to start or produces an unexpected effect, or no leaders are elected.
     pub fn new(regions: u32) -> anyhow::Result<Self> {
         let spec = ClusterSpec::new(&STORES, "hot-paths", regions, STORES.len() as u32)?;
         let now = Now {
@@ -84,22 +84,22 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The user region that holds a key of API v1.
+    /// Returns the user region that contains an API v1 key.
     ///
     /// # Errors
-    /// None does.
+    /// No region contains the key.
     pub fn region_of(&self, key: &[u8]) -> anyhow::Result<&Region> {
-        // The first region is the system's and has no range.
+        // The first region is the system region, which has no range.
         self.regions[1..]
             .iter()
             .find(|region| keys::range_contains(&region.start_key, &region.end_key, key))
             .context("no region holds the key")
     }
 
-    /// Place of the store that leads a region.
+    /// Returns the index of the store that leads a region.
     ///
     /// # Errors
-    /// No store does.
+    /// The region has no leader.
     pub fn leader(&self, region_id: u64) -> anyhow::Result<usize> {
         let leads = |store: &Store| {
             let entry = store.core.local_regions().entry(region_id);
@@ -111,31 +111,31 @@ impl Cluster {
             .context("the region has no leader")
     }
 
-    /// The time of all stores.
+    /// Returns the current time, which all stores share.
     pub fn now(&self) -> Now {
         self.now
     }
 
-    /// A store's core.
-    pub fn core(&self, place: usize) -> &StoreCore<MemEngine> {
-        &self.stores[place].core
+    /// Returns the core of the store at this index.
+    pub fn core(&self, index: usize) -> &StoreCore<MemEngine> {
+        &self.stores[index].core
     }
 
     /// Sends a request to a store, which handles it in its next step.
-    pub fn send(&mut self, place: usize, request: Request, reply: Reply) {
+    pub fn send(&mut self, index: usize, request: Request, reply: Reply) {
         let event = StoreEvent::Request { request, reply };
-        self.stores[place].inbox.push(event);
+        self.stores[index].inbox.push(event);
     }
 
     /// Steps the stores until all inboxes are empty.
     ///
     /// # Errors
-    /// An engine fails, or a store has an effect that only faults should cause.
+    /// An engine fails, or a store produces an effect that should not occur without faults.
     pub fn run_until_idle(&mut self) -> anyhow::Result<()> {
         let mut busy = true;
         while std::mem::take(&mut busy) {
-            for place in 0..self.stores.len() {
-                let store = &mut self.stores[place];
+            for index in 0..self.stores.len() {
+                let store = &mut self.stores[index];
                 if store.inbox.is_empty() {
                     continue;
                 }
@@ -143,7 +143,7 @@ impl Cluster {
                 let events = std::mem::take(&mut store.inbox);
                 let effects = store.core.handle_all(self.now, events);
                 for effect in effects {
-                    self.carry_out(place, effect)?;
+                    self.execute(index, effect)?;
                 }
             }
         }
@@ -153,7 +153,7 @@ impl Cluster {
     /// Ticks all stores, and runs them until they are idle.
     ///
     /// # Errors
-    /// As [`Self::run_until_idle`].
+    /// Same as [`Self::run_until_idle`].
     pub fn tick(&mut self) -> anyhow::Result<()> {
         let interval = StoreOptions::default().tick_interval;
         self.now.monotonic += interval;
@@ -164,12 +164,12 @@ impl Cluster {
         self.run_until_idle()
     }
 
-    /// Number of regions, the system region included.
+    /// Returns the number of regions, including the system region.
     pub fn regions(&self) -> usize {
         self.regions.len()
     }
 
-    /// Raft messages that all stores have sent so far.
+    /// Returns the total number of Raft messages that the stores have sent.
     pub fn messages_sent(&self) -> u64 {
         let sent = |store: &Store| store.core.metrics().messages_sent.get();
         self.stores.iter().map(sent).sum()
@@ -186,10 +186,10 @@ impl Cluster {
     }
 
     fn has_lease(&self, region_id: u64) -> bool {
-        let Ok(place) = self.leader(region_id) else {
+        let Ok(index) = self.leader(region_id) else {
             return false;
         };
-        let entry = self.core(place).local_regions().entry(region_id);
+        let entry = self.core(index).local_regions().entry(region_id);
         entry.is_some_and(|entry| entry.view.holds_lease(self.now.monotonic))
     }
 
@@ -201,15 +201,15 @@ impl Cluster {
         Ok(())
     }
 
-    fn carry_out(&mut self, place: usize, effect: StoreEffect) -> anyhow::Result<()> {
-        let store = &mut self.stores[place];
+    fn execute(&mut self, index: usize, effect: StoreEffect) -> anyhow::Result<()> {
+        let store = &mut self.stores[index];
         match effect {
             StoreEffect::Send {
                 to_store_id,
                 messages,
             } => self.send_messages(to_store_id, messages)?,
             StoreEffect::WriteLog { shard, batch } => {
-                // In memory a sync only moves batches from one map to another.
+                // No sync: in memory, it would only move batches from one map to another.
                 store
                     .engines
                     .raft
@@ -222,7 +222,7 @@ impl Cluster {
             }
             StoreEffect::Apply(work) => store.inbox.push(StoreEvent::Apply(work)),
             StoreEffect::WriteData(write) => {
-                // The rest of this work would have to come before other work, which may be in the inbox.
+                // Leftover work would have to run before any events that are already in the inbox.
                 ensure!(!write.has_rest(), "a batch of applied entries is full");
                 store
                     .engines
@@ -238,9 +238,9 @@ impl Cluster {
             StoreEffect::Reply { reply, result } => reply.deliver(result),
             StoreEffect::ProposeSplit(_) => {}
             StoreEffect::Report(_) => {}
-            StoreEffect::Job(job) => bail!("store {}: a job: {job:?}", STORES[place]),
-            StoreEffect::SendSnapshot { .. } => bail!("store {}: a snapshot", STORES[place]),
-            StoreEffect::Fatal(line) => bail!("store {}: {line}", STORES[place]),
+            StoreEffect::Job(job) => bail!("store {}: a job: {job:?}", STORES[index]),
+            StoreEffect::SendSnapshot { .. } => bail!("store {}: a snapshot", STORES[index]),
+            StoreEffect::Fatal(line) => bail!("store {}: {line}", STORES[index]),
         }
         Ok(())
     }

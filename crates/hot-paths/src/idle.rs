@@ -1,7 +1,7 @@
 //! Ticks of idle regions, of which a store may have thousands.
 //!
-//! All stores of a cluster are ticked, and heartbeats and their answers are delivered. The number of
-//! messages shows whether the peers have sent them.
+//! All stores of a cluster are ticked, and heartbeats and their responses are delivered. The
+//! message count verifies that the peers sent them.
 
 use anyhow::ensure;
 use strata_raftstore::StoreOptions;
@@ -9,25 +9,25 @@ use strata_raftstore::StoreOptions;
 use crate::cluster::Cluster;
 use crate::paths::HotPath;
 
-/// Number of user regions. With the system region they divide the operations of every run.
+/// Number of user regions. This plus the system region must divide every run's operation count.
 const REGIONS: u32 = 31;
-/// Followers of a region, each of which gets a heartbeat and answers it.
+/// Followers per region. Each receives a heartbeat and responds to it.
 const FOLLOWERS: u64 = 2;
 
-/// Ticks of idle regions on all their stores, with their heartbeats and the answers.
+/// Ticks idle regions on all their stores, including heartbeats and responses.
 pub struct IdleTick {
     cluster: Cluster,
     sent_before: u64,
 }
 
 impl IdleTick {
-    /// A cluster whose leaders are elected.
+    /// Starts a cluster and waits for its leaders to be elected.
     ///
     /// # Errors
     /// The cluster does not start.
     pub fn new() -> anyhow::Result<Self> {
         let mut cluster = Cluster::new(REGIONS)?;
-        // The stores finish the work that follows from the elections.
+        // Let the stores finish the work that the elections caused.
         for _ in 0..StoreOptions::default().election_ticks_max {
             cluster.tick()?;
         }

@@ -1,4 +1,4 @@
-//! Changes of a region in the directory of a store with many regions.
+//! Updates one region in the `LocalRegions` of a store with many regions.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use strata_raftstore::{LocalRegion, LocalRegions, PeerView};
 
 use crate::paths::HotPath;
 
-/// Regions of the store.
+/// Number of regions on the store.
 const REGIONS: u64 = 50_000;
 
-/// Changes one region after the other in a store's directory.
+/// Updates a store's regions, one per operation.
 pub struct RegionChange {
     local_regions: LocalRegions,
     changed: u64,
@@ -52,7 +52,7 @@ fn entry(number: u64, version: u64) -> LocalRegion {
 }
 
 impl RegionChange {
-    /// A store's regions.
+    /// Creates the region map of a store with `REGIONS` regions.
     pub fn new() -> Self {
         let entries = (0..REGIONS).map(|number| entry(number, 1)).collect();
         Self {

@@ -1,21 +1,21 @@
 //! `hot-paths`: runs one hot path a fixed number of times.
 //!
-//! `scripts/hot_paths.py` runs each path under callgrind and compares the instructions of an operation
-//! with those of an earlier commit. Unlike a time, this count hardly depends on other load of the
-//! machine, so that small regressions are visible.
+//! `scripts/hot_paths.py` runs each path under callgrind and compares the instructions per
+//! operation with those of an earlier commit. Unlike elapsed time, this count hardly depends on the
+//! machine's load, so small regressions are visible.
 //!
-//! List      `hot-paths list` names the paths ([`paths`]), with their number of operations.
-//! Set up    `hot-paths run NAME` builds what the path needs and runs it once to warm up.
-//! Measure   [`strata_hot_path_measured`] runs it again. Callgrind is told to collect only
-//!           within that function, in the thread that calls it, so that neither the set-up nor
-//!           RocksDB's own threads count.
-//! Check     The path must have done its work: one that fails at once would look fast.
+//! * List: `hot-paths list` prints the paths ([`paths`]) and their operation counts.
+//! * Set up: `hot-paths run NAME` builds the path's state and runs the path once to warm up.
+//! * Measure: [`strata_hot_path_measured`] runs the path again. Callgrind collects only inside that
+//!   function and only on the calling thread, which excludes the set-up and RocksDB's background
+//!   threads.
+//! * Check: the path must have done its work, because a path that fails early would look fast.
 //!
-//! Alternative: the difference of two runs of different length. It takes twice as long, and includes the
-//! work of RocksDB's threads, which differs between runs.
+//! The alternative is to subtract two runs of different length. That takes twice as long and
+//! includes RocksDB's background work, which varies between runs.
 //!
-//! Invariant: equal builds do equal work. No path uses a clock or random numbers, except those that run a
-//! whole node ([`server`]).
+//! Invariant: the same build always does the same work. No path uses a clock or random numbers,
+//! except those that run a whole node ([`server`]).
 
 mod cluster;
 mod idle;
@@ -93,8 +93,8 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The function in which callgrind collects, which knows it by its name.
-// SAFETY: no other function of this program, or of a library in it, has such a name.
+/// The function that callgrind measures. Callgrind finds it by its symbol name.
+// SAFETY: no other symbol in this binary or its libraries has this name.
 #[unsafe(no_mangle)]
 #[inline(never)]
 fn strata_hot_path_measured(work: &mut dyn HotPath, operations: u64) -> anyhow::Result<()> {

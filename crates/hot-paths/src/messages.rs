@@ -11,9 +11,9 @@ use strata_proto::raft_serverpb::RaftMessage;
 
 use crate::paths::{HotPath, check_count};
 
-/// Bytes of a value and of an entry's data.
+/// Size of a value, and of an entry's data.
 const VALUE_BYTES: usize = 256;
-/// Entries of a raft message.
+/// Entries per Raft message.
 const ENTRIES: u64 = 16;
 const TERM: u64 = 7;
 const FIRST_INDEX: u64 = 100_000;
@@ -78,14 +78,14 @@ fn raft_message() -> RaftMessage {
     }
 }
 
-/// Decodes a put and encodes its answer.
+/// Decodes a put request and encodes its response.
 pub struct PutMessages {
     request: Bytes,
     good: u64,
 }
 
 impl PutMessages {
-    /// A request as it comes from a client.
+    /// Prepares an encoded request, as a client would send it.
     pub fn new() -> Self {
         Self {
             request: raw_put().encode_to_vec().into(),
@@ -121,7 +121,7 @@ pub struct RaftMessageEncode {
 }
 
 impl RaftMessageEncode {
-    /// An append as a leader makes it.
+    /// Prepares an append, as a leader would create it.
     pub fn new() -> Self {
         let message = raft_message();
         Self {
@@ -155,7 +155,7 @@ pub struct RaftMessageDecode {
 }
 
 impl RaftMessageDecode {
-    /// An append as it comes from another store.
+    /// Prepares an encoded append, as another store would send it.
     pub fn new() -> Self {
         Self {
             encoded: raft_message().encode_to_vec().into(),

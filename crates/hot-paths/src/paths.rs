@@ -23,23 +23,23 @@ pub trait HotPath {
     /// An operation fails.
     fn run(&mut self, operations: u64) -> anyhow::Result<()>;
 
-    /// Checks that all runs together have done the work of `operations` operations.
+    /// Checks that the runs so far have completed `operations` operations in total.
     ///
     /// # Errors
     /// Some work is missing.
     fn check(&self, operations: u64) -> anyhow::Result<()>;
 }
 
-/// Checks the number of results of some kind.
+/// Checks that a count has the expected value. `what` names the count in the error.
 ///
 /// # Errors
-/// It is not the expected one.
+/// The count differs.
 pub fn check_count(what: &str, found: u64, expected: u64) -> anyhow::Result<()> {
     anyhow::ensure!(found == expected, "{found} {what} of {expected}");
     Ok(())
 }
 
-/// Prepares a path. The folder is for those that need a disk.
+/// Prepares a path. The directory is for paths that need a disk.
 type Prepare = fn(&Path) -> anyhow::Result<Box<dyn HotPath>>;
 
 /// A path in the list.
@@ -55,7 +55,7 @@ pub struct PathEntry {
     pub prepare: Prepare,
 }
 
-/// All paths, from the Raft core outwards.
+/// All paths, starting with the Raft core.
 pub static PATHS: [PathEntry; 18] = [
     PathEntry {
         name: "raft-commit-1",
@@ -167,17 +167,18 @@ pub static PATHS: [PathEntry; 18] = [
     },
 ];
 
-/// The path with this name.
+/// Returns the path with this name.
 pub fn find(name: &str) -> Option<&'static PathEntry> {
     PATHS.iter().find(|path| path.name == name)
 }
 
-/// Runs each path with a few operations. It must do their work, and notice where some was not done.
+/// Runs each path for a few operations, and verifies that its check accepts the true count and
+/// rejects a higher one.
 ///
 /// # Errors
-/// Names the first path that does not.
+/// A path fails. The error names the first such path.
 pub fn check_all(dir: &Path) -> anyhow::Result<()> {
-    // The checks work with any number.
+    // The checks do not depend on a path's usual operation count.
     const OPERATIONS: u64 = 96;
     for path in &PATHS {
         let named = PATHS.iter().filter(|other| other.name == path.name);

@@ -1,5 +1,5 @@
-//! The log of one replica (`PeerStorage`), without the write of its batches to an engine: that is a path
-//! of its own (`raft_log`).
+//! The log of one replica (`PeerStorage`). Writing its batches to an engine is a separate path
+//! (`raft_log`).
 
 use std::hint::black_box;
 
@@ -12,11 +12,11 @@ use strata_storage::{MemEngine, PeerStorage, PeerStorageOptions, WriteBatch};
 
 use crate::paths::{HotPath, check_count};
 
-/// Entries of an append, and of a read.
+/// Entries per append and per read.
 const ENTRIES: u64 = 16;
-/// Bytes of an entry's data.
+/// Size of an entry's data.
 const ENTRY_BYTES: usize = 256;
-/// Appends before the first read; all of their entries fit into the cache.
+/// Number of appends before the first read. All their entries fit in the cache.
 const APPENDS_TO_READ: u64 = 64;
 /// Term of all entries.
 const TERM: u64 = 7;
@@ -49,8 +49,8 @@ impl PeerLog {
         })
     }
 
-    /// One Ready: entries and the commit index of those before them, then the report that
-    /// they are synced. Returns what would be written.
+    /// Handles one Ready: appends entries, commits the preceding ones, and reports the Ready as
+    /// synced. Returns the batch that would be written.
     fn append(&mut self) -> WriteBatch {
         let last = self.storage.last().index;
         let entries: Vec<Entry> = (last + 1..=last + ENTRIES)
@@ -86,7 +86,7 @@ pub struct LogAppend {
 }
 
 impl LogAppend {
-    /// A log as a new cluster has it.
+    /// Opens the log of a newly bootstrapped cluster.
     ///
     /// # Errors
     /// The replica does not open.
@@ -108,7 +108,7 @@ impl HotPath for LogAppend {
 
     fn check(&self, operations: u64) -> anyhow::Result<()> {
         check_count("appends", self.log.appended(), operations)?;
-        // Each entry, and the state that names the last one.
+        // Each append writes its entries and one Raft state record.
         check_count("changes", self.changes as u64, operations * (ENTRIES + 1))
     }
 }
@@ -121,10 +121,10 @@ pub struct LogRead {
 }
 
 impl LogRead {
-    /// A log whose entries are in the cache.
+    /// Creates a log whose entries are all cached.
     ///
     /// # Errors
-    /// The replica does not open, or its cache lacks some entry.
+    /// The replica fails to open, or an entry is missing from its cache.
     pub fn new() -> anyhow::Result<Self> {
         let mut log = PeerLog::new()?;
         for _ in 0..APPENDS_TO_READ {

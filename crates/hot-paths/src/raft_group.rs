@@ -1,7 +1,7 @@
 //! The Raft core alone: three replicas in one thread and in memory.
 //!
-//! In a round each replica handles its messages, the leader also proposes, and then one Ready is
-//! executed. Its messages go directly into the inboxes of the others.
+//! In each round, every replica steps its messages and then processes one Ready. The leader also
+//! proposes. Messages go directly into the recipients' inboxes.
 
 use bytes::Bytes;
 use strata_proto::eraftpb::Message;
@@ -9,29 +9,29 @@ use strata_proto::eraftpb::Message;
 use crate::paths::HotPath;
 use crate::raft_replica::{PEERS, Replica};
 
-/// Bytes of one proposal.
+/// Size of one proposal.
 const PAYLOAD_BYTES: usize = 256;
-/// Number of payloads in one shared buffer: requests, too, are slices of a socket's buffer.
+/// Number of payloads that share one buffer, just as real requests are slices of a socket buffer.
 const PAYLOADS: usize = 4096;
 /// Rounds within which an election must succeed, or the last entries must be applied.
 const CLOSING_ROUNDS: u64 = 10;
-/// Place of the replica that leads.
+/// Index of the leader in `replicas`.
 const LEADER: usize = 0;
 
 /// Proposes entries until all replicas have applied them.
 pub struct RaftCommit {
     replicas: Vec<Replica>,
     inboxes: [Vec<Message>; PEERS.len()],
-    /// Messages of the replica that is stepped. Empty between steps, but keeps its memory.
+    /// Messages of the replica being stepped. Empty between steps, but keeps its allocation.
     taken: Vec<Message>,
     payloads: Bytes,
-    /// Proposals before each Ready of the leader.
+    /// Number of proposals per Ready of the leader.
     batch: u64,
     proposed: u64,
 }
 
 impl RaftCommit {
-    /// A group with a leader. `batch`: proposals before each Ready.
+    /// Creates a group and elects a leader, which makes `batch` proposals per Ready.
     pub fn new(batch: u64) -> Self {
         let payloads: Vec<u8> = (0..PAYLOADS * PAYLOAD_BYTES)
             .map(|at| (at / PAYLOAD_BYTES % 251) as u8)
@@ -52,7 +52,7 @@ impl RaftCommit {
         group
     }
 
-    /// One round: `batch` proposals, and an empty one if `empty`.
+    /// Runs one round with `batch` proposals, plus an empty proposal if `empty` is set.
     fn round(&mut self, batch: u64, empty: bool) {
         for at in 0..self.replicas.len() {
             let replica = &mut self.replicas[at];

@@ -1,4 +1,4 @@
-//! The raft engine on disk: records of entries, without their syncs.
+//! Writes entries to an on-disk Raft engine, without syncing.
 
 use std::path::Path;
 
@@ -11,11 +11,11 @@ use strata_storage::{
 
 use crate::paths::HotPath;
 
-/// Entries of a batch.
+/// Entries per batch.
 const ENTRIES: u64 = 16;
-/// Bytes of an entry, about those of a put in `make bench`.
+/// Size of an entry, about that of a put in `make bench`.
 const ENTRY_BYTES: usize = 320;
-/// Entries that are kept; those before are deleted, so files are used again.
+/// Number of entries to retain. Older entries are deleted, so that files are recycled.
 const KEPT: u64 = 4096;
 const REGION: u64 = 2;
 
@@ -28,7 +28,8 @@ pub struct RaftLogWrite {
 }
 
 impl RaftLogWrite {
-    /// An empty log in a raft engine of this kind, whose files are small enough to be collected.
+    /// Opens an empty Raft engine of this kind, with files small enough to trigger garbage
+    /// collection.
     ///
     /// # Errors
     /// The engine does not open.

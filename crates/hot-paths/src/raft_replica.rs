@@ -12,8 +12,8 @@ use strata_raft::{Config, PeerId, RaftState, RawNode, Role, Storage, StorageErro
 pub const PEERS: [u64; 3] = [1, 2, 3];
 /// The time of every input. There are no ticks, so no timeouts either.
 const NOW: Duration = Duration::from_secs(1);
-/// The log keeps between this number of entries and twice as many: more than are ever in flight or not
-/// applied.
+/// The log retains between one and two times this many entries, which is more than are ever in
+/// flight or unapplied.
 const KEPT_ENTRIES: usize = 1024;
 
 /// A summary of the applied entries, to compare replicas.
@@ -21,8 +21,8 @@ const KEPT_ENTRIES: usize = 1024;
 pub struct Applied {
     /// Number of entries with data.
     pub entries: u64,
-    /// A hash of their first bytes, in order.
-    mark: u64,
+    /// A hash of each entry's first byte, in order.
+    hash: u64,
 }
 
 /// One replica.
@@ -34,8 +34,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// A replica with an empty log. Except for the number of inflight messages, its limits are those of
-    /// a store.
+    /// Creates a replica with an empty log. Its limits match a store's, except for the number of
+    /// in-flight messages.
     pub fn new(id: PeerId) -> Self {
         let config = Config {
             id,
@@ -43,13 +43,13 @@ impl Replica {
             max_inflight_messages: 1024,
             max_uncommitted_bytes: 16 << 20,
             max_committed_bytes_per_ready: 1 << 20,
-            // As a store sets it.
+            // Same as in a store.
             lazy_commit: true,
             quiet_after_start: false,
             ..Config::default()
         };
         let log = Log::default();
-        let node = RawNode::new(&config, log.clone(), NOW).expect("a good config");
+        let node = RawNode::new(&config, log.clone(), NOW).expect("the config is valid");
         Self {
             node,
             log,
@@ -59,22 +59,24 @@ impl Replica {
 
     /// Starts an election.
     pub fn campaign(&mut self) {
-        self.node.campaign(NOW).expect("nothing forbids it");
+        self.node.campaign(NOW).expect("the replica may campaign");
     }
 
-    /// Whether this replica leads.
+    /// Returns whether this replica is the leader.
     pub fn leads(&self) -> bool {
         self.node.soft_state().role == Role::Leader
     }
 
-    /// Takes a message.
+    /// Steps the replica with a message.
     pub fn step(&mut self, message: Message) {
-        self.node.step(NOW, message).expect("a good message");
+        self.node.step(NOW, message).expect("the message is valid");
     }
 
-    /// Appends a command at the leader.
+    /// Proposes a command. This replica must be the leader.
     pub fn propose(&mut self, data: Bytes) {
-        self.node.propose(Bytes::new(), data).expect("it leads");
+        self.node
+            .propose(Bytes::new(), data)
+            .expect("the replica is the leader");
     }
 
     /// Executes the next Ready, if there is one.
@@ -102,28 +104,28 @@ impl Replica {
         }
     }
 
-    /// Adds entries to the summary, except for a leader's empty one.
+    /// Adds entries to the summary, skipping empty entries.
     fn apply(&mut self, entries: &[Entry]) {
         for first in entries.iter().filter_map(|entry| entry.data.first()) {
             self.applied.entries += 1;
-            self.applied.mark = self.applied.mark.rotate_left(5) ^ u64::from(*first);
+            self.applied.hash = self.applied.hash.rotate_left(5) ^ u64::from(*first);
         }
     }
 }
 
 /// The log of one replica. Clones share it: the driver writes, the core reads.
 #[derive(Clone, Default)]
-struct Log(Rc<RefCell<Kept>>);
+struct Log(Rc<RefCell<LogState>>);
 
 #[derive(Default)]
-struct Kept {
+struct LogState {
     entries: Vec<Entry>,
     /// Index and term of the entry before the first.
     truncated: (u64, u64),
 }
 
 impl Log {
-    /// Writes entries, replacing those from the first one's index on.
+    /// Writes entries, overwriting the log from the first entry's index onwards.
     fn append(&self, entries: impl IntoIterator<Item = Entry>) {
         let mut kept = self.0.borrow_mut();
         for entry in entries {

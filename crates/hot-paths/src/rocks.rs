@@ -1,4 +1,4 @@
-//! Reads and writes of RocksDB with the options of the kv engine. Its C++ code is counted, too.
+//! RocksDB reads and writes with the data engine's options. RocksDB's C++ code is counted too.
 
 use std::path::Path;
 
@@ -8,9 +8,9 @@ use strata_storage::{Cf, Durability, Engine, EngineOptions, ReadView, RocksEngin
 
 use crate::paths::{HotPath, check_count};
 
-/// Puts of a batch.
+/// Puts per batch.
 const PUTS: u64 = 16;
-/// Bytes of a value, as in `make bench`.
+/// Size of a value, as in `make bench`.
 const VALUE_BYTES: usize = 256;
 /// Number of keys to read. They fit into the block cache.
 const KEYS_TO_READ: u64 = 8192;
@@ -29,7 +29,7 @@ fn key(number: u64) -> String {
     format!("zhot-path-key-{number:016}")
 }
 
-/// Writes `PUTS` keys from `number * PUTS` on.
+/// Writes `PUTS` keys, starting at `number * PUTS`.
 fn write(engine: &RocksEngine, number: u64, value: &Bytes) -> anyhow::Result<()> {
     let mut batch = WriteBatch::new();
     for put in number * PUTS..(number + 1) * PUTS {
@@ -50,7 +50,8 @@ pub struct RocksWrite {
 }
 
 impl RocksWrite {
-    /// An empty engine. All runs together stay far below a memtable, so nothing is flushed.
+    /// Opens an empty engine. All runs together write far less than a memtable, so nothing is
+    /// flushed.
     ///
     /// # Errors
     /// The engine does not open.
@@ -81,7 +82,7 @@ impl HotPath for RocksWrite {
     }
 }
 
-/// Reads values of a table.
+/// Reads values from an SST file.
 pub struct RocksGet {
     engine: RocksEngine,
     at: u64,
@@ -89,10 +90,10 @@ pub struct RocksGet {
 }
 
 impl RocksGet {
-    /// An engine with one table, whose blocks are in the cache.
+    /// Opens an engine with one SST file, and loads its blocks into the cache.
     ///
     /// # Errors
-    /// The engine does not open, or refuses.
+    /// The engine fails to open, or a read or write fails.
     pub fn new(dir: &Path) -> anyhow::Result<Self> {
         let engine = open(dir)?;
         let value = value();

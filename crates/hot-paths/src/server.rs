@@ -1,7 +1,7 @@
 //! Calls to a whole node over a socket.
 //!
-//! The client and the node's network run in the thread whose instructions are counted. So do its Raft
-//! shards and its timers, which add a little for every second that a run takes. The store's own threads are
+//! The client and the node's network code run on the measured thread. So do the node's Raft shards
+//! and timers, which add a few instructions per second of run time. The store's other threads are
 //! not counted.
 
 use std::collections::BTreeMap;
@@ -23,10 +23,10 @@ use tonic::transport::Channel;
 
 use crate::paths::{HotPath, check_count};
 
-/// Keys that are written and read, over and over.
+/// Number of keys, which are written and read repeatedly.
 const KEYS: u64 = 512;
 const VALUE_BYTES: usize = 256;
-/// Highest time for the node's start, which is slow under callgrind.
+/// Timeout for starting the node, which is slow under callgrind.
 const START_MAX: Duration = Duration::from_secs(600);
 /// Pause between two lookups of the leader.
 const POLL: Duration = Duration::from_millis(50);
@@ -34,13 +34,13 @@ const POLL: Duration = Duration::from_millis(50);
 /// The measured call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// `RawGet` of a value that is there.
+    /// `RawGet` of an existing key.
     Get,
     /// `RawPut`.
     Put,
 }
 
-/// One node, and a client of it.
+/// A single node and a client connected to it.
 pub struct ServerCall {
     runtime: Runtime,
     client: TikvClient<Channel>,
@@ -53,10 +53,10 @@ pub struct ServerCall {
 }
 
 impl ServerCall {
-    /// A node with its data in `dir`, which holds all keys.
+    /// Starts a node with its data in `dir`, and writes all keys.
     ///
     /// # Errors
-    /// It does not start, or refuses a put.
+    /// The node fails to start, or a put fails.
     pub fn new(dir: &Path, call: Call) -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let address = free_address()?;
@@ -99,14 +99,14 @@ impl ServerCall {
 }
 
 impl Drop for ServerCall {
-    /// Waits for the node: its threads must not use RocksDB while the process runs static destructors.
+    /// Waits for the node to stop: its threads must not use RocksDB while static destructors run.
     fn drop(&mut self) {
         self.running = None;
         let _ = self.runtime.block_on(&mut self.node);
     }
 }
 
-/// Settings with which a slow machine adds few ticks to the count and fails no call.
+/// Returns generous timeouts, so that a slow machine adds few ticks to the count and no call fails.
 fn config() -> Config {
     let mut config = Config::default();
     config.raft.tick_interval = Duration::from_millis(250);
@@ -118,13 +118,13 @@ fn config() -> Config {
     config
 }
 
-/// An address with a free port.
+/// Returns an address with a free port.
 fn free_address() -> anyhow::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     Ok(listener.local_addr()?.to_string())
 }
 
-/// A client, and the context of its calls.
+/// Connects a client, and returns it with the request context for its calls.
 async fn connect(address: &str) -> anyhow::Result<(TikvClient<Channel>, kvrpcpb::Context)> {
     let options = Options {
         operation_timeout: START_MAX,

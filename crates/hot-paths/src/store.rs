@@ -1,4 +1,4 @@
-//! Requests through whole stores, from the gate to the answer.
+//! Requests to complete stores, measured from the gate to the response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,14 +15,14 @@ use strata_raftstore::{
 use crate::cluster::{Cluster, REGIONS};
 use crate::paths::{HotPath, check_count};
 
-/// Keys that are written and read, over and over.
+/// Number of keys, which are written and read repeatedly.
 const KEYS: usize = 512;
-/// Bytes of a value, as in `make bench`.
+/// Size of a value, as in `make bench`.
 const VALUE_BYTES: usize = 256;
 /// Timeout of a request.
 const DEADLINE: Duration = Duration::from_secs(1000);
 
-/// Keys of one region, and the store of its leader.
+/// Keys in one region, and the store that leads the region.
 struct Target {
     region_id: u64,
     leader: usize,
@@ -82,7 +82,7 @@ impl Target {
     }
 }
 
-/// Counts correct answers.
+/// Counts correct responses.
 #[derive(Clone, Default)]
 struct GoodResponses(Arc<AtomicU64>);
 
@@ -112,22 +112,22 @@ pub struct StorePut {
     cluster: Cluster,
     target: Target,
     good: GoodResponses,
-    together: u64,
+    batch_size: u64,
     sent: u64,
 }
 
 impl StorePut {
-    /// A cluster. `together`: requests that arrive at once.
+    /// Starts a cluster. `batch_size` is the number of requests that arrive together.
     ///
     /// # Errors
     /// The cluster does not start.
-    pub fn new(together: u64) -> anyhow::Result<Self> {
+    pub fn new(batch_size: u64) -> anyhow::Result<Self> {
         let cluster = Cluster::new(REGIONS)?;
         Ok(Self {
             target: Target::new(&cluster)?,
             cluster,
             good: GoodResponses::default(),
-            together,
+            batch_size,
             sent: 0,
         })
     }
@@ -137,7 +137,7 @@ impl HotPath for StorePut {
     fn run(&mut self, operations: u64) -> anyhow::Result<()> {
         let end = self.sent + operations;
         while self.sent < end {
-            for _ in 0..self.together.min(end - self.sent) {
+            for _ in 0..self.batch_size.min(end - self.sent) {
                 let request = self.target.put(&self.cluster, self.sent);
                 let reply = self.good.reply(is_written);
                 self.cluster.send(self.target.leader, request, reply);
@@ -169,7 +169,7 @@ pub struct LeaseGet {
 }
 
 impl LeaseGet {
-    /// A cluster that holds all keys.
+    /// Starts a cluster and writes all keys.
     ///
     /// # Errors
     /// The cluster does not start, or refuses a put.

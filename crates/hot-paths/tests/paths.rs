@@ -1,4 +1,4 @@
-//! The program, with a few operations of each path.
+//! Runs the binary with a few operations per path.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ fn hot_paths() -> Command {
 }
 
 #[test]
-fn every_path_does_its_work_and_notices_what_was_not_done() {
+fn every_path_does_its_work_and_detects_missing_work() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = hot_paths();
     let command = command.arg("check").arg("--dir").arg(dir.path());
@@ -22,9 +22,9 @@ fn unknown_path_is_refused() {
         .args(["run", "raft-commit", "--dir", "none"])
         .output();
     let output = output.unwrap();
-    let words = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && words.contains("there is no path"),
-        "{words}"
+        !output.status.success() && stderr.contains("there is no path"),
+        "{stderr}"
     );
 }

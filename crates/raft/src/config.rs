@@ -1,71 +1,72 @@
 //! Settings of one replica.
 //!
-//! Timeouts appear twice: as ticks, which drive elections and heartbeats, and as a duration
-//! on the driver's clock, on which leases and the withholding of votes rely. Ticks may come
-//! late or be dropped; the duration may not be stretched by that.
+//! The election timeout is configured twice: in ticks, which drive elections and heartbeats, and as
+//! a duration on the driver's clock, which governs leases and vote withholding. Ticks may be late
+//! or dropped, and that must not extend the duration.
 
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::types::{Index, NO_PEER, PeerId};
 
-/// Settings of one replica. `Default` gives everything but `id`.
+/// Settings of one replica. `Default` provides a usable value for every field except `id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Identity of this replica. Not 0.
+    /// ID of this replica. Must not be 0.
     pub id: PeerId,
-    /// Smallest number of ticks without word from a leader after which a follower
-    /// campaigns; also the interval of a leader's quorum check. Default 8: 400 ms at 50 ms.
+    /// Minimum number of ticks without contact from a leader before a follower campaigns. Also the
+    /// interval of a leader's quorum check. Default 8, which is 400 ms with 50 ms ticks.
     pub election_ticks: usize,
-    /// End of the range, exclusive, from which each election timeout is drawn:
+    /// Exclusive upper bound of the randomized election timeout, which is drawn from
     /// `election_ticks..election_ticks_max`. Default 16.
     pub election_ticks_max: usize,
     /// Ticks between two heartbeat rounds of a leader. Default 2.
     pub heartbeat_ticks: usize,
-    /// The smallest election timeout on the driver's clock. Votes are withheld for that long
-    /// after word from a leader; leases are shorter by `max_clock_drift_percent`.
-    /// Default 400 ms.
+    /// The minimum election timeout, on the driver's clock. A replica withholds its vote for this
+    /// long after hearing from a leader. Leases are shorter by `max_clock_drift_percent`. Default
+    /// 400 ms.
     pub election_timeout: Duration,
-    /// How far the clocks' rates of two stores may differ, in percent of the lease.
-    /// Default 10.
+    /// Maximum difference between the clock rates of two stores, in percent. Default 10.
     pub max_clock_drift_percent: u32,
-    /// A leader has a lease, under which it serves reads without a heartbeat round. False where clocks
-    /// may stand still. Default true.
+    /// Whether a leader holds a lease, which lets it serve reads without a heartbeat round. Disable
+    /// this if clocks can pause. Default true.
     pub leases: bool,
-    /// Highest index applied to the state machine when the replica starts. 0 means: up to
-    /// the truncation point.
+    /// Highest index already applied to the state machine when the replica starts. 0 means the
+    /// truncation point.
     pub applied: Index,
-    /// Bytes of entries in one append message; one entry always goes. Default 1 MiB.
+    /// Maximum bytes of entries per append message. At least one entry is always sent. Default 1
+    /// MiB.
     pub max_bytes_per_message: u64,
-    /// Append messages on their way to one follower. Default 256.
+    /// Maximum number of append messages in flight to one follower. Default 256.
     pub max_inflight_messages: usize,
-    /// Bytes of entries proposed here and not yet committed; proposals beyond are refused.
-    /// The first always goes. Default: no limit.
+    /// Maximum bytes of uncommitted proposals on a leader. Further proposals are refused, but the
+    /// first is always accepted. Default: no limit.
     pub max_uncommitted_bytes: u64,
-    /// Bytes of committed entries in one Ready; one entry always goes. Default: no limit.
+    /// Maximum bytes of committed entries per Ready. At least one entry is always returned.
+    /// Default: no limit.
     pub max_committed_bytes_per_ready: u64,
-    /// A leader that has not heard from a quorum for `election_ticks` steps down, and votes
-    /// are withheld while a leader is alive. Leases need it. Default true.
+    /// Whether a leader steps down if it has not heard from a quorum for `election_ticks`, and
+    /// followers withhold their votes while the leader is alive. Required for leases. Default true.
     pub check_quorum: bool,
-    /// Ask before raising the term. Default true.
+    /// Whether a replica runs a pre-vote before it increments its term. Default true.
     pub pre_vote: bool,
-    /// The commit index travels with the next append or heartbeat and has no message of its
-    /// own, so that followers apply up to `heartbeat_ticks` later. It still leaves at once
-    /// while a membership change or a transfer of leadership is under way, and to a follower
-    /// whose read waits for it, where its log is known to match. Default false.
+    /// Whether to piggyback the commit index on the next append or heartbeat instead of sending a
+    /// separate message, so that followers apply up to `heartbeat_ticks` later. It is still sent
+    /// immediately during a membership change or leader transfer, and to a follower with a pending
+    /// read, if that follower's log is known to match. Default false.
     pub lazy_commit: bool,
-    /// A membership change, or an entry of [`RawNode::propose_change`](crate::RawNode::propose_change), is
-    /// applied, and its commit index sent to others, only when a commit index that covers it is synced
-    /// here. For drivers that may lose an applied change in a crash, and get it again from the log. Default
-    /// false.
+    /// Whether a change must wait until a commit index that covers it is synced locally, before the
+    /// change is applied or its commit is announced. This affects membership changes and entries
+    /// from [`RawNode::propose_change`](crate::RawNode::propose_change). It is for drivers that may
+    /// lose an applied change in a crash and replay it from the log. Default false.
     pub sync_changes: bool,
-    /// Neither vote nor campaign for one `election_timeout` after the start: the time of the last
-    /// heartbeat is not saved, so it counts as answered just before the start. False only for a
-    /// replica that cannot have answered any, such as one whose hard state is still that of the
-    /// bootstrap. Default true.
+    /// Whether to refrain from voting and campaigning for one `election_timeout` after starting.
+    /// The time of the last heartbeat is not persisted, so the replica assumes that it acknowledged
+    /// one just before it started. Disable this only for a replica that cannot have acknowledged
+    /// any, such as one that still has its bootstrap hard state. Default true.
     pub quiet_after_start: bool,
-    /// Seed of the election timeouts. Replicas of a group need different ones; the id is
-    /// mixed in.
+    /// Seed for the randomized election timeouts. The ID is mixed in, because the replicas of a
+    /// group need different timeouts.
     pub seed: u64,
 }
 
@@ -120,8 +121,8 @@ impl Config {
         }
     }
 
-    /// How long a quorum's acknowledgement keeps the leader's lease, counted from the moment
-    /// the round was sent.
+    /// Returns the duration of a leader's lease, measured from when it sent the heartbeat round
+    /// that a quorum acknowledged.
     pub fn lease(&self) -> Duration {
         let percent = 100u32.saturating_sub(self.max_clock_drift_percent);
         self.election_timeout * percent / 100
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn inconsistent_settings_are_refused() {
         let good = Config {
             id: 1,
             ..Config::default()

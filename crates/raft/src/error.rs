@@ -1,8 +1,8 @@
-//! What a call on a raw node can refuse, and why.
+//! Errors that a raw node returns.
 //!
-//! An error leaves the node as it was, with one exception: a message that is refused for its contents may
-//! have raised the term, and may count as contact with a leader. The driver may count refused messages and
-//! need do nothing else about them.
+//! An error leaves the node unchanged, with one exception: a message that is refused for its
+//! contents may have raised the term, and may count as contact with a leader. The driver can count
+//! refused messages, but does not have to handle them otherwise.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ use crate::types::{Index, PeerId, Term};
 /// Why a call was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// This replica does not lead; followers never forward proposals. Try at `leader`.
+    /// This replica is not the leader, and followers never forward proposals. Retry on `leader`.
     #[error("not the leader, leader is {leader:?}")]
     NotLeader {
-        /// The leader as far as known here.
+        /// The leader, if this replica knows it.
         leader: Option<PeerId>,
     },
-    /// The leader takes no proposal at the moment: a leader transfer is under way, or the
-    /// uncommitted entries have reached their limit. Try again later.
+    /// The leader is not accepting proposals, because a leader transfer is in progress or the
+    /// uncommitted entries have reached their limit. Retry later.
     #[error("proposal dropped")]
     ProposalDropped,
-    /// A membership change is proposed and not yet applied here. Try again once it is.
+    /// An earlier membership change is not yet applied on this replica. Retry once it is.
     #[error("the membership change at index {index} is not applied yet")]
     ConfChangePending {
         /// Index that has to be applied first.
         index: Index,
     },
-    /// The membership change does not fit the present membership.
+    /// The change is not valid for the current membership.
     #[error("membership change refused: {0}")]
     ConfChange(#[from] ConfChangeError),
     /// A leader that has not committed an entry of its own term does not know the commit
@@ -38,27 +38,27 @@ pub enum Error {
         /// The leader's term.
         term: Term,
     },
-    /// More reads wait for their round than the leader keeps.
+    /// The leader has reached its limit of reads that wait for a heartbeat round.
     #[error("too many pending reads")]
     TooManyReads,
-    /// An election now could break a promise: this replica has heard from a leader, or has
+    /// Campaigning now could violate a leader's lease: this replica heard from a leader, or
     /// started, less than one election timeout ago.
     #[error("cannot campaign before {until:?}")]
     CampaignTooEarly {
-        /// Driver time from which on a campaign is allowed.
+        /// Earliest time on the driver's clock at which the replica may campaign.
         until: Duration,
     },
-    /// This replica cannot lead: it is no voter, or committed membership changes are not
-    /// applied yet, or a snapshot is not installed yet.
+    /// This replica cannot become leader: it is not a voter, or it has yet to apply a committed
+    /// membership change or install a snapshot.
     #[error("this replica cannot campaign")]
     NotPromotable,
-    /// A message of a kind that never travels between replicas.
+    /// The message type is local, and is never sent between replicas.
     #[error("message type {msg_type} is local")]
     LocalMessage {
-        /// The number of the type.
+        /// The numeric message type.
         msg_type: i32,
     },
-    /// An answer from a peer that is no member of the group.
+    /// A response from a peer that is not a member of the group.
     #[error("response from peer {from}, which is not a member")]
     UnknownPeer {
         /// The sender named in the message.
@@ -69,13 +69,13 @@ pub enum Error {
     Malformed {
         /// The sender named in the message.
         from: PeerId,
-        /// What is wrong with it.
+        /// Why the message is invalid.
         reason: &'static str,
     },
-    /// The configuration contradicts itself.
+    /// The configuration is inconsistent.
     #[error("invalid configuration: {0}")]
     InvalidConfig(&'static str),
-    /// What the storage holds contradicts itself; the replica must not start from it.
+    /// The stored state is inconsistent, and the replica must not start from it.
     #[error("the stored state is inconsistent: {0}")]
     CorruptState(String),
     /// The storage failed.
@@ -89,28 +89,27 @@ pub enum ConfChangeError {
     /// Peer id 0, or an unknown kind of change.
     #[error("change {position} has an invalid peer or type")]
     Invalid {
-        /// Which of the changes, counted from 0.
+        /// Zero-based position of the invalid change.
         position: usize,
     },
     /// The change would leave no voter.
     #[error("no voter would remain")]
     NoVoters,
-    /// A second joint membership cannot be entered before the first is left.
+    /// The group must leave its joint membership before it can enter another.
     #[error("the membership is already joint")]
     AlreadyJoint,
     /// There is no joint membership to leave.
     #[error("the membership is not joint")]
     NotJoint,
-    /// A stored or received conf state names a peer in two parts that exclude each other,
-    /// or names no voter.
+    /// A stored or received conf state gives a peer two conflicting roles, or has no voter.
     #[error("the conf state is inconsistent")]
     InvalidConfState,
-    /// The membership is not known: a replica without one waits for a snapshot.
+    /// The replica has no membership yet, and is waiting for a snapshot.
     #[error("the membership is unknown")]
     UnknownMembership,
-    /// A snapshot whose membership includes this change arrived after the entry was given to the
-    /// driver: there is nothing left to do. (A driver reports a snapshot as applied before it
-    /// applies what follows it, so a change behind the snapshot never gets this.)
+    /// A snapshot that includes this change arrived after the driver received the entry, so there
+    /// is nothing to do. A change that follows the snapshot never gets this error, because a driver
+    /// reports a snapshot as applied before it applies later entries.
     #[error("a snapshot has replaced the log")]
     CoveredBySnapshot,
     /// The entry's data cannot be decoded.

@@ -1,30 +1,31 @@
-//! The consensus of one Raft group as a pure state machine.
+//! The Raft consensus algorithm for one group, as a pure state machine.
 //!
-//! A [`RawNode`] is one replica. Its driver puts in ticks, messages, proposals and the time,
-//! and takes out [`Ready`]s: what to write, what to send, what to apply. There is no clock,
-//! no thread, no disk and no socket in this crate, and randomness comes from a seed in
-//! [`Config`]; the same inputs always give the same outputs.
+//! A [`RawNode`] is one replica. Its driver feeds it ticks, messages, proposals and the time, and
+//! receives [`Ready`]s that say what to write, send and apply. This crate uses no clock, thread,
+//! disk or socket, and its randomness comes from a seed in [`Config`], so the same inputs always
+//! produce the same outputs.
 //!
 //! ```text
 //! step, tick, propose        replica: election, replication, heartbeat, read,
 //!        |                            snapshot, transfer, membership
-//!        v                   log: storage + unstable end, writes under way
+//!        v                   log: storage, unstable tail, writes in flight
 //!   Ready: write, send,      tracker: membership, votes, progress of each member
-//!          apply             quorum: what majorities, single or joint, agree on
+//!          apply             quorum: majority and joint quorum decisions
 //! ```
 //!
-//! What always holds (Raft paper, figure 3): at most one leader a term; a leader never
-//! changes its own entries; logs that share an entry share all before it; what is committed
-//! is in the log of every later leader; replicas apply the same entries in the same order.
-//! Beyond the paper: an entry is applied only where it is committed and synced; a lease runs
-//! from the sending of the heartbeats that a quorum has answered; votes are withheld by time.
+//! Guarantees (Raft paper, figure 3): there is at most one leader per term; a leader never
+//! overwrites its own entries; logs that share an entry share all preceding entries; every later
+//! leader has all committed entries; replicas apply the same entries in the same order. In
+//! addition, a replica applies an entry only once it is committed and locally synced; a lease
+//! starts when the heartbeats that a quorum acknowledged were sent; and the period for which a
+//! replica withholds its vote is measured by the clock, not in ticks.
 //!
-//! Paper: Ongaro, Ousterhout: "In Search of an Understandable Consensus Algorithm (Extended
-//! Version)"; thesis: Ongaro: "Consensus: Bridging Theory and Practice". Sections in comments
-//! without a name are the paper's.
+//! In comments, "the paper" is Ongaro and Ousterhout, "In Search of an Understandable Consensus
+//! Algorithm (Extended Version)", and "the thesis" is Ongaro, "Consensus: Bridging Theory and
+//! Practice". A bare section number refers to the paper.
 
-/// True if a fault of [`planted`](crate::planted) is planted here; constant without the
-/// feature `planted-faults`.
+/// Evaluates to whether the given fault from [`planted`](crate::planted) is active on this thread.
+/// Without the `planted-faults` feature, it is always false.
 #[cfg(feature = "planted-faults")]
 #[macro_export]
 macro_rules! planted {
@@ -33,7 +34,7 @@ macro_rules! planted {
     };
 }
 
-/// False: this build has no planted faults.
+/// Evaluates to false, because this build has no planted faults.
 #[cfg(not(feature = "planted-faults"))]
 #[macro_export]
 macro_rules! planted {

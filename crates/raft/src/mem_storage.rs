@@ -1,8 +1,8 @@
-//! A storage in memory, for tests and examples.
+//! An in-memory storage for tests and examples.
 //!
-//! Clones share their state, as a handle to a disk would, so a test keeps one clone and
-//! hands another to the node; what the node "loses" in a crash is what was never appended.
-//! The log holds the entry before its first one as a bare id, the truncation point.
+//! Clones share their state, like handles to one disk, so a test can keep one clone and give
+//! another to the node. A simulated crash loses whatever was never appended. Of the compacted
+//! entries, only the ID of the last one is kept, as the truncation point.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,11 +15,11 @@ use crate::types::{EntryId, Index, PeerId, Term, limit_entries};
 #[derive(Debug, Default)]
 struct Core {
     state: RaftState,
-    /// Id of the entry before the first of `entries`.
+    /// ID of the entry that precedes `entries`.
     truncated: EntryId,
     entries: Vec<Entry>,
     snapshot: Snapshot,
-    /// The next `snapshot` calls that answer "temporarily unavailable".
+    /// Number of upcoming `snapshot` calls that return "temporarily unavailable".
     unavailable_snapshots: u32,
 }
 
@@ -30,12 +30,12 @@ pub struct MemStorage {
 }
 
 impl MemStorage {
-    /// An empty log without members.
+    /// Creates an empty log without members.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty log of a group of `voters` and `learners`.
+    /// Creates an empty log for a group of `voters` and `learners`.
     pub fn new_with_conf_state(
         voters: impl IntoIterator<Item = PeerId>,
         learners: impl IntoIterator<Item = PeerId>,
@@ -50,7 +50,7 @@ impl MemStorage {
     }
 
     fn lock(&self) -> MutexGuard<'_, Core> {
-        // A panic elsewhere leaves no half-done change here.
+        // Poisoning is harmless: no panic leaves the state partially updated.
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -64,20 +64,20 @@ impl MemStorage {
         self.lock().state.conf_state = conf_state;
     }
 
-    /// The saved hard state.
+    /// Returns the saved hard state.
     pub fn hard_state(&self) -> HardState {
         self.lock().state.hard_state
     }
 
-    /// All entries of the log, in order.
+    /// Returns all entries of the log, in order.
     pub fn all_entries(&self) -> Vec<Entry> {
         self.lock().entries.clone()
     }
 
-    /// Writes `entries`, replacing those from the first one's index on.
+    /// Writes `entries`, overwriting the log from the first entry's index onwards.
     ///
     /// # Panics
-    /// If they would leave a gap behind the last entry, or reach into the compacted part.
+    /// If the entries would leave a gap after the last entry, or overlap the compacted prefix.
     pub fn append(&self, entries: &[Entry]) {
         let Some(first) = entries.first() else {
             return;
@@ -107,8 +107,8 @@ impl MemStorage {
         Ok(())
     }
 
-    /// Installs a snapshot in place of the whole log. `Compacted` if the log's truncation
-    /// point or an installed snapshot is newer.
+    /// Replaces the whole log with a snapshot. Fails with `Compacted` if the truncation point or an
+    /// installed snapshot is newer.
     pub fn apply_snapshot(&self, snapshot: Snapshot) -> Result<(), StorageError> {
         let meta = snapshot.metadata.clone().unwrap_or_default();
         let mut core = self.lock();
@@ -127,9 +127,9 @@ impl MemStorage {
         Ok(())
     }
 
-    /// Makes a snapshot of the state machine as of `index`, kept for followers; without
-    /// `conf_state` the saved membership goes into it. `Compacted` if one at `index` or
-    /// later is kept, `Unavailable` if the log does not reach `index`.
+    /// Creates a snapshot of the state machine at `index`, and keeps it for followers. `conf_state`
+    /// defaults to the saved membership. Fails with `Compacted` if the kept snapshot is at `index`
+    /// or later, and with `Unavailable` if the log does not reach `index`.
     pub fn create_snapshot(
         &self,
         index: Index,
@@ -153,12 +153,12 @@ impl MemStorage {
         Ok(core.snapshot.clone())
     }
 
-    /// The kept snapshot; its index is 0 if there is none.
+    /// Returns the kept snapshot. Its index is 0 if none was kept.
     pub fn kept_snapshot(&self) -> Snapshot {
         self.lock().snapshot.clone()
     }
 
-    /// Lets the next `times` calls of `snapshot` answer that it is being made.
+    /// Makes the next `times` calls of `snapshot` return "temporarily unavailable".
     pub fn make_snapshot_unavailable(&self, times: u32) {
         self.lock().unavailable_snapshots = times;
     }

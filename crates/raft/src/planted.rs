@@ -1,29 +1,29 @@
-//! Faults that are built in on purpose, to see whether the checkers find them.
+//! Deliberate bugs that verify that the checkers detect them.
 //!
-//! Plant   A test plants one [`Fault`] and plays clusters under the simulator.
-//! Break   The place in the code that keeps the rule asks [`planted!`](crate::planted!), one
-//!         line with the rule beside it, and breaks it.
-//! Find    The checkers that all runs share must report something within a few seeds.
+//! 1. A test plants one [`Fault`] and runs clusters in the simulator.
+//! 2. The code that enforces the rule checks [`planted!`](crate::planted!), and breaks the rule if
+//!    the fault is planted. A comment next to the check names the rule.
+//! 3. The checkers that all runs share must report a violation within a few seeds.
 //!
-//! All of this is there only with the cargo feature `planted-faults`, which nothing turns on
-//! but the tests of `strata-sim` and `strata-txn`. Without it the macro is the constant `false`, so that what
-//! is released holds neither the faults nor the question.
+//! This module exists only with the cargo feature `planted-faults`, which only the tests of
+//! `strata-sim` and `strata-txn` enable. Without the feature, the macro is the constant `false`, so
+//! release builds contain neither the faults nor the checks for them.
 //!
-//! The crates have no globals, and this is one: the fault of this thread. The faults lie so
-//! deep that handing a switch down to them would change the code that is to be tested. It is
-//! allowed here because it exists in test builds only, and because a simulated cluster lives
-//! in one thread: what a thread plants is planted in its own clusters and in no others.
+//! The planted fault is thread-local state, an exception to the rule against globals. The faults
+//! are so deep in the call stack that passing a switch down would change the code under test. The
+//! exception is safe because it exists only in test builds, and because a simulated cluster runs on
+//! one thread, so a fault affects only the clusters of the thread that planted it.
 //!
-//! Elsewhere: faults of what drives the core, such as disks that lie (`planted` in `strata-sim`).
+//! Faults outside the core, such as disks that ignore syncs, are in `planted` in `strata-sim`.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
 
-/// Declares the faults, with the words in which tests and tables name them.
+/// Declares the faults, each with the name that tests and tables use for it.
 macro_rules! faults {
     ($($(#[doc = $doc:literal])+ $fault:ident = $name:literal,)+
      ; $($(#[doc = $scripted_doc:literal])+ $scripted:ident = $scripted_name:literal,)+) => {
-        /// A rule that is broken.
+        /// A deliberate violation of one rule.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fault {
             $($(#[doc = $doc])+ $fault,)+
@@ -31,12 +31,12 @@ macro_rules! faults {
         }
 
         impl Fault {
-            /// All that the simulator must find.
+            /// The faults that the simulator must detect.
             pub const ALL: &'static [Fault] = &[$(Fault::$fault),+];
-            /// The others, which the scripted tests of `strata-txn` must find.
+            /// The remaining faults, which the scripted tests of `strata-txn` must detect.
             pub const SCRIPTED: &'static [Fault] = &[$(Fault::$scripted),+];
 
-            /// A few words.
+            /// Returns a short description of the fault.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -49,87 +49,89 @@ macro_rules! faults {
 }
 
 faults! {
-    /// A follower answers an append before its entries are synced.
+    /// A follower acknowledges an append before its entries are synced.
     AcknowledgeBeforeSync = "acknowledge before sync",
     /// A replica forgets its vote when it starts.
     VoteTwiceAfterRestart = "vote twice after restart",
     /// A leader reads under its lease although it has told a transferee to campaign.
     LeaseReadAfterTransfer = "lease read after a transfer",
-    /// A snapshot is made without the region's sessions.
+    /// A snapshot omits the region's sessions.
     SnapshotWithoutSessions = "skip the session table in a snapshot",
-    /// Compacted entries go before the kv engine holds durably where the log begins.
+    /// Compacted entries are deleted before the new truncated index is durable in the data engine.
     LogDeletedBeforeDurable = "delete the log before the data engine is durable",
     /// A leader commits an entry of an earlier term because a quorum has it.
     OldTermCommittedByCounting = "commit an old-term entry by counting",
-    /// A snapshot at or before the commit index replaces the log.
+    /// A snapshot at or below the commit index replaces the log.
     StaleSnapshotApplied = "apply a stale snapshot",
-    /// The Raft core keeps its old membership when it takes a snapshot.
+    /// The Raft core keeps its old membership when it restores a snapshot.
     ConfStateIgnored = "ignore the conf state",
-    /// A leader lets the log be deleted up to its end, applied or not.
+    /// A leader compacts its entire log, including unapplied entries.
     CompactAboveApplied = "compact above applied",
     /// A leader counts its own entries towards a commit before they are synced.
     OwnLogCountedBeforeSync = "count the local log before its sync",
-    /// Committed entries are applied before they are synced here.
+    /// Committed entries are applied before they are synced locally.
     AppliedBeforeOwnSync = "apply before the local sync",
-    /// A replica votes at once after its start, whatever lease it supports.
+    /// A replica votes immediately after a restart, ignoring any lease that it granted.
     LeaseForgottenAfterRestart = "forget the lease after a restart",
-    /// The lease runs from the answers of a quorum, not from the sending of the round.
+    /// The lease starts when a quorum responds, instead of when the heartbeats were sent.
     LeaseFromAnswer = "lease measured from the response time",
-    /// Missed ticks are made up for in a burst, and promises are counted in ticks.
+    /// Missed ticks are replayed in a burst, and vote withholding is measured in ticks.
     TickBurst = "burst of missed ticks",
     /// A replica campaigns at the request of a leader of an earlier term.
     LateTimeoutNow = "TimeoutNow accepted late",
-    /// A read does not look again once it has its engine snapshot.
+    /// A read is not validated again after it takes its engine snapshot.
     ReadWithoutSecondCheck = "read without the second generation check",
-    /// Requests wait, and are proposed, whatever their deadline.
+    /// Requests stay parked, and are proposed, even after their deadline.
     ProposedPastDeadline = "propose a parked request past its deadline",
-    /// A compare-and-swap does not see what its batch holds already.
+    /// A compare-and-swap does not see earlier writes in its batch.
     CasPastPendingBatch = "CAS ignores the pending batch",
-    /// Commands judge and set expiry by their store's clock.
+    /// Commands check and set expiry times using their store's local clock.
     ExpiryByLocalClock = "expiry by the local clock",
-    /// An operation of a session that is gone opens it again.
+    /// An operation on an expired session reopens the session.
     UnknownSessionAsNew = "unknown session treated as new",
-    /// A change of peers is acted on before its commit index is synced.
+    /// A membership change is applied before its commit index is synced.
     ConfChangeNotSynced = "conf change applied before its commit index is synced",
-    /// An install leaves the raft engine as it was.
+    /// Installing a snapshot does not update the Raft engine.
     SnapshotMetaInOneEngine = "snapshot metadata in only one engine",
-    /// A peer that a message creates begins without term and vote.
+    /// A peer that is created by a message starts without its saved term and vote.
     VoteForgottenAtCreation = "vote forgotten when a peer is created by a message",
-    /// The kv engine flushes its state records ahead of its data.
+    /// The data engine flushes its state records before its data.
     AppliedAheadOfData = "applied index ahead of data after a flush",
     /// A snapshot's index is older than the data in it.
     SnapshotIndexFromMemory = "snapshot's index taken from memory",
-    /// A stream goes on behind the parts of another snapshot, and the whole is not compared.
+    /// A transfer resumes from another snapshot's partial files, and the result is not verified.
     ResumeOntoForeignParts = "resume from another snapshot's partial files",
-    /// The worker reports a clear before it runs it.
+    /// The region worker reports a range as cleared before it clears it.
     LateClear = "late clear deletes a new peer's data",
-    /// A leader gives out read indices before it has committed an entry of its term.
+    /// A leader returns read indexes before it has committed an entry of its term.
     ReadIndexBeforeOwnTerm = "ReadIndex before the current term's entry",
-    /// A store with a new folder takes part before it is admitted.
+    /// A store with a new data directory participates before it is admitted.
     WipedStoreVotes = "a wiped store votes",
     /// Entries that were truncated stay in the entry cache.
     TruncatedKeptInMemory = "truncated entries stay in memory",
-    /// A region that is split off begins with no clock.
+    /// A region that is split off starts without its parent's clock.
     ClockLostBySplit = "clock lost by a split",
     /// A message creates a peer although another region covers its range.
     CoveredRangeIgnored = "peer created in a covered range",
-    /// A region's new range takes all of the older ones that it overlaps out of the scheduler's directory.
+    /// The scheduler drops entire regions from its directory when a new range overlaps part of
+    /// them.
     UncoveredRangeDropped = "directory drops what a report does not cover",
     /// The scheduler promotes a learner without waiting for its snapshot.
     PromotedBeforeCatchUp = "promotion before catch-up",
-    /// A move gives up the old voter before it adds the new one.
+    /// A move removes the old voter before it adds the new one.
     RemovedBeforeAdded = "removal before addition",
     /// A leader changes its peers although the request was planned for another epoch.
     StepWithoutEpochCheck = "step without its epoch check",
-    /// The scheduler gives out timestamps without confirming that it still leads.
+    /// The scheduler allocates timestamps without confirming that it is still the leader.
     TimestampWithoutLease = "timestamp without a lease",
     /// Changes are proposed in a later term than that of their snapshot.
     ChangesInAnotherTerm = "changes proposed in another term",
-    /// Latches and in-flight locks are released at the caller's deadline, while the entry lives on.
+    /// Latches and in-flight locks are released at the caller's deadline, while the entry is still
+    /// pending.
     LatchesReleasedAtDeadline = "latches released at the deadline",
     /// A command takes its snapshot before it holds its latches.
     SnapshotBeforeLatches = "snapshot before the latches",
-    /// A read leaves `max_ts` as it is.
+    /// A read does not raise `max_ts`.
     ReadWithoutMaxTs = "read does not raise max_ts",
     /// A read does not wait for in-flight locks.
     ReadIgnoresInFlight = "read ignores in-flight locks",
@@ -137,15 +139,16 @@ faults! {
     SnapshotBeforeInFlightWait = "snapshot before the wait for in-flight locks",
     /// A prewrite reads `max_ts` when it arrives, before it enters its locks in the table.
     MaxTsBeforeInFlight = "max_ts read before the locks are in flight",
-    /// A new leader serves transactions without asking region 1.
+    /// A new leader serves transactions without fetching a timestamp and the safe points from
+    /// region 1.
     NewLeaderNotSynced = "new leader without a timestamp or safe points",
     /// A timestamp far in the future raises `max_ts`.
     FutureTimestampAccepted = "future timestamp accepted",
     /// A transaction that started before the safe point acquires a lock.
     LockBelowSafePoint = "lock below the safe point",
-    /// A leader looks for old locks while earlier commands are in flight.
+    /// A leader scans for old locks while earlier commands are still in flight.
     RoundWithoutBarrier = "locks resolved before earlier commands finish",
-    /// Versions are deleted up to the point of a round that is not complete.
+    /// Versions are deleted up to the safe point of an incomplete GC round.
     CollectedBeforeRoundEnds = "versions deleted before the round is complete",
     /// A delete marker is removed while an older version is kept.
     MarkerDeletedFirst = "delete marker removed first",
@@ -159,10 +162,10 @@ faults! {
     ResolveTrustsCaller = "lock resolution trusts its caller",
     /// A lock request keeps waiting after its transaction has rolled it back.
     WaiterSurvivesRollback = "waiter survives its rollback",
-    /// The maximum timestamp in a client's status check expires a live transaction.
+    /// A client's status check with the maximum timestamp expires a live transaction.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
-    /// Changes are proposed whatever the region's version has become since their snapshot.
+    /// Changes are proposed even if the region's version has changed since their snapshot.
     ChangesInAnotherVersion = "changes proposed in another region version",
     /// In-flight locks are removed when their changes are proposed, not when they are applied.
     InFlightRemovedBeforeApply = "in-flight locks removed before apply",
@@ -181,20 +184,20 @@ thread_local! {
     static WALL_MS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A fault is planted in this thread while this lives.
+/// A guard that keeps a fault planted on this thread until it is dropped.
 #[must_use]
 #[derive(Debug)]
 pub struct Planting {
     before: Option<Fault>,
-    /// It belongs to its thread.
-    _here: PhantomData<*const ()>,
+    /// Makes the guard `!Send`.
+    _not_send: PhantomData<*const ()>,
 }
 
-/// Plants a fault in this thread, or none, in the place of what is planted.
+/// Plants a fault on this thread, replacing the current one. `None` removes it.
 pub fn plant(fault: Option<Fault>) -> Planting {
     Planting {
         before: PLANTED.replace(fault),
-        _here: PhantomData,
+        _not_send: PhantomData,
     }
 }
 
@@ -204,18 +207,19 @@ impl Drop for Planting {
     }
 }
 
-/// True if this fault is planted in this thread. Code asks through [`planted!`](crate::planted!).
+/// Returns whether this fault is planted on this thread. Use it through
+/// [`planted!`](crate::planted!).
 #[must_use]
 pub fn is_planted(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
-/// Shows the wall clock of the store that is stepped to code that must not know it.
+/// Exposes the current store's wall clock to planted faults in code that normally cannot read it.
 pub fn show_wall_ms(wall_ms: u64) {
     WALL_MS.set(wall_ms);
 }
 
-/// What was shown last, in milliseconds.
+/// Returns the time that was last passed to `show_wall_ms`, in milliseconds.
 #[must_use]
 pub fn wall_ms() -> u64 {
     WALL_MS.get()
@@ -226,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fault_is_planted_in_its_own_thread_and_for_a_time() {
+    fn fault_stays_planted_until_its_guard_is_dropped() {
         assert!(!crate::planted!(LateClear));
         {
             let _planting = plant(Some(Fault::LateClear));
@@ -241,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_those_that_the_checkers_must_find() {
+    fn simulator_faults_are_all_listed_with_unique_names() {
         assert_eq!(Fault::ALL.len(), 56);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! tick, step, propose, ...   inputs, any number of them
-//! ready                      takes all effects since the last time
+//! ready                      takes all effects since the previous Ready
 //! advance*                   the driver has written them
 //! on_persist_ready           ... and synced them
-//! advance_apply_to           ... and applied what was committed
+//! advance_apply_to           ... and applied the committed entries
 //! ```
 //!
-//! `advance` does the last three at once, `advance_append` the first two of them. Between
-//! `ready` and `advance*` nothing but reading calls and inputs may happen; a second `ready`
-//! is a broken invariant.
+//! `advance` combines the last three steps, and `advance_append` combines writing and syncing.
+//! Between `ready` and `advance*`, only inputs and read-only calls are allowed. A second `ready`
+//! panics.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ use crate::status::{Counts, Status};
 use crate::storage::Storage;
 use crate::types::{Index, NO_PEER, PeerId, SnapshotStatus, SoftState};
 
-/// Messages for which a queue keeps memory from one Ready to the next. A message takes about
-/// 300 bytes, and a store has many groups.
+/// Capacity that a message queue keeps between Readys. A message takes about 300 bytes, and a store
+/// has many groups.
 const KEPT_MESSAGES: usize = 8;
 
 /// One replica of one group.
@@ -34,26 +34,26 @@ pub struct RawNode<S> {
     replica: Replica<S>,
     /// Number of the latest Ready; 0 before the first.
     number: u64,
-    /// Whether the latest Ready is not advanced yet.
+    /// Whether the latest Ready has yet to be advanced.
     taken: bool,
     soft_state: SoftState,
     hard_state: HardState,
 }
 
 impl<S: Storage> RawNode<S> {
-    /// Starts a replica from what `storage` holds. A snapshot that was installed before is
-    /// part of that and not reported again.
+    /// Starts a replica from the contents of `storage`. A previously installed snapshot is not
+    /// reported again.
     ///
     /// # Errors
-    /// `InvalidConfig`; `CorruptState` or `ConfChange` if what is stored contradicts itself;
-    /// `Storage` if it cannot be read.
+    /// `InvalidConfig` for invalid settings, `CorruptState` or `ConfChange` if the stored state is
+    /// inconsistent, and `Storage` if it cannot be read.
     pub fn new(config: &Config, storage: S, now: Duration) -> Result<Self, Error> {
         let saved = storage.initial_state()?.hard_state;
         let replica = Replica::new(config, storage, now)?;
         Ok(Self {
             soft_state: replica.soft_state(),
-            // What differs from the saved state, as a commit index raised to the truncation
-            // point, goes into the first Ready.
+            // Start from the saved state, so that the first Ready contains any difference, such as
+            // a commit index that was raised to the truncation point.
             hard_state: saved,
             replica,
             number: 0,
@@ -61,15 +61,15 @@ impl<S: Storage> RawNode<S> {
         })
     }
 
-    /// Advances elections and heartbeats by one tick. The driver drops ticks that it missed; a
-    /// burst must never make up for them. Returns whether there is a Ready.
+    /// Advances the election and heartbeat timers by one tick, and returns whether there is a
+    /// Ready. The driver must drop missed ticks instead of replaying them in a burst.
     pub fn tick(&mut self, now: Duration) -> bool {
         self.replica.set_now(now);
         self.replica.tick();
         self.has_ready()
     }
 
-    /// How many of the next ticks would only advance counters, if no other input comes.
+    /// Returns how many upcoming ticks would only advance counters, if no other input arrives.
     pub fn idle_ticks(&self) -> usize {
         self.replica.idle_ticks()
     }
@@ -77,12 +77,12 @@ impl<S: Storage> RawNode<S> {
     /// Advances the counters by `ticks` ticks, with the same effect as that many calls of `tick`.
     ///
     /// # Panics
-    /// If they are more than [`RawNode::idle_ticks`].
+    /// If `ticks` exceeds [`RawNode::idle_ticks`].
     pub fn skip_ticks(&mut self, ticks: usize) {
-        let quiet = self.replica.idle_ticks();
+        let idle = self.replica.idle_ticks();
         assert!(
-            ticks <= quiet,
-            "{ticks} ticks were skipped, but only {quiet} are idle"
+            ticks <= idle,
+            "{ticks} ticks were skipped, but only {idle} are idle"
         );
         self.replica.skip_ticks(ticks);
     }
@@ -90,7 +90,7 @@ impl<S: Storage> RawNode<S> {
     /// Starts an election now. No effect on a leader.
     ///
     /// # Errors
-    /// `CampaignTooEarly` while a promise forbids it, `NotPromotable`.
+    /// `CampaignTooEarly` while a leader's lease may still be valid, or `NotPromotable`.
     pub fn campaign(&mut self, now: Duration) -> Result<(), Error> {
         self.replica.set_now(now);
         self.replica.campaign()
@@ -110,15 +110,16 @@ impl<S: Storage> RawNode<S> {
         })
     }
 
-    /// Appends a command that changes which data the group holds, such as the split of a region. It is
-    /// treated like a membership change: one at a time, its commit index sent to followers at once, and
-    /// applied as [`Config::sync_changes`](crate::Config::sync_changes) says. `context` marks the entry.
+    /// Appends a command that changes which data the group holds, such as a region split. It is
+    /// treated like a membership change: only one may be pending, its commit index is sent to
+    /// followers immediately, and [`Config::sync_changes`](crate::Config::sync_changes) applies to
+    /// it. `context` marks the entry as a change.
     ///
     /// # Errors
     /// `NotLeader`, `ProposalDropped`, `ConfChangePending`.
     ///
     /// # Panics
-    /// If `context` is empty: replicas would not see that it is a change.
+    /// If `context` is empty, because replicas could not recognize the entry as a change.
     pub fn propose_change(&mut self, context: Bytes, data: Bytes) -> Result<Index, Error> {
         assert!(!context.is_empty(), "a change needs a context");
         self.replica.propose_change(Entry {
@@ -141,18 +142,18 @@ impl<S: Storage> RawNode<S> {
         self.replica.propose_conf_change(context, &change)
     }
 
-    /// Puts a committed membership change in force and returns the new membership, which the driver
-    /// saves. Called for each such entry when it is applied, before `advance_apply_to` reaches it;
-    /// not called for an entry that the driver refuses.
+    /// Applies a committed membership change and returns the new membership, which the driver must
+    /// save. Call it when applying the entry, before `advance_apply_to` reaches its index. Do not
+    /// call it for an entry that the driver refuses.
     ///
     /// # Errors
-    /// `ConfChange` if it does not fit. That is the same on every replica; the membership
-    /// stays as it is.
+    /// `ConfChange` if the change is invalid for the current membership, which is then unchanged.
+    /// Every replica gets the same error.
     pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, Error> {
         self.replica.apply_conf_change(change)
     }
 
-    /// Takes a message from a peer. Never panics, whatever the message.
+    /// Processes a message from a peer. No message can make it panic.
     ///
     /// # Errors
     /// `LocalMessage`, `UnknownPeer`, `Malformed`: the message was dropped.
@@ -161,7 +162,7 @@ impl<S: Storage> RawNode<S> {
         self.replica.step(&mut message)
     }
 
-    /// Whether `ready` would return anything to do. False between `ready` and `advance*`.
+    /// Returns whether `ready` would return any work. Always false between `ready` and `advance*`.
     pub fn has_ready(&self) -> bool {
         let replica = &self.replica;
         !self.taken
@@ -177,33 +178,34 @@ impl<S: Storage> RawNode<S> {
                 || replica.hard_state() != self.hard_state)
     }
 
-    /// Whether messages wait to be taken with the next Ready.
+    /// Returns whether any messages are queued for the next Ready.
     pub fn has_messages(&self) -> bool {
         let replica = &self.replica;
         !replica.messages.is_empty() || !replica.messages_after_sync.is_empty()
     }
 
-    /// Takes the queued messages if `ready` would return nothing else and none of them waits for a
-    /// sync. Most heartbeats and their answers leave this way. No `advance*` follows.
+    /// Takes the queued messages, if `ready` would return nothing else and no message has to wait
+    /// for a sync. Most heartbeats and heartbeat responses are sent this way. Do not call
+    /// `advance*` afterwards.
     pub fn take_unsynced_messages(&mut self) -> Option<Vec<Message>> {
         let replica = &self.replica;
-        let alone = !self.taken
+        let only_messages = !self.taken
             && !replica.messages.is_empty()
             && replica.messages_after_sync.is_empty()
             && replica.read_states.is_empty()
             && !replica.log.has_write()
             && !replica.log.has_committed()
             && !replica.log.needs_commit_sync()
-            && !replica.log.has_unsynced_promise()
+            && !replica.log.has_unsynced_term_or_vote()
             && !replica.needs_round()
             && !replica.has_appends()
             && replica.soft_state() == self.soft_state
             && replica.hard_state() == self.hard_state;
-        alone.then(|| take_filled(&mut self.replica.messages))
+        only_messages.then(|| take_if_nonempty(&mut self.replica.messages))
     }
 
-    /// Takes the effects of all inputs since the last time. Appends and the heartbeat round
-    /// for waiting reads are built now.
+    /// Takes the effects of all inputs since the previous Ready. This is also when appends, and the
+    /// heartbeat round for pending reads, are built.
     ///
     /// # Panics
     /// If the last Ready was not advanced.
@@ -219,16 +221,17 @@ impl<S: Storage> RawNode<S> {
         let hard_state = self.replica.hard_state();
         let saved = std::mem::replace(&mut self.hard_state, hard_state);
         check_hard_state(&saved, &hard_state);
-        let promises = (hard_state.term, hard_state.vote) != (saved.term, saved.vote);
+        let new_term_or_vote = (hard_state.term, hard_state.vote) != (saved.term, saved.vote);
         let committed_entries = self.take_committed();
-        let entries = self.replica.log.take_write(self.number, promises);
+        let entries = self.replica.log.take_write(self.number, new_term_or_vote);
         let commit_waits = self.replica.log.needs_commit_sync();
-        let must_sync = promises || !entries.is_empty() || self.has_snapshot() || commit_waits;
+        let must_sync =
+            new_term_or_vote || !entries.is_empty() || self.has_snapshot() || commit_waits;
         if must_sync {
             self.replica.log.on_commit_written(self.number);
         }
         let (messages, persisted_messages) = self.take_messages();
-        // Built at once and last: it is large.
+        // `Ready` is large, so it is built last, in one expression.
         Ready {
             number: self.number,
             soft_state: (soft_state != known).then_some(soft_state),
@@ -250,28 +253,28 @@ impl<S: Storage> RawNode<S> {
         entries
     }
 
-    /// Splits messages into those that may leave now and those that must wait for the sync.
+    /// Splits the messages into those that can be sent now and those that must wait for the sync.
     fn take_messages(&mut self) -> (Vec<Message>, Vec<Message>) {
         if self.replica.log.has_unsynced() {
-            let mut persisted = take_filled(&mut self.replica.messages_after_sync);
-            let messages = self.take_free_messages(&mut persisted);
+            let mut persisted = take_if_nonempty(&mut self.replica.messages_after_sync);
+            let messages = self.take_sendable_messages(&mut persisted);
             return (messages, persisted);
         }
-        // Everything that they promise is synced already.
+        // The state that these messages depend on is already synced.
         let mut persisted = Vec::new();
-        let mut messages = self.take_free_messages(&mut persisted);
+        let mut messages = self.take_sendable_messages(&mut persisted);
         messages.append(&mut self.replica.messages_after_sync);
         (messages, persisted)
     }
 
-    /// Takes the messages that may leave now; while term or vote are not synced, those that rest on
-    /// them join `held`. A leader whose own vote is not synced yet (it is the only voter) could
-    /// lose its term and lead it again with other entries. A follower's answer to a heartbeat
-    /// supports a lease, which it honours after a crash only if its term is on the disk
+    /// Takes the messages that can be sent now. While the term or vote is unsynced, messages that
+    /// depend on it are moved to `held`. Otherwise a sole voter could crash, lose its term, and
+    /// lead that term again with different entries. Also, a heartbeat response extends the leader's
+    /// lease, which a follower honours after a crash only if its term is on disk
     /// ([`Config::quiet_after_start`]).
-    fn take_free_messages(&mut self, held: &mut Vec<Message>) -> Vec<Message> {
-        let messages = take_filled(&mut self.replica.messages);
-        if !self.replica.log.has_unsynced_promise() {
+    fn take_sendable_messages(&mut self, held: &mut Vec<Message>) -> Vec<Message> {
+        let messages = take_if_nonempty(&mut self.replica.messages);
+        if !self.replica.log.has_unsynced_term_or_vote() {
             return messages;
         }
         let (waiting, free): (Vec<_>, Vec<_>) = messages.into_iter().partition(needs_term);
@@ -279,8 +282,8 @@ impl<S: Storage> RawNode<S> {
         free
     }
 
-    /// Everything in `ready` is written, synced and applied; so are all Readys before. Returns the
-    /// effects that this has made possible; its entries are reported by `advance_apply`.
+    /// Reports that `ready` and all earlier Readys are written, synced and applied. Returns the
+    /// work that this unblocks. Call `advance_apply` after applying the returned entries.
     pub fn advance(&mut self, mut ready: Ready) -> LightReady {
         let applied = self.replica.log.applying();
         let light = self.advance_written_and_synced(&mut ready);
@@ -288,7 +291,7 @@ impl<S: Storage> RawNode<S> {
         light
     }
 
-    /// Everything in `ready` is written and synced, and so are all Readys before.
+    /// Reports that `ready` and all earlier Readys are written and synced.
     pub fn advance_append(&mut self, mut ready: Ready) -> LightReady {
         self.advance_written_and_synced(&mut ready)
     }
@@ -302,10 +305,10 @@ impl<S: Storage> RawNode<S> {
         };
         let now = self.replica.hard_state();
         if (now.term, now.vote) == (self.hard_state.term, self.hard_state.vote) {
-            // Else an input since `ready` has changed term or vote: what is to be sent then
-            // waits for the Ready that saves them.
+            // If an input since `ready` changed the term or vote, messages instead wait for the
+            // Ready that saves the change.
             self.replica.send_appends();
-            light.messages = take_filled(&mut self.replica.messages);
+            light.messages = take_if_nonempty(&mut self.replica.messages);
         }
         if now.commit != self.hard_state.commit {
             self.hard_state.commit = now.commit;
@@ -314,8 +317,8 @@ impl<S: Storage> RawNode<S> {
         light
     }
 
-    /// Everything in `ready` is written and shown by the storage, but not synced. Vectors that
-    /// the driver has drained or left in `ready` are used again for the next one.
+    /// Reports that `ready` is written and readable from the storage, but not synced. The vectors
+    /// in `ready`, drained or not, are reused for the next Ready.
     ///
     /// # Panics
     /// If `ready` is not the latest one, or was advanced before.
@@ -332,15 +335,15 @@ impl<S: Storage> RawNode<S> {
         );
         self.taken = false;
         self.replica.log.stable(ready.number);
-        self.replica.log.take_back(&mut ready.entries);
-        take_back(&mut self.replica.messages, &mut ready.messages);
-        take_back(
+        self.replica.log.recycle(&mut ready.entries);
+        recycle(&mut self.replica.messages, &mut ready.messages);
+        recycle(
             &mut self.replica.messages_after_sync,
             &mut ready.persisted_messages,
         );
     }
 
-    /// The writes of Ready `number` and of all before it are synced.
+    /// Reports that the writes of Ready `number` and all earlier Readys are synced.
     ///
     /// # Panics
     /// If that Ready was not advanced.
@@ -355,22 +358,21 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// All committed entries that Readys have held so far are applied.
+    /// Reports that all committed entries returned so far are applied.
     pub fn advance_apply(&mut self) {
         self.replica.applied_to(self.replica.log.applying());
     }
 
-    /// Everything up to `applied` is applied.
+    /// Reports that all entries up to `applied` are applied.
     ///
     /// # Panics
-    /// If no Ready has held that entry as committed, or `applied` is less than was reported before.
+    /// If no Ready has returned that entry as committed, or `applied` is below an earlier report.
     pub fn advance_apply_to(&mut self, applied: Index) {
         self.replica.applied_to(applied);
     }
 
-    /// Asks for a linearizable read point; it comes out of a later Ready with `context`. It
-    /// never comes if the leader changes meanwhile or a message is lost: the caller asks
-    /// again.
+    /// Requests a linearizable read index, which a later Ready returns together with `context`. If
+    /// the leader changes or a message is lost, there is no result, and the caller must retry.
     ///
     /// # Errors
     /// `NotLeader` without a known leader, `ReadNotReady`, `TooManyReads`.
@@ -378,37 +380,37 @@ impl<S: Storage> RawNode<S> {
         self.replica.read_index(context)
     }
 
-    /// Driver time until which a leader may serve reads from its own state. `None` if it has no
-    /// lease: it does not lead, no entry of its term is applied, no quorum has answered, it has
-    /// told a transferee to campaign in this term, votes are not withheld because `check_quorum` is
-    /// off, or `leases` are.
+    /// Returns the time on the driver's clock until which this leader may serve reads locally.
+    /// Returns `None` if this replica is not the leader, has not applied an entry of its term, has
+    /// no heartbeat round acknowledged by a quorum, or has told a transferee to campaign in this
+    /// term, or if `check_quorum` or `leases` is off.
     pub fn lease_until(&self) -> Option<Duration> {
         self.replica.lease_until()
     }
 
-    /// Transfers leadership to `to`; a follower forwards the request to the leader. No effect if
-    /// `to` is no voter. The soft state shows when it is done.
+    /// Transfers leadership to `to`. A follower forwards the request to the leader. Has no effect
+    /// if `to` is not a voter. The soft state changes when the transfer completes.
     pub fn transfer_leader(&mut self, to: PeerId) {
         self.replica.transfer_leader(to);
     }
 
-    /// A fetch that [`Storage::prefetch`] started for `reader` has ended, with or without entries.
+    /// Reports that a fetch that [`Storage::prefetch`] started for `reader` has finished or failed.
     pub fn on_entries_fetched(&mut self, reader: PeerId) {
         self.replica.set_fetching(reader, false);
     }
 
-    /// A message to `id` could not be delivered.
+    /// Reports that a message to `id` could not be delivered.
     pub fn report_unreachable(&mut self, id: PeerId) {
         self.replica.report_unreachable(id);
     }
 
-    /// The sending of a snapshot to `id` has ended. Must follow every `MsgSnapshot`, since
-    /// nothing else is sent to that follower before.
+    /// Reports the outcome of sending a snapshot to `id`. It must be called for every
+    /// `MsgSnapshot`, because appends to that follower are paused until then.
     pub fn report_snapshot(&mut self, id: PeerId, status: SnapshotStatus) {
         self.replica.report_snapshot(id, status);
     }
 
-    /// Copy of the state for operators and tests.
+    /// Returns a copy of the replica's state, for operators and tests.
     pub fn status(&self) -> Status {
         let replica = &self.replica;
         Status {
@@ -429,38 +431,39 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// What has happened to this replica since it was made. Cheap.
+    /// Returns the replica's event counters. This is cheap.
     pub fn counts(&self) -> Counts {
         self.replica.counts()
     }
 
-    /// Term, vote and commit index as in memory, saved or not. Cheap, unlike `status`.
+    /// Returns the in-memory term, vote and commit index, which may be unsaved. Cheaper than
+    /// `status`.
     pub fn hard_state(&self) -> HardState {
         self.replica.hard_state()
     }
 
-    /// Role and leader. Cheap, unlike `status`.
+    /// Returns the role and the leader. Cheaper than `status`.
     pub fn soft_state(&self) -> SoftState {
         self.replica.soft_state()
     }
 
-    /// Whether a snapshot from the leader waits to be written.
+    /// Returns whether a snapshot from the leader is waiting to be written.
     pub fn has_snapshot(&self) -> bool {
         self.replica.log.has_snapshot()
     }
 
-    /// The storage.
+    /// Returns the storage that the replica reads from.
     pub fn storage(&self) -> &S {
         self.replica.log.storage()
     }
 
-    /// The storage, for the driver to write what a Ready holds, or to compact.
+    /// Returns the storage, so that the driver can write a Ready or compact the log.
     pub fn storage_mut(&mut self) -> &mut S {
         self.replica.log.storage_mut()
     }
 }
 
-/// Panics if term or commit index go back, or a second vote is given in one term (section 5.2).
+/// Panics if the term or commit index decreases, or the vote changes within a term (section 5.2).
 fn check_hard_state(saved: &HardState, new: &HardState) {
     assert!(
         new.term >= saved.term && new.commit >= saved.commit,
@@ -476,24 +479,24 @@ fn check_hard_state(saved: &HardState, new: &HardState) {
     );
 }
 
-/// Takes the messages of a queue; an empty one keeps its memory.
-fn take_filled(queue: &mut Vec<Message>) -> Vec<Message> {
+/// Takes the messages from a queue. An empty queue keeps its allocation.
+fn take_if_nonempty(queue: &mut Vec<Message>) -> Vec<Message> {
     if queue.is_empty() {
         return Vec::new();
     }
     std::mem::take(queue)
 }
 
-/// Gives the memory of `used` to `queue`, if that has none of its own.
-fn take_back(queue: &mut Vec<Message>, used: &mut Vec<Message>) {
+/// Moves the allocation of `used` to `queue`, if `queue` has none.
+fn recycle(queue: &mut Vec<Message>, used: &mut Vec<Message>) {
     if queue.capacity() == 0 && used.capacity() <= KEPT_MESSAGES {
         used.clear();
         std::mem::swap(queue, used);
     }
 }
 
-/// Whether a message is valid only with this term on the disk: those that only a leader sends, and
-/// the answer to a heartbeat.
+/// Returns whether the current term must be on disk before this message is sent. This applies to
+/// messages that only a leader sends, and to heartbeat responses.
 fn needs_term(message: &Message) -> bool {
     matches!(
         MessageType::try_from(message.msg_type),

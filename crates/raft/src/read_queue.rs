@@ -1,11 +1,12 @@
-//! Linearizable reads that wait until a quorum confirms that the leader still leads.
+//! Linearizable reads that are waiting for a quorum to confirm the leadership.
 //!
-//! A read notes the commit index when it comes in. When the next Ready is taken, all reads
-//! that came in since the last one share one new heartbeat round; once a quorum has answered
-//! that round (or a later one), no other leader can have committed anything before the read
-//! came in, and its index may be given out (Raft thesis, 6.4).
+//! A read records the commit index when it arrives. All reads since the previous Ready share one
+//! new heartbeat round. Once a quorum has acknowledged that round or a later one, no other leader
+//! can have committed anything before the read arrived, so its index can be returned (Raft thesis,
+//! 6.4).
 //!
-//! Invariants: rounds never fall along the queue; reads without a round stand at its end.
+//! Invariants: round numbers never decrease along the queue, and reads without a round are at its
+//! end.
 
 use std::collections::VecDeque;
 
@@ -13,18 +14,18 @@ use bytes::Bytes;
 
 use crate::types::{Index, PeerId};
 
-/// Reads that a leader keeps at most. A quorum answers in milliseconds or the leader steps
-/// down, so more than this is a flood.
+/// Maximum number of pending reads on a leader. A quorum responds within milliseconds or the leader
+/// steps down, so only a flood reaches this limit.
 const WAITING_MAX: usize = 1 << 16;
 
-/// One read on its way.
+/// A pending read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WaitingRead {
-    /// The follower that asked; `None` for a read of this replica.
+    /// The follower that forwarded the read, or `None` for a local read.
     pub from: Option<PeerId>,
-    /// Given back with the answer.
+    /// Returned with the response.
     pub context: Bytes,
-    /// Commit index when the read came in.
+    /// Commit index when the read arrived.
     pub index: Index,
     round: Option<u64>,
 }
@@ -38,7 +39,7 @@ pub(crate) struct ReadQueue {
 }
 
 impl ReadQueue {
-    /// Puts a read at the end. False if there is no room.
+    /// Enqueues a read. Returns false if the queue is full.
     pub fn push(&mut self, from: Option<PeerId>, context: Bytes, index: Index) -> bool {
         if self.waiting.len() >= WAITING_MAX {
             return false;
@@ -53,12 +54,12 @@ impl ReadQueue {
         true
     }
 
-    /// Whether a read needs a round to be started.
+    /// Returns whether a read is waiting for a new heartbeat round.
     pub fn needs_round(&self) -> bool {
         self.without_round > 0
     }
 
-    /// The round that is about to be sent serves all reads that have none.
+    /// Assigns `round`, which is about to be sent, to all reads without a round.
     pub fn assign(&mut self, round: u64) {
         let from = self.waiting.len() - self.without_round;
         let before = from.checked_sub(1).and_then(|at| self.waiting[at].round);
@@ -72,7 +73,7 @@ impl ReadQueue {
         self.without_round = 0;
     }
 
-    /// Takes the next read that `round`, answered by a quorum, confirms.
+    /// Takes the next read that is confirmed now that a quorum has acknowledged `round`.
     pub fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
         let confirmed = self.waiting.front()?.round? <= round;
         if confirmed {
@@ -82,7 +83,7 @@ impl ReadQueue {
         }
     }
 
-    /// Drops all reads: their callers have to ask again.
+    /// Drops all reads. Their callers must retry.
     pub fn clear(&mut self) {
         self.waiting = VecDeque::new();
         self.without_round = 0;
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_share_the_round_sent_after_them() {
+    fn reads_are_confirmed_by_the_next_round() {
         let mut queue = ReadQueue::default();
         push(&mut queue, "a", 1);
         push(&mut queue, "b", 2);
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_refused() {
+    fn full_queue_refuses_reads() {
         let mut queue = ReadQueue::default();
         for _ in 0..WAITING_MAX {
             push(&mut queue, "x", 1);

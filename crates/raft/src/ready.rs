@@ -1,24 +1,24 @@
-//! The effects of all inputs since the last Ready, for the driver to carry out.
+//! The effects of all inputs since the last Ready, for the driver to execute.
 //!
 //! Order of work for a [`Ready`]:
-//! 1. send `messages` (they promise nothing about this replica's disk);
-//! 2. write `snapshot`, `entries` and `hard_state` in one atomic batch, synced if
-//!    `must_sync`;
-//! 3. call `advance*`, from which on the storage must show what was written;
-//! 4. once synced: `on_persist_ready`, and send `persisted_messages`;
-//! 5. apply `committed_entries` in order, then `advance_apply_to`.
+//! 1. send `messages`, which make no claim about this replica's disk;
+//! 2. write `snapshot`, `entries` and `hard_state` in one atomic batch, and sync it if `must_sync`
+//!    is set;
+//! 3. call `advance*`, after which the storage must return what was written;
+//! 4. after the sync, call `on_persist_ready` and send `persisted_messages`;
+//! 5. apply `committed_entries` in order, then call `advance_apply_to`.
 //!
-//! With `advance_append_async` 4 follows whenever the disk is done, while further Readys are
-//! taken; batches must reach the disk in the order of their numbers.
+//! With `advance_append_async`, step 4 happens whenever the sync completes, and further Readys can
+//! be taken in the meantime. Batches must reach the disk in the order of their numbers.
 
 use strata_proto::eraftpb::{Entry, HardState, Message, Snapshot};
 
 use crate::types::{Index, ReadState, SoftState};
 
-/// Effects to be carried out by the driver. The order is in the header of the module.
+/// Work for the driver to execute, in the order that the module documentation describes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ready {
-    /// Number of this Ready, counted from 1; names it to `on_persist_ready`.
+    /// Sequence number of this Ready, starting at 1. Pass it to `on_persist_ready`.
     pub number: u64,
     /// Leader and role, if they changed.
     pub soft_state: Option<SoftState>,
@@ -26,37 +26,37 @@ pub struct Ready {
     pub hard_state: Option<HardState>,
     /// Reads that may be served once their index is applied.
     pub read_states: Vec<ReadState>,
-    /// Entries to be appended to the saved log. Saved entries from the first one's index on
-    /// are replaced, none of them remains behind the last one.
+    /// Entries to append to the saved log. They replace all saved entries from the first one's
+    /// index onwards, including any after the last one.
     pub entries: Vec<Entry>,
-    /// A snapshot to be installed in place of the whole saved log, before `entries`.
+    /// A snapshot that replaces the whole saved log. Install it before writing `entries`.
     pub snapshot: Option<Snapshot>,
     /// Entries to be applied: committed, and synced in this replica's own log.
     pub committed_entries: Vec<Entry>,
-    /// Messages to be sent at once, before the write.
+    /// Messages to send immediately, before the write.
     pub messages: Vec<Message>,
-    /// Messages to be sent only when this Ready and all before it are synced: votes, asked
-    /// for or given, and answers to appends and snapshots.
+    /// Messages to send only after this Ready and all earlier ones are synced: vote requests,
+    /// votes, and responses to appends and snapshots.
     pub persisted_messages: Vec<Message>,
-    /// Whether the write has to be synced. False if there is nothing to write, or only a
-    /// moved commit index that may be lost.
+    /// Whether the write must be synced. False if there is nothing to write, or only a new commit
+    /// index that is safe to lose.
     pub must_sync: bool,
 }
 
 impl Ready {
-    /// Whether there is anything to write.
+    /// Returns whether there is anything to write.
     pub fn has_write(&self) -> bool {
         self.hard_state.is_some() || !self.entries.is_empty() || self.snapshot.is_some()
     }
 }
 
-/// Effects that `advance*` has made possible: messages to send at once and entries to apply.
+/// Work that `advance*` has unblocked: messages to send immediately and entries to apply.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LightReady {
-    /// The commit index to be saved, if it moved. It need not be synced.
+    /// The commit index to save, if it advanced. It need not be synced.
     pub commit_index: Option<Index>,
     /// Entries to be applied after those of the Ready.
     pub committed_entries: Vec<Entry>,
-    /// Messages to be sent at once.
+    /// Messages to send immediately.
     pub messages: Vec<Message>,
 }

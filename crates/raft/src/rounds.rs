@@ -1,32 +1,33 @@
-//! Heartbeat rounds of a leader and the moments at which they were sent.
+//! A leader's heartbeat rounds and their send times.
 //!
-//! Rounds are numbered from 1 within a term; a follower answers with the number. The lease runs
-//! from the time at which the latest round was sent that a quorum has answered, not from the time
-//! of the answers: a follower may have received the round, and begun to withhold votes, right after
-//! it was sent.
+//! Rounds are numbered from 1 within a term, and followers echo the number. The lease starts at the
+//! send time of the latest round that a quorum has acknowledged. It cannot start when the responses
+//! arrive, because a follower may have received the round, and started withholding votes, right
+//! after it was sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Most rounds that wait for answers. Beyond it the oldest are dropped, which only makes the lease
-/// end earlier.
+/// Maximum number of unacknowledged rounds. Beyond that the oldest are dropped, which can only
+/// shorten the lease.
 const AWAITED_MAX: usize = 1024;
 
 /// The rounds of one leader's term.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     current: u64,
-    /// Number and time of sending, oldest first; the latest confirmed one is kept in front.
+    /// Number and send time of each round, oldest first. The latest confirmed round stays at the
+    /// front.
     sent: VecDeque<(u64, Duration)>,
 }
 
 impl Rounds {
-    /// Number of the latest round; 0 if there was none.
+    /// Returns the number of the latest round, or 0 before the first.
     pub fn current(&self) -> u64 {
         self.current
     }
 
-    /// Begins a round that is sent at `now` or later.
+    /// Starts a round that is sent at `now` or later, and returns its number.
     pub fn begin(&mut self, now: Duration) -> u64 {
         if let Some(&(round, at)) = self.sent.back() {
             assert!(
@@ -42,8 +43,8 @@ impl Rounds {
         self.current
     }
 
-    /// A quorum has answered `round` or later ones. Returns when the latest round up to it
-    /// was sent, if that is still known.
+    /// Records that a quorum has acknowledged `round` or later rounds. Returns the send time of the
+    /// latest round up to `round`, if it is still known.
     pub fn confirmed(&mut self, round: u64) -> Option<Duration> {
         while self.sent.get(1).is_some_and(|next| next.0 <= round) {
             self.sent.pop_front();
@@ -52,15 +53,15 @@ impl Rounds {
         (oldest <= round).then_some(at)
     }
 
-    /// Lets the latest confirmed round count from `at`: the planted fault of a lease that is
-    /// measured from the answer.
+    /// Overwrites the send time of the latest confirmed round. Only for the planted fault that
+    /// measures the lease from the response.
     pub fn count_from(&mut self, at: Duration) {
         if let Some(confirmed) = self.sent.front_mut() {
             confirmed.1 = at;
         }
     }
 
-    /// Forgets everything, for a new term.
+    /// Forgets all rounds, for a new term.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn time_of_the_latest_confirmed_round() {
+    fn confirmed_returns_the_send_time_of_the_round() {
         let mut rounds = Rounds::default();
         assert_eq!(rounds.confirmed(0), None);
         for at in [10, 20, 30] {
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded() {
+    fn number_of_tracked_rounds_is_bounded() {
         let mut rounds = Rounds::default();
         for at in 0..10_000 {
             rounds.begin(ms(at));

@@ -5,21 +5,21 @@ use strata_proto::eraftpb::{ConfState, HardState};
 use crate::progress::Progress;
 use crate::types::{Index, PeerId, SoftState};
 
-/// Counters of a replica since it was made. They never go back.
+/// Event counters of a replica since it was created. They never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Requests for votes and pre-votes that were ignored because a leader may hold a lease.
     pub votes_withheld: u64,
-    /// Appends of a leader that replaced entries of an earlier one.
+    /// Appends that overwrote entries of an earlier leader.
     pub conflicts: u64,
 }
 
 /// Copy of a replica's state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
-    /// Identity of the replica.
+    /// ID of the replica.
     pub id: PeerId,
-    /// Term, vote and commit index as in memory, saved or not.
+    /// The in-memory term, vote and commit index, which may be unsaved.
     pub hard_state: HardState,
     /// Role and leader.
     pub soft_state: SoftState,
@@ -31,10 +31,10 @@ pub struct Status {
     pub first_index: Index,
     /// Last index of the log, synced or not.
     pub last_index: Index,
-    /// Membership as applied.
+    /// The applied membership.
     pub conf_state: ConfState,
-    /// Progress of every member by id, its own included, on a leader; empty elsewhere.
+    /// On a leader, the progress of every member including itself, ordered by ID. Otherwise empty.
     pub progress: Vec<(PeerId, Progress)>,
-    /// Target of the leader transfer under way.
+    /// Target of the leader transfer in progress.
     pub transferee: Option<PeerId>,
 }

@@ -1,7 +1,7 @@
 //! The membership, with the votes and the progress of its members.
 //!
-//! Progress exists on a leader only, for every member including itself; votes exist during an
-//! election. A member without progress counts as 0, so that a quorum never rests on it.
+//! Only a leader tracks progress, for every member including itself. Votes are tracked during an
+//! election. A member without progress counts as index 0, so it never contributes to a quorum.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,7 @@ use crate::types::{Index, PeerId};
 #[derive(Debug)]
 pub(crate) struct Tracker {
     membership: Membership,
-    /// In rising order of the ids. A group is small: a search in it costs less than one in a
-    /// map.
+    /// Sorted by ID. Groups are small, so searching a vector is cheaper than a map lookup.
     progress: Vec<(PeerId, Progress)>,
     votes: BTreeMap<PeerId, bool>,
     max_inflight_messages: usize,
@@ -40,7 +39,7 @@ impl Tracker {
         self.membership.voters.contains(id)
     }
 
-    /// Begins to follow every member, from `next` on.
+    /// Starts tracking the progress of every member, with `next` as its next index.
     pub fn start_progress(&mut self, next: Index) {
         self.progress = self
             .membership
@@ -70,21 +69,21 @@ impl Tracker {
             .map(|(_, progress)| progress)
     }
 
-    /// Progress of all members in rising order of their ids.
+    /// Returns the progress of all members, in ascending order of ID.
     #[inline]
     pub fn all_progress(&self) -> impl Iterator<Item = (PeerId, &Progress)> {
         self.progress.iter().map(|(id, progress)| (*id, progress))
     }
 
-    /// The followed member after `id` in rising order.
+    /// Returns the lowest tracked ID above `after`, or the lowest of all if `after` is `None`.
     #[inline]
-    pub fn next_followed(&self, after: Option<PeerId>) -> Option<PeerId> {
+    pub fn next_tracked(&self, after: Option<PeerId>) -> Option<PeerId> {
         let mut ids = self.progress.iter().map(|&(id, _)| id);
         ids.find(|&id| after.is_none_or(|after| id > after))
     }
 
-    /// Replaces the membership. `next` is the index from which a leader sends to new members;
-    /// `None` on a replica that does not lead.
+    /// Replaces the membership. On a leader, `next` is the next index for new members. On other
+    /// replicas it is `None`.
     pub fn set_membership(&mut self, membership: Membership, next: Option<Index>) {
         self.membership = membership;
         let Some(next) = next else {
@@ -100,8 +99,8 @@ impl Tracker {
         for id in self.membership.members() {
             if let Err(at) = self.progress.binary_search_by_key(&id, |&(id, _)| id) {
                 let mut progress = Progress::new(next, self.max_inflight_messages);
-                // It has had no time to answer, and needs a first append to find out where
-                // its log ends.
+                // A new member has had no time to respond, so it counts as active. It needs a first
+                // append to find where its log ends.
                 progress.recent_active = true;
                 progress.resend = true;
                 self.progress.insert(at, (id, progress));
@@ -109,25 +108,25 @@ impl Tracker {
         }
     }
 
-    /// The highest index that a quorum has in its logs.
+    /// Returns the highest index that a quorum has replicated.
     #[inline]
     pub fn committed_index(&self) -> Index {
         let matched = |id| self.progress(id).map_or(0, |progress| progress.matched);
         self.membership.voters.agreed(matched)
     }
 
-    /// The highest round that a quorum has answered, if this replica `own` counts as having
-    /// answered `current`.
+    /// Returns the highest round that a quorum has acknowledged. The local replica, `own`, counts
+    /// as having acknowledged `current`.
     pub fn confirmed_round(&self, own: PeerId, current: u64) -> u64 {
-        let answered = |id| match self.progress(id) {
+        let acknowledged = |id| match self.progress(id) {
             _ if id == own => current,
             Some(progress) => progress.acked_round,
             None => 0,
         };
-        self.membership.voters.agreed(answered).min(current)
+        self.membership.voters.agreed(acknowledged).min(current)
     }
 
-    /// Whether a quorum was heard from since the last time this was asked.
+    /// Returns whether a quorum was active since the previous call, and resets the activity flags.
     pub fn take_quorum_active(&mut self, own: PeerId) -> bool {
         let active = |id| {
             let heard = |progress: &Progress| progress.recent_active;
@@ -144,7 +143,7 @@ impl Tracker {
         self.votes.clear();
     }
 
-    /// Counts a vote; the first one of a peer counts.
+    /// Records a vote and returns the election result so far. Only a peer's first vote counts.
     pub fn record_vote(&mut self, id: PeerId, granted: bool) -> VoteResult {
         self.votes.entry(id).or_insert(granted);
         let vote = |id| self.votes.get(&id).copied();

@@ -1,38 +1,38 @@
 //! Basic types of the protocol: index, term, peer, entry id, role.
 //!
-//! Plain aliases where the messages carry plain numbers; a struct where two numbers belong
-//! together. Index 0 and term 0 stand before the first entry of a group; peer id 0 is no
-//! peer and appears only inside messages, where "no leader" and "no vote" are written so.
+//! Numbers that messages carry are plain aliases, and related pairs are structs. Index 0 and term 0
+//! precede a group's first entry. Peer ID 0 appears only in messages and hard states, where it
+//! means "no leader" or "no vote".
 
 use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::eraftpb::Entry;
 
-/// Position of an entry in the log, counted from 1. 0 stands before the first entry.
+/// Position of an entry in the log, starting at 1. Index 0 precedes the first entry.
 pub type Index = u64;
 
 /// Number of an election. At most one leader exists in a term.
 pub type Term = u64;
 
-/// Identity of a replica within its group. Never 0, never used again after removal.
+/// ID of a replica within its group. It is never 0, and is never reused after removal.
 pub type PeerId = u64;
 
-/// How messages and hard states write "no peer".
+/// The peer ID that means "no peer" in messages and hard states.
 pub const NO_PEER: PeerId = 0;
 
-/// Term and index of one entry. By the Log Matching property (Raft paper, section 5.3) two
-/// logs that hold the same id hold the same entries up to it.
+/// Term and index of one entry. By the Log Matching property (Raft paper, section 5.3), two logs
+/// that contain the same ID are identical up to that entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
-    /// Term in which a leader made the entry. First, so that ids sort as section 5.4.1
-    /// compares logs: by term, then by index.
+    /// Term in which a leader created the entry. This field comes first so that IDs sort by term
+    /// and then by index, which is how section 5.4.1 compares logs.
     pub term: Term,
     /// Position in the log.
     pub index: Index,
 }
 
 impl EntryId {
-    /// The id of `entry`.
+    /// Returns the ID of `entry`.
     #[inline]
     pub fn of(entry: &Entry) -> Self {
         Self {
@@ -45,12 +45,12 @@ impl EntryId {
 /// Role of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Takes entries from a leader, votes.
+    /// Accepts entries from a leader, and votes in elections.
     #[default]
     Follower,
     /// Asks whether it could win an election, without raising its term (Raft thesis, 9.6).
     PreCandidate,
-    /// Asks for votes in its term.
+    /// Requests votes in its term.
     Candidate,
     /// Replicates its log to the others.
     Leader,
@@ -59,14 +59,14 @@ pub enum Role {
 /// The part of the state that is not saved: leader and role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SoftState {
-    /// The leader of the current term as far as known here.
+    /// The leader of the current term, if this replica knows it.
     pub leader: Option<PeerId>,
     /// Role of this replica.
     pub role: Role,
 }
 
-/// Answer to a `read_index`: once the state machine has applied `index`, a local read is
-/// linearizable with respect to the moment the read was asked for.
+/// The result of `read_index`. Once the state machine has applied `index`, a local read is
+/// linearizable as of the time of the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadState {
     /// Index that has to be applied before the read.
@@ -75,33 +75,33 @@ pub struct ReadState {
     pub request_context: Bytes,
 }
 
-/// How the sending of a snapshot ended, as reported by the driver.
+/// The outcome of a snapshot transfer, as reported by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotStatus {
-    /// The follower has received all of it.
+    /// The follower has received the whole snapshot.
     Finish,
-    /// It was not delivered; the leader probes and sends another when needed.
+    /// The snapshot was not delivered. The leader probes, and sends another if needed.
     Failure,
 }
 
-/// More than an entry's encoding can need beside data and context: six fields, each with a
-/// tag of one byte and a number of ten bytes at most.
-const ENTRY_BYTES_BESIDE_DATA: usize = 66;
+/// Upper bound on an entry's encoded size, excluding data and context: six fields, each with a
+/// one-byte tag and a varint of up to ten bytes.
+const ENTRY_OVERHEAD_MAX: usize = 66;
 
-/// Size of an entry in bytes as all limits of this crate count it: its encoded length.
+/// Returns an entry's encoded length, which is the size that all limits in this crate use.
 #[inline]
 pub fn entry_bytes(entry: &Entry) -> u64 {
     entry.encoded_len() as u64
 }
 
-/// Shortens `entries` to the longest beginning whose sizes add up to at most `max_bytes`.
-/// The first entry stays whatever its size, so that a reader always gets on.
+/// Truncates `entries` to the longest prefix that fits in `max_bytes`. The first entry is kept
+/// regardless of its size, so that a reader always makes progress.
 pub fn limit_entries(entries: &mut Vec<Entry>, max_bytes: u64) {
     let keep = count_within(entries, max_bytes);
     entries.truncate(keep);
 }
 
-/// How many of `entries` fit into `max_bytes`; at least one where there is one.
+/// Returns how many of `entries` fit in `max_bytes`, but at least one unless the slice is empty.
 #[inline]
 pub fn count_within(entries: &[Entry], max_bytes: u64) -> usize {
     if entries_bytes_bound(entries) <= max_bytes {
@@ -117,10 +117,11 @@ pub fn count_within(entries: &[Entry], max_bytes: u64) -> usize {
     entries.len()
 }
 
-/// At least the sum of the sizes of `entries`; much cheaper than that.
+/// Returns an upper bound on the total size of `entries`, which is much cheaper than the exact
+/// size.
 #[inline]
 fn entries_bytes_bound(entries: &[Entry]) -> u64 {
-    let own = |entry: &Entry| ENTRY_BYTES_BESIDE_DATA + entry.data.len() + entry.context.len();
+    let own = |entry: &Entry| ENTRY_OVERHEAD_MAX + entry.data.len() + entry.context.len();
     entries.iter().map(|entry| own(entry) as u64).sum()
 }
 
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_of_sizes_holds_for_the_largest_numbers() {
+    fn size_bound_holds_for_maximum_field_values() {
         let largest = Entry {
             entry_type: -1,
             term: u64::MAX,

@@ -1,5 +1,5 @@
-//! A group of replicas over memory, driven to the end after each input: the plainest use of
-//! the interface, and a check that all its parts work together.
+//! Smoke tests of an in-memory group that runs until it is idle after each input. They show the
+//! simplest use of the API, and check that its parts work together.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Member {
         }
     }
 
-    /// Handles one Ready; returns what it sends.
+    /// Handles one Ready and returns its messages.
     fn drive(&mut self, now: Duration) -> Vec<Message> {
         let mut ready = self.node.ready(now);
         let mut out = std::mem::take(&mut ready.messages);
@@ -208,7 +208,7 @@ fn a_group_elects_replicates_and_catches_up() {
 }
 
 #[test]
-fn a_leader_alone_steps_down_and_another_takes_over() {
+fn isolated_leader_steps_down_and_is_replaced() {
     let mut group = Group::new(&[1, 2, 3]);
     group.campaign(1);
     group.cut_off = vec![1];
@@ -219,11 +219,11 @@ fn a_leader_alone_steps_down_and_another_takes_over() {
         .filter(|&id| group.role(id) == Role::Leader);
     assert_eq!(leaders.count(), 1);
     let term = group.at(1).node.status().hard_state.term;
-    assert_eq!(term, 1, "pre-vote keeps the term of one that is cut off");
+    assert_eq!(term, 1, "pre-vote keeps the term of an isolated replica");
 }
 
 #[test]
-fn a_follower_behind_the_truncation_point_gets_a_snapshot() {
+fn follower_that_needs_compacted_entries_gets_a_snapshot() {
     let mut group = Group::new(&[1, 2, 3]);
     group.campaign(1);
     group.cut_off = vec![3];
@@ -252,7 +252,7 @@ fn leases_and_read_rounds_confirm_the_leader() {
     assert_eq!(
         group.at(1).node.lease_until(),
         None,
-        "no round was answered"
+        "no round was acknowledged"
     );
     let ask = Bytes::from_static(b"ask");
     group.at(1).node.read_index(ask.clone()).unwrap();
@@ -275,7 +275,7 @@ fn leases_and_read_rounds_confirm_the_leader() {
 }
 
 #[test]
-fn members_come_and_go_one_by_one_and_jointly() {
+fn membership_changes_work_singly_and_jointly() {
     use ConfChangeType::{AddNode, RemoveNode};
     let mut group = Group::new(&[1]);
     group.campaign(1);

@@ -1,7 +1,7 @@
-//! Ticks that do nothing but count, counted at once.
+//! Tests that idle ticks can be skipped in bulk.
 //!
-//! Two replicas with the same seed and the same history: one sees every tick, the other one has
-//! those passed over that it calls quiet. They must never differ.
+//! Two replicas have the same seed and the same inputs. One receives every tick, and the other
+//! skips the ticks that it reports as idle. They must never differ.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl Node {
         Node { raft, storage, now }
     }
 
-    /// Takes Readys until there is none, synced at once, and returns what they send.
+    /// Processes and syncs all Readys, and returns their messages.
     fn sent(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
         while self.raft.has_ready() {
@@ -57,13 +57,13 @@ impl Node {
     }
 
     fn step(&mut self, message: Message) -> Vec<Message> {
-        // Stale and unfit messages are refused by both.
+        // Both replicas refuse stale and invalid messages, so errors are ignored.
         let _ = self.raft.step(self.now, message);
         self.sent()
     }
 }
 
-/// Whatever it asks for is granted, whatever it sends is accepted.
+/// Returns responses that grant every vote and acknowledge every append and heartbeat.
 fn responses(sent: &[Message]) -> Vec<Message> {
     let response = |message: &Message| {
         let msg_type = match message.msg_type() {
@@ -86,25 +86,31 @@ fn responses(sent: &[Message]) -> Vec<Message> {
     sent.iter().filter_map(response).collect()
 }
 
-/// Ticks both, with messages in between, and returns how many ticks were passed over.
-fn run(voters: &[u64], pre_vote: bool, seed: u64, heard: impl Fn(u64) -> bool) -> (usize, Role) {
+/// Ticks both replicas, with messages in between. Returns the number of skipped ticks and the final
+/// role.
+fn run(
+    voters: &[u64],
+    pre_vote: bool,
+    seed: u64,
+    gets_heartbeat: impl Fn(u64) -> bool,
+) -> (usize, Role) {
     let mut every = Node::new(voters, pre_vote, seed);
-    let mut resting = Node::new(voters, pre_vote, seed);
-    let (mut waiting, mut passed) = (0, 0);
+    let mut skipping = Node::new(voters, pre_vote, seed);
+    let (mut waiting, mut skipped) = (0, 0);
     for round in 0..400 {
-        // The same decision as a driver's: what is quiet now stays so until something happens.
+        // Decide as a driver would: idle ticks stay idle until an input arrives.
         let expected = every.tick();
-        if waiting < resting.raft.idle_ticks() {
+        if waiting < skipping.raft.idle_ticks() {
             waiting += 1;
-            resting.now += TICK;
-            assert_eq!(expected, [], "seed {seed}, tick {round} was no quiet one");
+            skipping.now += TICK;
+            assert_eq!(expected, [], "seed {seed}, tick {round} was not idle");
         } else {
-            resting.raft.skip_ticks(waiting);
-            passed += std::mem::take(&mut waiting);
-            assert_eq!(resting.tick(), expected, "seed {seed}, tick {round}");
+            skipping.raft.skip_ticks(waiting);
+            skipped += std::mem::take(&mut waiting);
+            assert_eq!(skipping.tick(), expected, "seed {seed}, tick {round}");
         }
         let mut messages = VecDeque::from(responses(&expected));
-        if heard(round) {
+        if gets_heartbeat(round) {
             messages = VecDeque::from([Message {
                 msg_type: MessageType::MsgHeartbeat.into(),
                 from: 2,
@@ -114,51 +120,51 @@ fn run(voters: &[u64], pre_vote: bool, seed: u64, heard: impl Fn(u64) -> bool) -
             }]);
         }
         while let Some(message) = messages.pop_front() {
-            resting.raft.skip_ticks(waiting);
-            passed += std::mem::take(&mut waiting);
+            skipping.raft.skip_ticks(waiting);
+            skipped += std::mem::take(&mut waiting);
             let sent = every.step(message.clone());
             assert_eq!(
-                resting.step(message),
+                skipping.step(message),
                 sent,
                 "seed {seed}, after tick {round}"
             );
             messages.extend(responses(&sent));
         }
         let roles = (
-            resting.raft.status().soft_state.role,
+            skipping.raft.status().soft_state.role,
             every.raft.status().soft_state.role,
         );
         assert_eq!(roles.0, roles.1, "seed {seed}, after tick {round}");
     }
-    (passed, every.raft.status().soft_state.role)
+    (skipped, every.raft.status().soft_state.role)
 }
 
 #[test]
-fn a_leader_rests_between_heartbeats() {
+fn leader_skips_ticks_between_heartbeats() {
     for seed in 0..20 {
         for pre_vote in [false, true] {
-            let (passed, role) = run(&[1, 2, 3], pre_vote, seed, |_| false);
+            let (skipped, role) = run(&[1, 2, 3], pre_vote, seed, |_| false);
             assert_eq!(role, Role::Leader);
-            assert!(passed > 150, "seed {seed}: {passed} of 400 ticks");
+            assert!(skipped > 150, "seed {seed}: {skipped} of 400 ticks");
         }
     }
 }
 
 #[test]
-fn a_follower_rests_until_its_election_is_due() {
+fn follower_skips_ticks_until_its_election_timeout() {
     for seed in 0..20 {
-        // The leader falls silent now and then, for longer than an election takes to begin.
-        let (passed, _) = run(&[1, 2, 3], true, seed, |round| {
+        // The leader periodically goes silent for longer than an election timeout.
+        let (skipped, _) = run(&[1, 2, 3], true, seed, |round| {
             round % 60 < 30 && round % 2 == 0
         });
-        assert!(passed > 150, "seed {seed}: {passed} of 400 ticks");
+        assert!(skipped > 150, "seed {seed}: {skipped} of 400 ticks");
     }
 }
 
 #[test]
 #[should_panic(expected = "ticks were skipped, but only")]
-fn a_tick_that_does_something_cannot_be_passed_over() {
+fn skipping_a_tick_that_is_not_idle_panics() {
     let mut node = Node::new(&[1, 2, 3], false, 1);
-    let quiet = node.raft.idle_ticks();
-    node.raft.skip_ticks(quiet + 1);
+    let idle = node.raft.idle_ticks();
+    node.raft.skip_ticks(idle + 1);
 }

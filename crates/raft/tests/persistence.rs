@@ -1,7 +1,7 @@
-//! What may leave a replica before its own disk has synced, and what counts only after.
+//! Tests which messages and commits must wait for the local disk's sync.
 //!
-//! The disk of these tests is slow: Readys are written and shown at once, and synced when the
-//! test says so.
+//! The disk in these tests is slow: Readys are written and readable immediately, but synced only
+//! when the test says so.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn node(voters: &[PeerId], learners: &[PeerId]) -> (RawNode<MemStorage>, MemStor
     )
 }
 
-/// Writes and shows a Ready without syncing it.
+/// Takes a Ready and writes it without syncing.
 fn write(node: &mut RawNode<MemStorage>, storage: &MemStorage) -> Ready {
     let ready = node.ready(NOW);
     if let Some(snapshot) = ready.snapshot.clone() {
@@ -79,7 +79,7 @@ fn types(messages: &[Message]) -> Vec<MessageType> {
     messages.iter().map(Message::msg_type).collect()
 }
 
-/// A leader of term 1 whose first entry is written and not synced.
+/// Returns a leader of term 1 whose first entry is not synced.
 fn leader() -> (RawNode<MemStorage>, MemStorage) {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.campaign(NOW).unwrap();
@@ -92,7 +92,7 @@ fn leader() -> (RawNode<MemStorage>, MemStorage) {
 }
 
 #[test]
-fn asking_for_a_vote_waits_for_the_sync_of_the_own_vote() {
+fn vote_requests_wait_for_the_candidates_sync() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.campaign(NOW).unwrap();
     let ready = write(&mut node, &storage);
@@ -102,7 +102,7 @@ fn asking_for_a_vote_waits_for_the_sync_of_the_own_vote() {
 }
 
 #[test]
-fn a_vote_given_waits_for_its_sync() {
+fn granted_vote_waits_for_its_sync() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     let ask = from(2, MessageType::MsgRequestVote, 4);
     node.step(NOW, ask).unwrap();
@@ -119,7 +119,7 @@ fn a_vote_given_waits_for_its_sync() {
 }
 
 #[test]
-fn a_leader_sends_before_its_own_sync_and_counts_itself_after() {
+fn leader_sends_before_its_sync_but_counts_itself_only_after() {
     let (mut node, storage) = leader();
     let ready = write(&mut node, &storage);
     assert_eq!(types(&ready.messages), [MessageType::MsgAppend; 2]);
@@ -131,7 +131,7 @@ fn a_leader_sends_before_its_own_sync_and_counts_itself_after() {
 }
 
 #[test]
-fn an_entry_is_applied_only_when_it_is_synced_here() {
+fn entry_is_applied_only_after_the_local_sync() {
     let (mut node, storage) = leader();
     let ready = write(&mut node, &storage);
     node.step(NOW, accepted(2, 1, 1)).unwrap();
@@ -144,18 +144,18 @@ fn an_entry_is_applied_only_when_it_is_synced_here() {
     assert_eq!(last.committed_entries.len(), 1);
 }
 
-/// Highest commit index that these tell.
-fn told(messages: &[Message]) -> Index {
+/// Returns the highest commit index in the appends among `messages`.
+fn announced_commit(messages: &[Message]) -> Index {
     let appends = messages
         .iter()
         .filter(|message| message.msg_type() == MessageType::MsgAppend);
     appends.map(|append| append.commit).max().unwrap_or(0)
 }
 
-/// An applied change may be lost in a crash. Then this replica must know by itself that it is
-/// committed: the others may be gone by it.
+/// A crash may lose an applied change. The replica must then know from its own disk that the change
+/// is committed, because the change may have removed the peers that could tell it.
 #[test]
-fn membership_change_is_applied_and_told_when_its_commit_index_is_synced() {
+fn membership_change_waits_for_its_commit_index_to_be_synced() {
     let (mut node, storage) = leader();
     let first = write(&mut node, &storage);
     node.on_persist_ready(first.number);
@@ -176,40 +176,40 @@ fn membership_change_is_applied_and_told_when_its_commit_index_is_synced() {
         ..ConfChangeV2::default()
     };
     let change = node.propose_conf_change(Bytes::new(), remove).unwrap();
-    let behind = node
+    let following = node
         .propose(Bytes::new(), Bytes::from_static(b"x"))
         .unwrap();
     let written = write(&mut node, &storage);
     node.on_persist_ready(written.number);
-    node.step(NOW, accepted(2, 1, behind)).unwrap();
-    assert_eq!(node.status().hard_state.commit, behind);
+    node.step(NOW, accepted(2, 1, following)).unwrap();
+    assert_eq!(node.status().hard_state.commit, following);
     let waits = write(&mut node, &storage);
     assert!(waits.committed_entries.is_empty());
     let saved = waits.hard_state.expect("the commit index is written");
-    assert!(waits.must_sync && saved.commit == behind);
-    // One more entry goes out meanwhile, and says nothing of it.
+    assert!(waits.must_sync && saved.commit == following);
+    // Another entry is sent in the meantime, without revealing that the change is committed.
     let last = node
         .propose(Bytes::new(), Bytes::from_static(b"y"))
         .unwrap();
     let more = write(&mut node, &storage);
     assert!(more.committed_entries.is_empty());
-    assert!(!more.messages.is_empty() && told(&more.messages) < change);
-    assert!(told(&waits.messages) < change);
+    assert!(!more.messages.is_empty() && announced_commit(&more.messages) < change);
+    assert!(announced_commit(&waits.messages) < change);
 
     node.on_persist_ready(waits.number);
     let ready = write(&mut node, &storage);
-    let handed: Vec<Index> = ready
+    let to_apply: Vec<Index> = ready
         .committed_entries
         .iter()
         .map(|one| one.index)
         .collect();
-    assert_eq!(handed, [change, behind]);
-    assert!(last > behind && told(&ready.messages) == behind);
+    assert_eq!(to_apply, [change, following]);
+    assert!(last > following && announced_commit(&ready.messages) == following);
 }
 
-/// What is read from a disk may not be on it yet.
+/// State that is loaded at startup may exist only in the page cache.
 #[test]
-fn membership_change_that_a_start_finds_committed_waits_as_well() {
+fn membership_change_loaded_at_startup_waits_for_a_sync() {
     let (_, storage) = node(&[1, 2, 3], &[]);
     let change = Entry {
         entry_type: EntryType::EntryConfChangeV2.into(),
@@ -261,7 +261,7 @@ fn the_only_voter_sends_nothing_before_its_term_is_synced() {
 }
 
 #[test]
-fn answers_wait_for_the_entries_they_confirm() {
+fn append_responses_wait_until_their_entries_are_synced() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.step(NOW, append(1, 0, 0, &[1, 1], 2)).unwrap();
     let first = write(&mut node, &storage);
@@ -269,13 +269,13 @@ fn answers_wait_for_the_entries_they_confirm() {
     assert!(first.messages.is_empty());
     assert_eq!(types(&first.persisted_messages), response);
     assert!(first.committed_entries.is_empty(), "not synced yet");
-    // The same append again: nothing new to write, but what it confirms is under way.
+    // A duplicate append has nothing to write, but the entries that it covers are still unsynced.
     node.step(NOW, append(1, 0, 0, &[1, 1], 2)).unwrap();
     let second = write(&mut node, &storage);
     assert!(!second.must_sync && second.messages.is_empty());
     assert_eq!(types(&second.persisted_messages), response);
     node.on_persist_ready(second.number);
-    // Now everything is on the disk, so nothing has to wait.
+    // Now everything is synced, so the response need not wait.
     node.step(NOW, append(1, 0, 0, &[1, 1], 2)).unwrap();
     let third = write(&mut node, &storage);
     assert_eq!(types(&third.messages), response);
@@ -284,7 +284,7 @@ fn answers_wait_for_the_entries_they_confirm() {
 }
 
 #[test]
-fn heartbeats_are_answered_before_entries_are_synced() {
+fn heartbeat_responses_do_not_wait_for_unsynced_entries() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     let beat = |round| Message {
         index: round,
@@ -297,14 +297,14 @@ fn heartbeats_are_answered_before_entries_are_synced() {
     node.step(NOW, beat(7)).unwrap();
     let ready = write(&mut node, &storage);
     assert_eq!(types(&ready.messages), [MessageType::MsgHeartbeatResponse]);
-    assert_eq!(ready.messages[0].index, 7, "the round comes back");
+    assert_eq!(ready.messages[0].index, 7, "the round is echoed");
 }
 
-/// An answer to a heartbeat gives the leader a lease. After a crash a replica keeps quiet for
-/// as long as that may last, unless its hard state is still the bootstrap's; so the term must
-/// be on the disk before the first answer leaves.
+/// A heartbeat response grants the leader a lease. After a crash, a replica withholds its vote for
+/// as long as that lease may last, unless it still has its bootstrap hard state. So the term must
+/// be on disk before the first response is sent.
 #[test]
-fn the_first_heartbeat_of_a_term_is_answered_when_the_term_is_synced() {
+fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     let beat = Message {
         index: 7,
@@ -317,17 +317,17 @@ fn the_first_heartbeat_of_a_term_is_answered_when_the_term_is_synced() {
     assert_eq!(types(&ready.persisted_messages), response);
 }
 
-/// A membership counts when it is applied, so a replica that has not heard of the commit of
-/// the last change still asks the old voters, who refuse it if their logs are longer and
-/// cannot lead any more. What they know to be committed must reach it with their refusal.
+/// A membership takes effect when it is applied, so a replica that missed the commit of the last
+/// change still asks the old voters. They can no longer lead, but reject it if their logs are
+/// longer. Their rejections must therefore carry their commit index.
 #[test]
-fn commit_index_is_learned_from_answers_to_votes() {
+fn commit_index_is_learned_from_vote_responses() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.step(NOW, append(1, 0, 0, &[1, 1, 1], 1)).unwrap();
     let ready = write(&mut node, &storage);
     node.on_persist_ready(ready.number);
     let later = NOW + Duration::from_secs(60);
-    let refusal = |log_term, commit| Message {
+    let rejection = |log_term, commit| Message {
         reject: true,
         log_term,
         commit,
@@ -335,18 +335,18 @@ fn commit_index_is_learned_from_answers_to_votes() {
     };
     node.campaign(later).unwrap();
     for (log_term, commit) in [(2, 2), (0, 2), (1, 4), (1, u64::MAX)] {
-        node.step(later, refusal(log_term, commit)).unwrap();
+        node.step(later, rejection(log_term, commit)).unwrap();
         assert_eq!(
             node.status().hard_state.commit,
             1,
             "not an entry of its log"
         );
     }
-    node.step(later, refusal(1, 2)).unwrap();
+    node.step(later, rejection(1, 2)).unwrap();
     assert_eq!(node.status().hard_state.commit, 2);
     assert_eq!(node.status().soft_state.role, Role::Candidate);
 
-    // It tells what it knows in turn, granted or not.
+    // The node's own vote responses also carry its commit index, whether it grants the vote or not.
     let ready = write(&mut node, &storage);
     node.on_persist_ready(ready.number);
     for (last, reject) in [((3, 9), false), ((1, 0), true)] {
@@ -369,9 +369,9 @@ fn commit_index_is_learned_from_answers_to_votes() {
     }
 }
 
-/// A candidate that learns of a committed change of membership waits until it is applied.
+/// A candidate that learns of a committed membership change must apply it before campaigning.
 #[test]
-fn a_candidate_that_learns_of_a_change_steps_back() {
+fn candidate_steps_down_when_it_learns_of_a_committed_change() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     let mut grown = append(1, 0, 0, &[1, 1], 1);
     grown.entries[1].set_entry_type(EntryType::EntryConfChangeV2);
@@ -380,19 +380,19 @@ fn a_candidate_that_learns_of_a_change_steps_back() {
     node.on_persist_ready(ready.number);
     let later = NOW + Duration::from_secs(60);
     node.campaign(later).unwrap();
-    let refusal = Message {
+    let rejection = Message {
         reject: true,
         log_term: 1,
         commit: 2,
         ..from(3, MessageType::MsgRequestVoteResponse, 2)
     };
-    node.step(later, refusal).unwrap();
+    node.step(later, rejection).unwrap();
     assert_eq!(node.status().soft_state.role, Role::Follower);
     assert!(node.campaign(later).is_err(), "the change is not applied");
 }
 
 #[test]
-fn entries_replaced_while_they_are_synced_do_not_count() {
+fn entries_replaced_during_their_sync_do_not_count_as_persisted() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.step(NOW, append(1, 0, 0, &[1, 1, 1], 1)).unwrap();
     let first = write(&mut node, &storage);
@@ -411,7 +411,7 @@ fn entries_replaced_while_they_are_synced_do_not_count() {
 
 #[test]
 #[should_panic(expected = "ready 2 is synced, ready 1 was advanced")]
-fn a_sync_of_what_was_not_written_is_a_broken_invariant() {
+fn reporting_a_sync_of_an_unwritten_ready_panics() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.campaign(NOW).unwrap();
     write(&mut node, &storage);
@@ -423,10 +423,10 @@ fn heartbeat(term: Term) -> Message {
 }
 
 #[test]
-fn messages_leave_without_a_ready_only_where_nothing_else_is_to_be_done() {
+fn messages_bypass_ready_only_if_there_is_no_other_work() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     assert_eq!(node.take_unsynced_messages(), None, "nothing was sent");
-    // A new term goes to disk, and the answer, which gives a lease in it, after that.
+    // A new term must be synced before the response, which grants a lease in that term.
     node.step(NOW, heartbeat(3)).unwrap();
     assert_eq!(node.take_unsynced_messages(), None, "the term is new");
     let ready = write(&mut node, &storage);
@@ -443,12 +443,18 @@ fn messages_leave_without_a_ready_only_where_nothing_else_is_to_be_done() {
     node.on_persist_ready(held.number);
 
     node.step(NOW, heartbeat(3)).unwrap();
-    let lone = node.take_unsynced_messages().expect("an answer alone");
+    let lone = node
+        .take_unsynced_messages()
+        .expect("only a response is pending");
     assert_eq!(types(&lone), [MessageType::MsgHeartbeatResponse]);
     assert!(!node.has_ready() && node.take_unsynced_messages().is_none());
 
-    // An entry is to be written, and its answer waits for that.
+    // An entry must be written, and its acknowledgement waits for that.
     node.step(NOW, heartbeat(3)).unwrap();
     node.step(NOW, append(3, 0, 0, &[3], 0)).unwrap();
-    assert_eq!(node.take_unsynced_messages(), None, "an entry came along");
+    assert_eq!(
+        node.take_unsynced_messages(),
+        None,
+        "an entry must be written"
+    );
 }

@@ -1,9 +1,9 @@
-//! Messages with random contents, by the hundred thousand: none may make a replica panic,
-//! move its commit index back, or fill its queues.
+//! Sends hundreds of thousands of random messages. None may make a replica panic, decrease its
+//! commit index or flood its queues.
 //!
-//! Numbers are drawn near the replica's own and at both ends of their range, so that many
-//! messages get past the first checks. The driver in between is the plainest one; what a
-//! message made the replica believe (a term, a leader, entries) stays and meets the next.
+//! Numbers are chosen near the replica's own values and at both ends of their range, so that many
+//! messages pass validation. A minimal driver runs between messages. State that one message creates
+//! (a term, a leader, entries) is kept for the next.
 
 use std::time::Duration;
 
@@ -123,11 +123,14 @@ fn message(rng: &mut ChaCha8Rng, node: &RawNode<MemStorage>) -> Message {
     }
 }
 
-/// Handles all Readys as a driver does; returns how many messages came out.
+/// Handles all Readys as a driver would, and returns the number of messages sent.
 fn drive(node: &mut RawNode<MemStorage>, storage: &MemStorage, now: Duration) -> usize {
     let mut sent = 0;
     for round in 0.. {
-        assert!(round < 100, "a replica without input goes on by itself");
+        assert!(
+            round < 100,
+            "a replica keeps producing Readys without input"
+        );
         if !node.has_ready() {
             break;
         }
@@ -178,7 +181,7 @@ fn run(seed: u64) -> (u64, u64) {
     };
     let mut now = Duration::ZERO;
     let mut node = RawNode::new(&config, storage.clone(), now).unwrap();
-    let (mut taken, mut led) = (0, 0);
+    let (mut accepted, mut led) = (0, 0);
     for _ in 0..1_500 {
         now += Duration::from_millis(rng.random_range(0..60));
         let commit = node.status().hard_state.commit;
@@ -189,7 +192,7 @@ fn run(seed: u64) -> (u64, u64) {
             3 => _ = node.read_index(Bytes::from_static(b"r")),
             _ => {
                 let message = message(&mut rng, &node);
-                taken += u64::from(node.step(now, message).is_ok());
+                accepted += u64::from(node.step(now, message).is_ok());
             }
         }
         if rng.random_bool(0.7) {
@@ -204,24 +207,27 @@ fn run(seed: u64) -> (u64, u64) {
             assert!(progress.matched < progress.next, "{id}: {progress:?}");
         }
     }
-    (taken, led)
+    (accepted, led)
 }
 
 #[test]
 fn random_messages_break_nothing() {
-    let (mut taken, mut led) = (0, 0);
+    let (mut accepted, mut led) = (0, 0);
     for seed in 0..400 {
         let outcome = std::panic::catch_unwind(|| run(seed));
         let (t, l) = outcome.unwrap_or_else(|_| panic!("seed {seed}"));
-        (taken, led) = (taken + t, led + l);
+        (accepted, led) = (accepted + t, led + l);
     }
-    assert!(taken > 50_000, "only {taken} messages passed the gate");
+    assert!(
+        accepted > 50_000,
+        "only {accepted} messages passed validation"
+    );
     assert!(led > 5_000, "only {led} steps as a leader");
 }
 
-/// What the disk holds after all that is a state to start from.
+/// Random messages can raise the saved term to its maximum, and the replica must still start.
 #[test]
-fn hard_states_at_the_end_of_their_range_start() {
+fn replica_with_the_maximum_term_starts_but_cannot_campaign() {
     let storage = MemStorage::new_with_conf_state([1], []);
     storage.set_hard_state(HardState {
         term: u64::MAX,

@@ -1,4 +1,4 @@
-//! An authority that signs certificates, for clusters on one machine and for tests.
+//! A certificate authority for single-machine clusters and for tests.
 //!
 //! Its key is never written to disk, so no further certificates can be signed later.
 
@@ -16,10 +16,10 @@ pub use rcgen::Error;
 
 use crate::CertificateFiles;
 
-/// Signs certificates.
+/// A certificate authority with a self-signed certificate.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate in PEM form.
+    /// The authority's certificate in PEM form.
     pub pem: String,
 }
 
@@ -27,33 +27,33 @@ pub struct Authority {
 pub struct Signed {
     /// The certificate.
     pub certificate: String,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: String,
 }
 
 impl Authority {
-    /// A new one, of this name.
+    /// Creates an authority with this name and a new key.
     ///
     /// # Errors
-    /// There is no randomness.
+    /// The key cannot be generated, because no source of randomness is available.
     pub fn new(name: &str) -> Result<Self, Error> {
-        let mut own = CertificateParams::default();
-        own.distinguished_name.push(DnType::CommonName, name);
-        own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
-        let pem = own.self_signed(&key)?.pem();
+        let pem = params.self_signed(&key)?.pem();
         Ok(Authority {
-            issuer: Issuer::new(own, key),
+            issuer: Issuer::new(params, key),
             pem,
         })
     }
 
-    /// Signs a certificate for servers and clients that are reached by `hosts`, names or IP
-    /// addresses. `last_year`: it expires with this one's beginning.
+    /// Signs a server and client certificate for `hosts`, which are names or IP addresses. It
+    /// expires on 1 January of `last_year`.
     ///
     /// # Errors
-    /// A host that is none.
+    /// A host name is invalid.
     pub fn sign(&self, name: &str, hosts: &[&str], last_year: i32) -> Result<Signed, Error> {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts)?;
@@ -74,10 +74,11 @@ impl Authority {
 }
 
 impl Signed {
-    /// Writes the three files of one side into a folder, which is made.
+    /// Writes the CA certificate, this certificate and its key into `dir`, which is created if
+    /// necessary.
     ///
     /// # Errors
-    /// What the system says.
+    /// The directory or a file cannot be written.
     pub fn write(&self, authority: &Authority, dir: &Path) -> io::Result<CertificateFiles> {
         std::fs::create_dir_all(dir)?;
         let files = CertificateFiles::in_dir(dir);
@@ -91,7 +92,7 @@ impl Signed {
 }
 
 impl CertificateFiles {
-    /// Under the names that [`Signed::write`] gives them.
+    /// Returns the paths that [`Signed::write`] uses in `dir`.
     #[must_use]
     pub fn in_dir(dir: &Path) -> Self {
         CertificateFiles {

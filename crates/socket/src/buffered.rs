@@ -1,27 +1,27 @@
-//! A socket whose small writes go out together.
+//! A socket that coalesces small writes.
 //!
-//! Under HTTP/2 each call runs in a task of its own, and wakes the connection's task when it has
-//! something to send. tokio runs a task that was just woken next, before others that are ready,
-//! so every request and every answer would be written alone: a system call, a packet and a
-//! wake-up of the other side for each, a third of what a get costs. Here they gather:
+//! With HTTP/2, each call runs in its own task and wakes the connection's task when it has data to
+//! send. tokio runs a newly woken task before other ready tasks, so every request and response
+//! would be written separately. Each would cost a system call, a packet and a wake-up of the remote
+//! side, which is a third of the cost of a get. This socket batches them:
 //!
-//! Read     Once [`READ_BYTES_MAX`] bytes were read, the task goes to the end of its thread's queue, too.
-//!          Otherwise the calls of all clients would become one batch, and each side would be idle while
-//!          the other one works on it.
-//! Write    Small writes go into a buffer. A large one first writes the buffer, then goes to the socket
-//!          itself.
-//! Flush    Writes nothing; it returns the error of the last write.
-//! Polled   If bytes are in the buffer after the connection was polled, its task goes once to the end of its
-//!          thread's queue, so that the tasks before it can add answers. When it runs again, it writes the
-//!          buffer.
+//! * Read: after [`READ_BYTES_MAX`] bytes, the task yields to the other tasks on its thread.
+//!   Otherwise the calls of all clients would form one batch, and each side would be idle while the
+//!   other processes it.
+//! * Write: small writes are buffered. A large write first drains the buffer, then goes directly to
+//!   the socket.
+//! * Flush: writes nothing, but returns the error of the last write.
+//! * After each poll: if the buffer is not empty, the connection's task yields once, so that other
+//!   ready tasks can add their responses. When it runs again, it writes the buffer.
 //!
-//! So bytes wait for no timer, only for tasks that were ready when they came. An idle thread writes at once.
+//! Data thus waits only for tasks that were already ready, never for a timer. An idle thread writes
+//! immediately.
 //!
 //! Invariants
-//! * Bytes go out in the order in which they were written.
-//! * While bytes lie in the buffer, the connection's task was woken or waits for the socket, as
-//!   long as it is polled by [`BufferedSocket::drive`].
-//! * The buffer holds at most [`BUFFER_BYTES_MAX`] and one small write.
+//! * Bytes are sent in the order in which they were written.
+//! * While the buffer is not empty, the connection's task is either scheduled or waiting for the
+//!   socket, provided that [`BufferedSocket::drive`] polls it.
+//! * The buffer holds at most [`BUFFER_BYTES_MAX`] plus one small write.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
@@ -35,19 +35,20 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::Socket;
 
-/// Bytes in the buffer from which on a write waits for the socket.
+/// Buffer size at which further writes wait for the socket.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// Bytes from which on nothing more is read until the tasks that are ready have run.
+/// Number of bytes to read before yielding to other ready tasks.
 ///
-/// Measured with one connection: the same rate from 1 byte to 4 KiB, 30 % less with 16 KiB.
+/// Measured with one connection: throughput is the same from 1 byte to 4 KiB, and 30 % lower at 16
+/// KiB.
 const READ_BYTES_MAX: usize = 4 << 10;
 /// Writes of at least this many bytes are not copied into the buffer.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// A connected socket; clones are the same one.
+/// A connected socket that coalesces writes. Clones share the socket.
 ///
-/// One clone goes into the connection, another one [drives](Self::drive) it: a connection that is polled
-/// in another way stalls. One task must do all reading and writing.
+/// Give one clone to the connection, and use another to [drive](Self::drive) it. A connection that
+/// is polled in any other way stalls. One task must do all reading and writing.
 #[derive(Clone)]
 pub struct BufferedSocket {
     shared: Arc<Mutex<Shared>>,
@@ -56,27 +57,27 @@ pub struct BufferedSocket {
 struct Shared {
     socket: Socket,
     buffer: BytesMut,
-    /// The socket failed: bytes that it still holds will not be sent.
+    /// Whether the socket has failed, so that its unsent bytes are lost.
     lost: bool,
-    /// The task has let others run since the buffer was last empty.
-    waited: bool,
-    /// Bytes that were read since the connection began to be polled.
+    /// Whether the task has yielded since the buffer was last empty.
+    yielded: bool,
+    /// Bytes read during the current poll of the connection.
     read: usize,
-    /// Bytes that were read since the connection began.
+    /// Total bytes read on this connection.
     received: u64,
-    /// Why the socket failed while nobody was writing.
+    /// The error of a deferred write, until it is returned to the connection.
     failed: Option<io::Error>,
 }
 
 impl BufferedSocket {
-    /// Over a socket from which nothing of the connection was read.
+    /// Wraps a socket from which none of the connection's data has been read yet.
     pub fn new(socket: impl Into<Socket>) -> Self {
         BufferedSocket {
             shared: Arc::new(Mutex::new(Shared {
                 socket: socket.into(),
                 buffer: BytesMut::new(),
                 lost: false,
-                waited: false,
+                yielded: false,
                 read: 0,
                 received: 0,
                 failed: None,
@@ -84,15 +85,15 @@ impl BufferedSocket {
         }
     }
 
-    /// Bytes that have come.
+    /// Returns the total number of bytes received.
     pub fn received(&self) -> u64 {
         self.shared.lock().received
     }
 
-    /// Polls the connection over this socket until it ends, and writes what it left each time. An
-    /// error of such a write is what the connection's next write, flush or shutdown returns.
+    /// Polls the connection until it ends, and writes the data that each poll leaves in the buffer.
+    /// If such a write fails, the connection's next write, flush or shutdown returns the error.
     ///
-    /// A connection that ends without a shutdown loses what the socket has no room for.
+    /// If the connection ends without a shutdown, data that does not fit in the socket is lost.
     pub async fn drive<C: Future>(&self, mut connection: Pin<&mut C>) -> C::Output {
         poll_fn(|context| {
             self.shared.lock().read = 0;
@@ -107,23 +108,23 @@ impl BufferedSocket {
 impl Shared {
     fn after_poll(&mut self, ended: bool, context: &mut Context<'_>) {
         if self.buffer.is_empty() && (self.lost || self.socket.is_flushed()) {
-            self.waited = false;
-        } else if self.waited || ended {
+            self.yielded = false;
+        } else if self.yielded || ended {
             if let Poll::Ready(Err(error)) = self.poll_buffer(context) {
-                // The buffer is dropped, so that it causes no further polls. The connection gets the error
-                // once.
+                // Discard the buffer, so that it causes no further polls. The connection gets the
+                // error once.
                 self.buffer.clear();
                 self.lost = true;
                 self.failed = Some(error);
                 context.waker().wake_by_ref();
             }
         } else {
-            self.waited = true;
+            self.yielded = true;
             context.waker().wake_by_ref();
         }
     }
 
-    /// Writes the whole buffer, and what the socket itself holds back.
+    /// Writes the whole buffer, then flushes the socket.
     fn poll_buffer(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(error) = self.failed.take() {
             return Poll::Ready(Err(error));
@@ -136,7 +137,7 @@ impl Shared {
             self.buffer.advance(written);
         }
         ready!(Pin::new(&mut self.socket).poll_flush(context))?;
-        self.waited = false;
+        self.yielded = false;
         Poll::Ready(Ok(()))
     }
 
@@ -220,5 +221,4 @@ impl AsyncWrite for BufferedSocket {
 }
 
 #[cfg(test)]
-#[path = "buffered_tests.rs"]
 mod tests;

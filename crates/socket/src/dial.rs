@@ -1,7 +1,8 @@
-//! Connecting to a node, and being connected to, with TLS where there are certificates.
+//! Opens and accepts connections, with TLS if certificates are configured.
 //!
-//! A cluster changes to TLS node by node. Meanwhile its nodes accept both kinds of connections. They dial
-//! with TLS first, and again without it if the other side does not speak it.
+//! A cluster switches to TLS one node at a time. In the meantime, its nodes accept both kinds of
+//! connection. They dial with TLS first, and retry in plaintext if the remote side does not support
+//! it.
 
 use std::io;
 use std::sync::Arc;
@@ -14,23 +15,24 @@ use crate::credentials::TlsError;
 use crate::secure::Secure;
 use crate::{CertificateFiles, Credentials, CredentialsError, Socket, resolve};
 
-/// How connections are secured.
+/// The TLS settings of a node or client.
 #[derive(Debug)]
 pub struct Security {
-    /// The certificates of this side.
+    /// The local certificates.
     pub credentials: Credentials,
-    /// Connections without TLS are allowed, too, in both directions.
+    /// Whether plaintext connections are also allowed, in both directions.
     pub allow_plaintext: bool,
 }
 
 impl Security {
-    /// First byte of a connection under TLS: a handshake record. No other protocol of a node begins with it.
+    /// First byte of a TLS connection: the handshake record type. No other protocol of a node
+    /// starts with it.
     pub const FIRST_BYTE: u8 = 0x16;
 
-    /// Connections with TLS alone, by the certificates in these files.
+    /// Loads the certificates in these files, and allows only TLS connections.
     ///
     /// # Errors
-    /// One line that names a file.
+    /// A file is unreadable or unusable. The error names the file.
     pub fn read(files: CertificateFiles) -> Result<Self, CredentialsError> {
         Ok(Security {
             credentials: Credentials::read(files, |_| {})?,
@@ -38,10 +40,10 @@ impl Security {
         })
     }
 
-    /// Secures a connection from the side that was connected to.
+    /// Performs the server side of the TLS handshake.
     ///
     /// # Errors
-    /// The other side speaks no TLS, or its certificate is not in order.
+    /// The client does not use TLS, or its certificate is invalid.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<Socket> {
         let config = self.credentials.current().server;
         Ok(Socket::Secure(Arc::new(
@@ -50,28 +52,28 @@ impl Security {
     }
 }
 
-/// Connects to the first address of `HOST:PORT` that takes the connection; each has its share of
-/// the time.
+/// Connects to the first address of `HOST:PORT` that accepts the connection. The timeout is divided
+/// equally among the addresses.
 ///
 /// # Errors
-/// Why the last address failed; but `ConnectionRefused` of any address comes first, as it says more than a
-/// timeout.
+/// The error of the last address. `ConnectionRefused` from any address takes precedence, because it
+/// is more informative than a timeout.
 pub async fn dial(
     address: &str,
-    patience: Duration,
+    time_limit: Duration,
     security: Option<&Security>,
 ) -> io::Result<Socket> {
-    let late = |waited: Duration| {
+    let timed_out = |waited: Duration| {
         io::Error::new(
             io::ErrorKind::TimedOut,
             format!("no connection within {waited:?}"),
         )
     };
-    let addresses = timeout(patience, resolve(address)).await.map_err(|_| {
-        let text = format!("the host name was not resolved within {patience:?}");
+    let addresses = timeout(time_limit, resolve(address)).await.map_err(|_| {
+        let text = format!("the host name was not resolved within {time_limit:?}");
         io::Error::new(io::ErrorKind::TimedOut, text)
     })??;
-    let share = patience / u32::try_from(addresses.len()).unwrap_or(1).max(1);
+    let share = time_limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     let host = host_of(address);
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in addresses {
@@ -85,7 +87,7 @@ pub async fn dial(
         let error = match timeout(share, connecting).await {
             Ok(Ok(socket)) => return Ok(socket),
             Ok(Err(error)) => error,
-            Err(_) => late(share),
+            Err(_) => timed_out(share),
         };
         if failure.kind() != io::ErrorKind::ConnectionRefused {
             failure = error;
@@ -94,7 +96,7 @@ pub async fn dial(
     Err(failure)
 }
 
-/// The host of `HOST:PORT`, without the brackets of an IPv6 address.
+/// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
 pub(crate) fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
@@ -118,8 +120,8 @@ async fn secure(socket: TcpStream, host: &str, security: &Security) -> io::Resul
     }
 }
 
-/// True if the other side answered in another protocol, or closed the connection. A side that speaks TLS
-/// would send an alert.
+/// Returns whether the remote side responded in another protocol or closed the connection. A TLS
+/// endpoint would have sent an alert instead.
 fn speaks_no_tls(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(TlsError(rustls::Error::InvalidMessage(_))))

@@ -64,7 +64,7 @@ async fn exchange(
     }
 }
 
-/// Returns the cause that helps a user. hyper wraps the socket's errors, such as a rejected certificate.
+/// Extracts the most useful cause. hyper wraps the socket's errors, such as a rejected certificate.
 fn explain(error: &(dyn Error + 'static)) -> io::Error {
     for cause in std::iter::successors(Some(error), |&error| error.source()) {
         if let Some(cause) = cause.downcast_ref::<io::Error>() {

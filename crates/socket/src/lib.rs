@@ -1,11 +1,11 @@
-//! Sockets of clients and servers.
+//! Client and server sockets, with optional TLS.
 //!
-//! [`dial`] connects, and secures what it connects where there are certificates ([`Security`]);
-//! a [`Socket`] is read and written alike with TLS (RFC 8446) and without. [`http_get`] fetches a page.
+//! [`dial`] opens a connection, with TLS (RFC 8446) if certificates are configured ([`Security`]).
+//! A [`Socket`] has the same interface with and without TLS. [`http_get`] fetches a page.
 //!
-//! A connection of HTTP/2 (RFC 9113) reads from and writes to a [`BufferedSocket`] as to any other.
-//! Writes of tasks that are ready together go out in one system call, and tasks run between two reads, so
-//! that both ends of a connection work at the same time.
+//! An HTTP/2 connection (RFC 9113) can use a [`BufferedSocket`] like any other socket. It coalesces
+//! the writes of concurrently ready tasks into one system call, and yields between reads, so that
+//! both ends of a connection can work in parallel.
 
 #[cfg(any(test, feature = "authority"))]
 pub mod authority;

@@ -1,19 +1,19 @@
-//! TLS over a socket, for one reader and any number of writers, whichever thread they are on.
+//! TLS over a socket, for one reader and any number of writers on any threads.
 //!
 //! ```text
-//! write -> encrypted -> socket        bytes that the socket does not accept stay in TLS's buffer, and are
-//!                                     sent before anything else is taken
-//! read  <- decrypted <- arrived <- socket
+//! write -> encrypted -> socket        bytes that the socket does not accept stay in the TLS
+//!                                     buffer, and are sent before the next write is accepted
+//! read  <- decrypted <- received <- socket
 //! ```
 //!
-//! Nothing here blocks: as with the socket itself, a caller that finds no room or no bytes tries again
-//! when the socket is ready.
+//! No call blocks. As with a plain socket, a caller that cannot write or read retries when the
+//! socket is ready.
 //!
 //! Invariants
-//! * Bytes are encrypted, and so sent, in the order in which they were taken.
-//! * At most one write is encrypted ahead of the socket, of at most [`AHEAD_BYTES_MAX`] bytes.
-//! * A reader never waits for a writer: messages of TLS itself are sent as far as the socket has room, and
-//!   the rest with the next write.
+//! * Bytes are encrypted and sent in the order in which they were accepted.
+//! * At most one encrypted write, of up to [`AHEAD_BYTES_MAX`] bytes, is waiting for the socket.
+//! * A reader never waits for a writer: TLS control messages are sent as far as the socket has
+//!   space, and the rest goes with the next write.
 
 use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::Arc;
@@ -28,12 +28,12 @@ use tokio::net::TcpStream;
 
 use crate::credentials::TlsError;
 
-/// Bytes of one write that are encrypted at a time.
+/// Maximum bytes of one write that are encrypted at a time.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
-/// Bytes that are read from the socket at a time: two records of TLS.
+/// Bytes to read from the socket at a time: two TLS records.
 const READ_BYTES: usize = 32 << 10;
 
-/// A socket under TLS.
+/// A socket that uses TLS.
 pub struct Secure {
     socket: TcpStream,
     session: Mutex<Session>,
@@ -41,13 +41,14 @@ pub struct Secure {
 
 struct Session {
     tls: Connection,
-    /// Encrypted bytes that were read and not looked at. It takes no room while it is empty.
-    arrived: BytesMut,
+    /// Encrypted bytes that were read but not processed yet. The buffer is freed while the socket
+    /// is idle.
+    received: BytesMut,
 }
 
 impl Secure {
-    /// The side that connects: shows its certificate, and checks that the other side's is for
-    /// `host`.
+    /// Performs the client side of the handshake: presents the local certificate, and verifies that
+    /// the server's is valid for `host`.
     pub(crate) async fn connect(
         socket: TcpStream,
         host: &str,
@@ -55,25 +56,25 @@ impl Secure {
     ) -> io::Result<Self> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
-        Self::shake_hands(socket, Connection::Client(tls)).await
+        Self::handshake(socket, Connection::Client(tls)).await
     }
 
-    /// The side that is connected to.
+    /// Performs the server side of the handshake.
     pub(crate) async fn accept(
         socket: TcpStream,
         config: Arc<rustls::ServerConfig>,
     ) -> io::Result<Self> {
         let tls = ServerConnection::new(config).map_err(io::Error::other)?;
-        Self::shake_hands(socket, Connection::Server(tls)).await
+        Self::handshake(socket, Connection::Server(tls)).await
     }
 
-    async fn shake_hands(socket: TcpStream, mut tls: Connection) -> io::Result<Self> {
+    async fn handshake(socket: TcpStream, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(AHEAD_BYTES_MAX));
         let secure = Secure {
             socket,
             session: Mutex::new(Session {
                 tls,
-                arrived: BytesMut::new(),
+                received: BytesMut::new(),
             }),
         };
         std::future::poll_fn(|context| secure.poll_handshake(context)).await?;
@@ -87,21 +88,22 @@ impl Secure {
             if !session.tls.is_handshaking() {
                 return Poll::Ready(Ok(()));
             }
-            if ready!(session.poll_arrive(&self.socket, context))? == 0 {
+            if ready!(session.poll_receive(&self.socket, context))? == 0 {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
     }
 
-    /// True if the other side showed a certificate; one that is not in order has ended the
-    /// handshake.
+    /// Returns whether the remote side presented a certificate. An invalid one would have failed
+    /// the handshake.
     pub(crate) fn has_certificate(&self) -> bool {
         let session = self.session.lock();
         let shown = session.tls.peer_certificates();
         shown.is_some_and(|chain| !chain.is_empty())
     }
 
-    /// Waits for a byte and leaves it there; `None` at the end.
+    /// Waits for the next byte and returns it without consuming it. Returns `None` at end of
+    /// stream.
     pub(crate) fn poll_first(&self, context: &mut Context<'_>) -> Poll<io::Result<Option<u8>>> {
         self.session
             .lock()
@@ -137,7 +139,8 @@ impl Secure {
         }
     }
 
-    /// Takes bytes if all before them have left; `WouldBlock` if the socket has no room.
+    /// Accepts bytes only if all earlier ones are sent. Fails with `WouldBlock` if the socket is
+    /// full.
     pub(crate) fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut session = self.session.lock();
         if !session.send(&self.socket)? {
@@ -155,31 +158,32 @@ impl Secure {
         Poll::Ready(Ok(()))
     }
 
-    /// True if all that was taken has left.
+    /// Tries to send all buffered bytes, and returns whether it succeeded.
     pub(crate) fn try_flush(&self) -> io::Result<bool> {
         self.session.lock().send(&self.socket)
     }
 
-    /// As [`Secure::try_flush`], without an attempt.
+    /// Returns whether all accepted bytes are sent, without trying to send any.
     pub(crate) fn is_flushed(&self) -> bool {
         !self.session.lock().tls.wants_write()
     }
 
-    /// Says that nothing more is sent.
+    /// Sends the TLS close notification.
     pub(crate) fn poll_shutdown(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Said once, however often this is called.
+        // rustls queues the notification only once, however often this is called.
         self.session.lock().tls.send_close_notify();
         self.poll_flush(context)
     }
 
-    /// Waits until the socket has room.
+    /// Waits until the socket is writable.
     pub(crate) async fn writable(&self) -> io::Result<()> {
         self.socket.writable().await
     }
 }
 
 impl Session {
-    /// Hands decrypted bytes to `take`, which says how many it took; none at the end.
+    /// Passes decrypted bytes to `take`, which returns how many it consumed. The slice is empty at
+    /// end of stream.
     fn poll_decrypted<T>(
         &mut self,
         socket: &TcpStream,
@@ -194,40 +198,41 @@ impl Session {
                     reader.consume(count);
                     return Poll::Ready(Ok(taken));
                 }
-                // Many close the socket and say nothing. What is cut off by that is for the
-                // protocol above, which has lengths, to notice.
+                // Many peers close the socket without a close notification. The protocol above has
+                // length prefixes, so it can detect truncation itself.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     return Poll::Ready(Ok(take(&[]).0));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Poll::Ready(Err(error)),
             }
-            ready!(self.poll_arrive(socket, context))?;
+            ready!(self.poll_receive(socket, context))?;
         }
     }
 
-    /// Brings more of what the other side has sent into TLS; 0 at the end.
-    fn poll_arrive(
+    /// Feeds more received bytes to rustls and returns their number, which is 0 at end of stream.
+    fn poll_receive(
         &mut self,
         socket: &TcpStream,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        while self.arrived.is_empty() {
-            self.arrived.reserve(READ_BYTES);
-            match socket.try_read_buf(&mut self.arrived) {
+        while self.received.is_empty() {
+            self.received.reserve(READ_BYTES);
+            match socket.try_read_buf(&mut self.received) {
                 Ok(0) => break,
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.arrived = BytesMut::new();
+                    self.received = BytesMut::new();
                     ready!(socket.poll_read_ready(context))?;
                 }
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }
-        // It takes a part, and is told of the end by a read of nothing.
-        let read = self.tls.read_tls(&mut (&mut self.arrived).reader())?;
+        // rustls may consume only part of the buffer. An empty read tells it that the stream has
+        // ended.
+        let read = self.tls.read_tls(&mut (&mut self.received).reader())?;
         if let Err(error) = self.tls.process_new_packets() {
-            // The other side may learn why.
+            // Try to send the alert, so that the remote side learns the cause.
             let _ = self.send(socket);
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -238,7 +243,7 @@ impl Session {
         Poll::Ready(Ok(read))
     }
 
-    /// Sends what is encrypted; false if the socket has no room for all.
+    /// Sends the encrypted bytes. Returns false if the socket could not take all of them.
     fn send(&mut self, socket: &TcpStream) -> io::Result<bool> {
         while self.tls.wants_write() {
             match self.tls.write_tls(&mut Unbuffered(socket)) {
@@ -253,7 +258,7 @@ impl Session {
     }
 }
 
-/// Writes to a socket as far as it has room.
+/// Adapts a socket's non-blocking writes to `Write`.
 struct Unbuffered<'a>(&'a TcpStream);
 
 impl Write for Unbuffered<'_> {
@@ -271,5 +276,4 @@ impl Write for Unbuffered<'_> {
 }
 
 #[cfg(test)]
-#[path = "secure_tests.rs"]
 mod tests;

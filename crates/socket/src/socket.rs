@@ -1,4 +1,4 @@
-//! A connected socket, with TLS or without.
+//! A connected socket, with or without TLS.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -14,9 +14,9 @@ use crate::secure::Secure;
 
 /// A connected socket.
 pub enum Socket {
-    /// As it is.
+    /// A plaintext socket.
     Plain(TcpStream),
-    /// Under TLS.
+    /// A TLS socket.
     Secure(Arc<Secure>),
 }
 
@@ -27,7 +27,7 @@ impl From<TcpStream> for Socket {
 }
 
 impl Socket {
-    /// True if the other side showed a certificate that a known authority signed.
+    /// Returns whether the remote side presented a certificate signed by a trusted CA.
     pub fn has_certificate(&self) -> bool {
         match self {
             Socket::Plain(_) => false,
@@ -35,7 +35,8 @@ impl Socket {
         }
     }
 
-    /// Waits for the first byte and leaves it there; `None` if the other side has closed.
+    /// Waits for the first byte and returns it without consuming it, or `None` if the remote side
+    /// has closed.
     ///
     /// # Errors
     /// The connection failed.
@@ -50,7 +51,7 @@ impl Socket {
         }
     }
 
-    /// Two halves, which may be used at the same time.
+    /// Splits the socket into two halves, which can be used concurrently.
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {
         match self {
             Socket::Plain(socket) => {
@@ -61,7 +62,7 @@ impl Socket {
         }
     }
 
-    /// True if nothing that was written waits here for the other side.
+    /// Returns whether all written bytes have been passed to the operating system.
     pub(crate) fn is_flushed(&self) -> bool {
         match self {
             Socket::Plain(_) => true,
@@ -70,27 +71,28 @@ impl Socket {
     }
 }
 
-/// What is read from a [`Socket`].
+/// The read half of a [`Socket`].
 pub enum ReadHalf {
-    /// As it is.
+    /// Half of a plaintext socket.
     Plain(OwnedReadHalf),
-    /// Under TLS.
+    /// Half of a TLS socket.
     Secure(Arc<Secure>),
 }
 
-/// What is written to a [`Socket`].
+/// The write half of a [`Socket`].
 pub enum WriteHalf {
-    /// As it is.
+    /// Half of a plaintext socket.
     Plain(OwnedWriteHalf),
-    /// Under TLS.
+    /// Half of a TLS socket.
     Secure(Arc<Secure>),
 }
 
 impl WriteHalf {
-    /// Writes as much as there is room for, from any thread.
+    /// Writes as many bytes as fit, without blocking. It can be called from any thread.
     ///
     /// # Errors
-    /// `WouldBlock`: there is none until [`WriteHalf::writable`]; else the connection failed.
+    /// `WouldBlock` if the socket is full, until [`WriteHalf::writable`] returns. Any other error
+    /// means that the connection failed.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             WriteHalf::Plain(socket) => socket.try_write(bytes),
@@ -98,7 +100,7 @@ impl WriteHalf {
         }
     }
 
-    /// True if all that was written has left; false if the rest needs room.
+    /// Tries to send all written bytes. Returns false if the socket is too full for the rest.
     ///
     /// # Errors
     /// The connection failed.
@@ -109,7 +111,7 @@ impl WriteHalf {
         }
     }
 
-    /// Waits for room.
+    /// Waits until the socket is writable.
     ///
     /// # Errors
     /// The connection failed.
@@ -121,7 +123,7 @@ impl WriteHalf {
     }
 }
 
-/// Reads alike from a socket and from its half.
+/// Implements `AsyncRead` for a socket or its read half.
 macro_rules! read {
     ($name:ident) => {
         impl AsyncRead for $name {
@@ -139,7 +141,7 @@ macro_rules! read {
     };
 }
 
-/// Writes alike to a socket and to its half.
+/// Implements `AsyncWrite` for a socket or its write half.
 macro_rules! write {
     ($name:ident) => {
         impl AsyncWrite for $name {

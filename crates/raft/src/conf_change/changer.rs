@@ -1,8 +1,8 @@
-//! From one membership to the next.
+//! Computes the membership that results from a change.
 //!
-//! A single change is made in one step: old and new majorities overlap. Several changes, or one
-//! with a joint transition, go through a joint membership, in which both majorities decide; an
-//! empty change leaves it (Raft paper, section 6; thesis, 4.3).
+//! A single change takes one step, because the old and new majorities overlap. Several changes, or
+//! one that requests a joint transition, go through a joint membership, which requires both
+//! majorities. An empty change leaves the joint membership (Raft paper, section 6; thesis, 4.3).
 
 use strata_proto::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
@@ -32,13 +32,13 @@ fn kind_of(change: &ConfChangeV2) -> Result<Kind, ConfChangeError> {
     })
 }
 
-/// The membership after `change`.
+/// Returns the membership that results from `change`.
 pub(crate) fn change_membership(
     membership: &Membership,
     change: &ConfChangeV2,
 ) -> Result<Membership, ConfChangeError> {
     if membership.voters.incoming.is_empty() {
-        // One change applied to nothing would make a group of its own.
+        // Applying a change to an empty membership would create a separate group.
         return Err(ConfChangeError::UnknownMembership);
     }
     let joint = membership.voters.is_joint();
@@ -50,25 +50,25 @@ pub(crate) fn change_membership(
         }
         Kind::LeaveJoint => leave_joint(&mut next),
         Kind::Simple => {
-            make_changes(&mut next, &change.changes)?;
+            apply_changes(&mut next, &change.changes)?;
             check_one_step(&membership.voters.incoming, &next.voters.incoming);
         }
         Kind::EnterJoint { auto_leave } => {
             next.voters.outgoing = next.voters.incoming.clone();
             next.auto_leave = auto_leave;
-            make_changes(&mut next, &change.changes)?;
+            apply_changes(&mut next, &change.changes)?;
         }
     }
     next.check()?;
     Ok(next)
 }
 
-/// Panics if the majorities of two memberships need not overlap.
+/// Panics if more than one voter differs, because the two majorities might then not overlap.
 fn check_one_step(old: &Majority, new: &Majority) {
-    let gone = old.voters().iter().filter(|id| !new.contains(**id));
-    let come = new.voters().iter().filter(|id| !old.contains(**id));
+    let removed = old.voters().iter().filter(|id| !new.contains(**id));
+    let added = new.voters().iter().filter(|id| !old.contains(**id));
     assert!(
-        gone.chain(come).count() <= 1,
+        removed.chain(added).count() <= 1,
         "voters {:?} -> {:?} in one step",
         old.voters(),
         new.voters()
@@ -81,7 +81,7 @@ fn leave_joint(next: &mut Membership) {
     next.auto_leave = false;
 }
 
-fn make_changes(
+fn apply_changes(
     next: &mut Membership,
     changes: &[ConfChangeSingle],
 ) -> Result<(), ConfChangeError> {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_takes_one_step() {
+    fn single_change_needs_no_joint_membership() {
         let next = apply(&of(&[1], &[]), change(Auto, &[(AddNode, 2)]));
         assert_eq!(next, of(&[1, 2], &[]));
         assert_eq!(apply(&next, change(Auto, &[(AddNode, 2)])), next);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_change_is_joint_on_request() {
+    fn single_change_can_request_a_joint_transition() {
         let joint = apply(&of(&[1], &[]), change(Explicit, &[(AddNode, 2)]));
         assert!(joint.voters.is_joint() && !joint.auto_leave);
         let joint = apply(&of(&[1], &[]), change(Implicit, &[(AddNode, 2)]));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_named_twice_ends_where_the_last_change_puts_it() {
+    fn last_change_wins_if_a_peer_is_listed_twice() {
         let twice = change(Auto, &[(AddLearnerNode, 1), (AddNode, 1)]);
         let joint = apply(&of(&[1, 2], &[]), twice);
         assert!(joint.learners_next.is_empty() && joint.voters.incoming.contains(1));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn contradicting_conf_states_are_refused() {
+    fn inconsistent_conf_states_are_refused() {
         let good = of(&[1, 2], &[3]).to_conf_state();
         let bad = [
             ConfState {
@@ -264,12 +264,8 @@ mod tests {
             },
         ];
         for state in bad {
-            let response = Membership::from_conf_state(&state);
-            assert_eq!(
-                response,
-                Err(ConfChangeError::InvalidConfState),
-                "{state:?}"
-            );
+            let result = Membership::from_conf_state(&state);
+            assert_eq!(result, Err(ConfChangeError::InvalidConfState), "{state:?}");
         }
         assert!(Membership::from_conf_state(&ConfState::default()).is_ok());
     }

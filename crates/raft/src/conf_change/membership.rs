@@ -1,9 +1,9 @@
-//! The members of a group: voters and learners, also during a joint change.
+//! The voters and learners of a group, including those of a joint membership.
 //!
 //! Invariants (`check`)
-//! * Outside a joint membership nothing but `incoming` voters and `learners` exists.
-//! * Learners are no voters of either half; `learners_next` are voters of the outgoing half
-//!   that become learners when the joint membership is left.
+//! * A membership that is not joint has only `incoming` voters and `learners`.
+//! * A learner is not a voter in either half. `learners_next` are voters of the outgoing half that
+//!   become learners when the group leaves the joint membership.
 
 use std::collections::BTreeSet;
 
@@ -18,17 +18,17 @@ use crate::types::{NO_PEER, PeerId};
 pub struct Membership {
     /// Voters of both halves.
     pub voters: Joint,
-    /// Members that get the log and do not vote.
+    /// Members that receive the log but do not vote.
     pub learners: BTreeSet<PeerId>,
     /// Outgoing voters that become learners when the joint membership is left.
     pub learners_next: BTreeSet<PeerId>,
-    /// Whether the leader leaves the joint membership by itself.
+    /// Whether the leader leaves the joint membership automatically.
     pub auto_leave: bool,
 }
 
 impl Membership {
-    /// The membership that `state` describes, or why it describes none. The empty state is
-    /// that of a replica which waits for its first snapshot.
+    /// Builds a membership from `state`, or fails if `state` is inconsistent. An empty state is
+    /// valid: it belongs to a replica that is waiting for its first snapshot.
     pub fn from_conf_state(state: &ConfState) -> Result<Self, ConfChangeError> {
         let membership = Self {
             voters: Joint {
@@ -45,7 +45,7 @@ impl Membership {
         Ok(membership)
     }
 
-    /// The form in which it is saved and travels in snapshots.
+    /// Converts the membership into the form that is stored and sent in snapshots.
     pub fn to_conf_state(&self) -> ConfState {
         ConfState {
             voters: self.voters.incoming.voters().to_vec(),
@@ -56,12 +56,12 @@ impl Membership {
         }
     }
 
-    /// Whether `id` is a member in any part.
+    /// Returns whether `id` is a voter or a learner.
     pub fn contains(&self, id: PeerId) -> bool {
         self.voters.contains(id) || self.learners.contains(&id)
     }
 
-    /// All members, each once.
+    /// Returns all members, without duplicates.
     pub fn members(&self) -> impl Iterator<Item = PeerId> + '_ {
         self.voters.voters().chain(self.learners.iter().copied())
     }

@@ -1,7 +1,7 @@
-//! Membership changes: how they are written in entries, checked and carried out.
+//! Decodes, validates and applies membership changes.
 //!
-//! An entry holds one change, in the single form or the general one. When it is applied,
-//! `changer` makes the next membership out of the present one; nothing is in force before.
+//! An entry holds one `ConfChange` or `ConfChangeV2`. The change takes effect only when the entry
+//! is applied, at which point `changer` derives the next membership from the current one.
 
 mod changer;
 mod membership;
@@ -14,7 +14,7 @@ use strata_proto::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, E
 
 use crate::error::ConfChangeError;
 
-/// The single change `change` in the general form.
+/// Converts a `ConfChange` into the equivalent `ConfChangeV2`.
 pub fn conf_change_to_v2(change: ConfChange) -> ConfChangeV2 {
     ConfChangeV2 {
         changes: vec![ConfChangeSingle {
@@ -26,8 +26,7 @@ pub fn conf_change_to_v2(change: ConfChange) -> ConfChangeV2 {
     }
 }
 
-/// The membership change that `entry` holds, in either of its two forms; `None` if the
-/// entry is an ordinary one.
+/// Decodes the membership change in `entry`, whether v1 or v2. Returns `None` for a normal entry.
 pub fn conf_change_of(entry: &Entry) -> Result<Option<ConfChangeV2>, ConfChangeError> {
     match EntryType::try_from(entry.entry_type) {
         Ok(EntryType::EntryNormal) => Ok(None),

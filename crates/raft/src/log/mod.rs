@@ -1,23 +1,24 @@
-//! The log of one replica: the stored part, the unstable end over it, and how far each
-//! stage has come.
+//! The log of one replica: the stored entries, the unstable tail, and the index that each stage has
+//! reached.
 //!
 //! ```text
 //! truncation point .. first .. applied .. applying .. committed .. last
 //!                                   persisted: synced in this replica's own log, <= last
 //! ```
 //!
-//! Entries are appended at the end, given to the driver to be written (`take_write`), read from the
-//! storage from `stable` on, and counted as persisted when the driver reports that their Ready is
-//! synced. Committed and persisted entries are given to the driver to be applied.
+//! Entries are appended at the end and passed to the driver for writing (`take_write`). After
+//! `stable`, they are read from the storage, and they count as persisted once the driver reports
+//! their Ready as synced. Entries that are committed and persisted are passed to the driver to be
+//! applied.
 //!
 //! Invariants (`check_invariants`)
 //! * `applied <= applying <= committed <= last` and `persisted <= last`;
-//! * `applying <= persisted`, except up to the index of the latest snapshot, while that is not
-//!   synced;
-//! * `first - 1 <= committed`; `committed` never decreases and what it covers never changes.
+//! * `applying <= persisted`, except that `applying` may reach the index of the latest snapshot
+//!   before that snapshot is synced;
+//! * `first - 1 <= committed`; `committed` never decreases, and committed entries never change.
 //!
-//! When the log is truncated, a write in flight counts only up to the new end: a later Ready writes
-//! the entries behind it again, even if index and term are the same.
+//! When the log is truncated, a write in flight counts only up to the new end. A later Ready
+//! rewrites the entries after that point, even if their index and term are the same.
 
 mod synced_commit;
 mod unstable;
@@ -32,19 +33,19 @@ use unstable::Unstable;
 pub(crate) use unstable::snapshot_id;
 use writes::Writes;
 
-/// Bytes of entries looked at in one go for changes.
+/// Maximum bytes of entries to read at a time when scanning for changes.
 const SCAN_BYTES: u64 = 1 << 20;
 
-/// Why entries from a leader do not fit.
+/// Why a leader's entries cannot be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AppendRefusal {
-    /// The entry before the first new one is not the same here.
+    /// The entry that precedes the new entries does not match the local log.
     PrevMismatch,
-    /// A committed entry would be replaced: no correct leader asks for that.
+    /// A committed entry would be replaced, which a correct leader never requests.
     ConflictWithCommitted,
 }
 
-/// The log; see the module.
+/// A replica's log, with its committed, persisted and applied indexes.
 pub(crate) struct RaftLog<S> {
     storage: S,
     unstable: Unstable,
@@ -53,25 +54,26 @@ pub(crate) struct RaftLog<S> {
     persisted: Index,
     applying: Index,
     applied: Index,
-    /// Index of the latest snapshot from a leader; it waits while it is above `applied`.
+    /// Index of the latest snapshot from a leader. The snapshot is pending while this exceeds
+    /// `applied`.
     restored: Index,
-    /// How often entries were replaced by a later leader's.
+    /// Number of times that a later leader overwrote entries.
     conflicts: u64,
     /// `None` without [`Config::sync_changes`](crate::Config::sync_changes).
     synced_commit: Option<SyncedCommit>,
 }
 
-/// True for an entry that changes the group's membership or the data that it holds. A command of the
-/// latter kind has a context ([`RawNode::propose_change`](crate::RawNode::propose_change)).
+/// Returns whether the entry changes the group's membership or the range of data that it holds. The
+/// latter kind is marked by a context
+/// ([`RawNode::propose_change`](crate::RawNode::propose_change)).
 pub(crate) fn is_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal as i32 || !entry.context.is_empty()
 }
 
 impl<S: Storage> RaftLog<S> {
-    /// The log that `storage` holds: everything in it is persisted, everything up to
-    /// `applied` is applied. The caller has checked
-    /// `first - 1 <= applied <= committed <= last`. `sync_changes`: see
-    /// [`Config`](crate::Config::sync_changes).
+    /// Opens the log in `storage`. All its entries count as persisted, and those up to `applied` as
+    /// applied. The caller has checked that `first - 1 <= applied <= committed <= last`. For
+    /// `sync_changes`, see [`Config`](crate::Config::sync_changes).
     pub fn new(
         storage: S,
         committed: Index,
@@ -120,7 +122,7 @@ impl<S: Storage> RaftLog<S> {
         self.applying
     }
 
-    /// How often entries were replaced by a later leader's.
+    /// Returns how many times a later leader overwrote entries.
     pub fn conflicts(&self) -> u64 {
         self.conflicts
     }
@@ -129,12 +131,12 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.last().index
     }
 
-    /// Id of the last entry.
+    /// Returns the ID of the last entry.
     pub fn last(&self) -> EntryId {
         self.unstable.last()
     }
 
-    /// Index of the first entry; one past the truncation point.
+    /// Returns the index of the first entry, which is one past the truncation point.
     pub fn first_index(&self) -> Index {
         match self.unstable.snapshot_id() {
             Some(id) => id.index + 1,
@@ -142,7 +144,7 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// The snapshot to be installed.
+    /// Returns the snapshot that is waiting to be installed.
     pub fn snapshot(&self) -> Option<&Snapshot> {
         self.unstable.snapshot()
     }
@@ -151,13 +153,13 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.snapshot().is_some()
     }
 
-    /// Whether a snapshot from a leader is not reported as applied yet.
+    /// Returns whether a snapshot from a leader has yet to be reported as applied.
     pub fn awaits_snapshot(&self) -> bool {
         self.applied < self.restored
     }
 
-    /// Term of the entry at `index`, also at the truncation point. `Compacted` before it,
-    /// `Unavailable` behind the last entry.
+    /// Returns the term at `index`, which may be the truncation point. Fails with `Compacted`
+    /// before that point, and with `Unavailable` after the last entry.
     pub fn term(&self, index: Index) -> Result<Term, StorageError> {
         if let Some(term) = self.unstable.term(index) {
             return Ok(term);
@@ -170,22 +172,23 @@ impl<S: Storage> RaftLog<S> {
         }
         match self.storage.term(index) {
             Err(StorageError::Other(text)) => must(Err(StorageError::Other(text)), "term"),
-            response => response,
+            result => result,
         }
     }
 
-    /// Whether the log holds the entry `id`.
+    /// Returns whether the log contains the entry `id`.
     pub fn matches(&self, id: EntryId) -> bool {
         self.term(id.index).is_ok_and(|term| term == id.term)
     }
 
-    /// Whether a log that ends in `last` is at least as new as this one (section 5.4.1).
+    /// Returns whether a log that ends with `last` is at least as up-to-date as this log (section
+    /// 5.4.1).
     pub fn is_up_to_date(&self, last: EntryId) -> bool {
         last >= self.last()
     }
 
-    /// Entries in `[low, high)`, as many from the beginning as fit into `max_bytes`, at
-    /// least one if there is one.
+    /// Returns the longest prefix of the entries in `[low, high)` that fits in `max_bytes`, but at
+    /// least one entry unless the range is empty.
     pub fn entries(
         &self,
         low: Index,
@@ -206,7 +209,7 @@ impl<S: Storage> RaftLog<S> {
         let stored_end = high.min(offset);
         let mut entries = match self.storage.entries(low, stored_end, max_bytes) {
             Err(StorageError::Other(text)) => must(Err(StorageError::Other(text)), "entries"),
-            response => response?,
+            result => result?,
         };
         assert!(
             !entries.is_empty() && entries[0].index == low,
@@ -230,19 +233,19 @@ impl<S: Storage> RaftLog<S> {
         Ok(entries)
     }
 
-    /// As [`Storage::prefetch`].
+    /// Like [`Storage::prefetch`], except that unstable entries are always available.
     pub fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
         low >= self.unstable.offset() || self.storage.prefetch(reader, low, calls)
     }
 
-    /// Appends an entry that a leader makes.
+    /// Appends an entry that this replica created as leader.
     pub fn push(&mut self, entry: Entry) {
         self.unstable.push(entry);
     }
 
-    /// Takes a leader's entries behind `prev` and returns the index of the last of them. Entries
-    /// that match stay as they are; the log is truncated before the first that conflicts (section
-    /// 5.3). The caller has checked that indices follow one another.
+    /// Appends a leader's entries after `prev`, and returns the index of the last one. Matching
+    /// entries are kept, and the log is truncated at the first conflict (section 5.3). The caller
+    /// has checked that the indexes are consecutive.
     pub fn append_from_leader(
         &mut self,
         prev: EntryId,
@@ -264,7 +267,7 @@ impl<S: Storage> RaftLog<S> {
             return Err(AppendRefusal::ConflictWithCommitted);
         }
         if first_new <= self.last_index() {
-            self.truncate_behind(first_new - 1);
+            self.truncate_after(first_new - 1);
             self.conflicts += 1;
         }
         entries.drain(..known);
@@ -273,11 +276,11 @@ impl<S: Storage> RaftLog<S> {
         Ok(last_new)
     }
 
-    fn truncate_behind(&mut self, index: Index) {
+    fn truncate_after(&mut self, index: Index) {
         let term = must(self.term(index), "term at the truncation point");
-        self.unstable.truncate_behind(EntryId { term, index });
+        self.unstable.truncate_after(EntryId { term, index });
         self.persisted = self.persisted.min(index);
-        self.writes.truncate_behind(index);
+        self.writes.truncate_after(index);
     }
 
     /// Raises the commit index; returns whether it moved.
@@ -294,7 +297,7 @@ impl<S: Storage> RaftLog<S> {
         true
     }
 
-    /// Replaces the log by a snapshot newer than the commit index.
+    /// Replaces the log with a snapshot that is newer than the commit index.
     pub fn restore(&mut self, snapshot: Snapshot) {
         let id = snapshot_id(&snapshot);
         assert!(
@@ -314,8 +317,9 @@ impl<S: Storage> RaftLog<S> {
         self.check_invariants();
     }
 
-    /// The largest index up to `index` whose term is at most `term`, with its term if it is known;
-    /// the highest place at which two logs can match (section 5.3, fast back-up).
+    /// Returns the largest index up to `index` whose term is at most `term`, and that term if it is
+    /// known. This is the highest index at which the two logs can match (section 5.3, fast
+    /// backtracking).
     pub fn find_conflict_by_term(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let mut at = index;
         if at > self.last_index() {
@@ -330,16 +334,17 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    // Exchange with the driver.
+    // Interface to the driver.
 
-    /// Whether there is a snapshot or an entry to be written.
+    /// Returns whether a snapshot or an entry needs to be written.
     pub fn has_write(&self) -> bool {
         self.has_snapshot() || !self.unstable.entries().is_empty()
     }
 
-    /// Takes the entries that Ready `number` writes, and notes its snapshot. `stable` must follow
-    /// before the next call. `promises`: the Ready also holds a new term or vote.
-    pub fn take_write(&mut self, number: u64, promises: bool) -> Vec<Entry> {
+    /// Returns the entries that Ready `number` must write, and records the write, including any
+    /// snapshot. The caller must call `stable` before the next call. `new_term_or_vote` is set if
+    /// the Ready also contains a new term or vote.
+    pub fn take_write(&mut self, number: u64, new_term_or_vote: bool) -> Vec<Entry> {
         let entries = self.unstable.copy_entries();
         let snapshot = self.unstable.snapshot_id().map(|id| id.index);
         if let Some(index) = snapshot {
@@ -350,16 +355,16 @@ impl<S: Storage> RaftLog<S> {
             );
             self.applying = index;
         }
-        if self.has_write() || promises {
+        if self.has_write() || new_term_or_vote {
             let last = self.unstable.last().index;
             let last = (!entries.is_empty()).then_some(last);
-            self.writes.add(number, snapshot, last, promises);
+            self.writes.add(number, snapshot, last, new_term_or_vote);
         }
         entries
     }
 
-    /// The storage now has the entries and the snapshot of Ready `number`, as far as they still
-    /// belong to the log.
+    /// Records that the storage now has the entries and snapshot of Ready `number`. Entries that
+    /// were truncated in the meantime are ignored.
     pub fn stable(&mut self, number: u64) {
         if let Some(write) = self.writes.get(number) {
             if let Some(index) = write.snapshot {
@@ -371,27 +376,27 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// The driver has written `entries`: their memory is used again.
-    pub fn take_back(&mut self, entries: &mut Vec<Entry>) {
-        self.unstable.take_back(entries);
+    /// Reuses the buffer of `entries`, which the driver has written.
+    pub fn recycle(&mut self, entries: &mut Vec<Entry>) {
+        self.unstable.recycle(entries);
     }
 
-    /// Whether the next Ready must sync the commit index, even if nothing else changed.
+    /// Returns whether the next Ready must sync the commit index, even if nothing else changed.
     pub fn needs_commit_sync(&self) -> bool {
         self.synced_commit
             .as_ref()
             .is_some_and(SyncedCommit::needs_sync)
     }
 
-    /// Ready `number` must be synced and holds the present commit index.
+    /// Records that Ready `number` contains the current commit index and will be synced.
     pub fn on_commit_written(&mut self, number: u64) {
         if let Some(synced) = &mut self.synced_commit {
             synced.on_write(number, self.committed);
         }
     }
 
-    /// The commit index of this leader has moved up from `before`. It is not sent to others while
-    /// it covers a change that needs a sync.
+    /// Called when this leader's commit index has advanced from `before`. If the new index covers a
+    /// change, it is withheld from followers until it is synced.
     pub fn withhold_changes(&mut self, before: Index) {
         if self.synced_commit.is_none() {
             return;
@@ -402,7 +407,8 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// The last change in `[low, high)`; the end of the range if that cannot be read.
+    /// Returns the index of the last change in `[low, high)`, or `high - 1` if the range cannot be
+    /// read.
     fn last_change(&self, mut low: Index, high: Index) -> Option<Index> {
         let mut last = None;
         while low < high {
@@ -416,13 +422,13 @@ impl<S: Storage> RaftLog<S> {
         last
     }
 
-    /// Whether a change is committed and not applied, or may be.
+    /// Returns whether a committed change is not applied yet. Unreadable entries count as changes.
     pub fn has_unapplied_change(&self) -> bool {
         self.last_change(self.applied + 1, self.committed + 1)
             .is_some()
     }
 
-    /// The commit index to send to others.
+    /// Returns the commit index to send to other replicas.
     pub fn commit_to_send(&self) -> Index {
         let synced = self.synced_commit.as_ref();
         synced.map_or(self.committed, |synced| {
@@ -430,7 +436,7 @@ impl<S: Storage> RaftLog<S> {
         })
     }
 
-    /// Readys up to `number` are synced. Returns whether the persisted index has moved.
+    /// Records that Readys up to `number` are synced. Returns whether the persisted index advanced.
     pub fn on_persist(&mut self, number: u64) -> bool {
         if let Some(synced) = &mut self.synced_commit {
             synced.on_persist(number);
@@ -443,20 +449,21 @@ impl<S: Storage> RaftLog<S> {
         self.persisted > before
     }
 
-    /// Whether a Ready that must be synced is not reported as synced.
+    /// Returns whether any Ready is still waiting for its sync.
     pub fn has_unsynced(&self) -> bool {
         !self.writes.is_empty()
     }
 
-    /// Whether a new term or vote is not reported as synced.
-    pub fn has_unsynced_promise(&self) -> bool {
-        self.writes.has_promise()
+    /// Returns whether a new term or vote is still waiting for its sync.
+    pub fn has_unsynced_term_or_vote(&self) -> bool {
+        self.writes.has_term_or_vote()
     }
 
-    /// Index up to which entries may be applied: committed, persisted here, and before any change
-    /// that waits for a synced commit index.
+    /// Returns the highest index that may be applied. It is committed, persisted locally, and
+    /// precedes any change that is waiting for a synced commit index.
     fn applicable_index(&self) -> Index {
-        // Planted: what is applied is synced here (rule `apply-after-sync`).
+        // The planted fault applies entries before they are synced locally (rule
+        // `apply-after-sync`).
         let last = match planted!(AppliedBeforeOwnSync) {
             true => self.committed,
             false => self.committed.min(self.persisted),
@@ -465,7 +472,7 @@ impl<S: Storage> RaftLog<S> {
         synced.map_or(last, |synced| synced.applicable_index(last))
     }
 
-    /// Whether there are entries to apply.
+    /// Returns whether there are entries to apply.
     pub fn has_committed(&self) -> bool {
         !self.has_snapshot() && self.applying < self.applicable_index()
     }
@@ -481,7 +488,7 @@ impl<S: Storage> RaftLog<S> {
             "committed entries",
         );
         if let Some(synced) = &mut self.synced_commit {
-            // Planted: a change is applied when its commit index is synced (rule
+            // The planted fault applies a change before its commit index is synced (rule
             // `change-committed-for-good`).
             let waits = |entry: &Entry| {
                 let is_covered = synced.covers(entry.index) || planted!(ConfChangeNotSynced);
@@ -497,7 +504,7 @@ impl<S: Storage> RaftLog<S> {
         entries
     }
 
-    /// The driver has applied everything up to `index`.
+    /// Records that the driver has applied all entries up to `index`.
     pub fn applied_to(&mut self, index: Index) {
         assert!(
             self.applied <= index && index <= self.applying,
@@ -508,7 +515,7 @@ impl<S: Storage> RaftLog<S> {
         self.applied = index;
     }
 
-    /// Panics if the stages are out of order.
+    /// Panics if the log's indexes violate the module's invariants.
     pub fn check_invariants(&self) {
         let last = self.last_index();
         assert!(
@@ -540,9 +547,9 @@ impl<S: Storage> RaftLog<S> {
     }
 }
 
-/// Unwraps an answer without which the replica cannot go on.
-fn must<T>(response: Result<T, StorageError>, what: &str) -> T {
-    match response {
+/// Unwraps a storage result that the replica cannot continue without.
+fn must<T>(result: Result<T, StorageError>, what: &str) -> T {
+    match result {
         Ok(value) => value,
         Err(error) => panic!("cannot read the {what} from storage: {error}"),
     }

@@ -1,30 +1,31 @@
-//! Holds a committed change back until a commit index that covers it is synced.
+//! Delays a committed change until a commit index that covers it is synced.
 //!
-//! A driver may lose an applied change in a crash and apply it again from the log. Until then the replica
-//! must know from its own hard state that the change is committed, or it would act by the old membership
-//! ([`Config::sync_changes`](crate::Config::sync_changes)).
+//! A driver may lose an applied change in a crash and replay it from the log. Until the replay, the
+//! replica must know from its own hard state that the change is committed, or it would act on the
+//! old membership ([`Config::sync_changes`](crate::Config::sync_changes)).
 //!
-//! Apply  The first committed change that no synced commit index covers waits, and so do all entries
-//!        behind it.
-//! Send   A leader goes on sending the commit index from before the change.
-//! Sync   The next Ready holds the hard state and must be synced, once for all that wait.
+//! * Apply: stops at the first committed change that no synced commit index covers.
+//! * Send: a leader continues to send the commit index from before the change.
+//! * Sync: the next Ready contains the hard state and must be synced. One sync serves all waiting
+//!   changes.
 //!
-//! After a start nothing counts as synced: what was read may be in the page cache only.
+//! After a restart, nothing counts as synced, because the loaded state may exist only in the page
+//! cache.
 
 use std::collections::VecDeque;
 
 use crate::types::Index;
 
-/// See the module.
+/// The synced commit index, and the changes that are waiting for it.
 #[derive(Debug, Default)]
 pub(super) struct SyncedCommit {
     synced: Index,
-    /// Readys that must be synced, with the commit index that each holds; oldest first.
+    /// Number and commit index of each Ready that is waiting for its sync, oldest first.
     unsynced: VecDeque<(u64, Index)>,
-    /// Index of the change that waits to be applied; 0: none.
+    /// Index of the change that is waiting to be applied, or 0.
     waiting: Index,
-    /// On a leader: the last change whose commit is not sent yet, and the commit index that is sent
-    /// meanwhile.
+    /// On a leader: the last change whose commit is being withheld, and the commit index to send
+    /// instead.
     withheld: Option<(Index, Index)>,
 }
 
@@ -33,12 +34,12 @@ impl SyncedCommit {
         index <= self.synced
     }
 
-    /// The next entry to apply is a change that has to wait.
+    /// Blocks applying at `change` until a synced commit index covers it.
     pub fn hold(&mut self, change: Index) {
         self.waiting = change;
     }
 
-    /// The last entry up to `index` that may be applied.
+    /// Returns the highest index up to `index` that may be applied.
     pub fn applicable_index(&self, index: Index) -> Index {
         match self.waiting > self.synced {
             true => index.min(self.waiting - 1),
@@ -46,30 +47,30 @@ impl SyncedCommit {
         }
     }
 
-    /// This leader has committed a change; the commit index was `before`.
+    /// Withholds a change that this leader just committed. `before` is the previous commit index.
     pub fn withhold(&mut self, change: Index, before: Index) {
         if !self.covers(change) {
-            let told = self.withheld.filter(|(change, _)| !self.covers(*change));
-            self.withheld = Some((change, told.map_or(before, |(_, told)| told)));
+            let announced = self.withheld.filter(|(change, _)| !self.covers(*change));
+            self.withheld = Some((change, announced.map_or(before, |(_, announced)| announced)));
         }
     }
 
-    /// The commit index to send to others; `committed` is this replica's own.
+    /// Returns the commit index to send to other replicas, given the local commit index.
     pub fn commit_to_send(&self, committed: Index) -> Index {
         match self.withheld {
             Some((change, before)) if !self.covers(change) => {
-                let told = before.max(self.synced);
+                let announced = before.max(self.synced);
                 assert!(
-                    told <= committed,
-                    "reported commit {told} exceeds commit {committed}"
+                    announced <= committed,
+                    "reported commit {announced} exceeds commit {committed}"
                 );
-                told
+                announced
             }
             _ => committed,
         }
     }
 
-    /// Whether a change waits that no write in flight covers.
+    /// Returns whether a waiting change is not covered by any write in flight.
     pub fn needs_sync(&self) -> bool {
         let written = self.unsynced.back().map_or(0, |(_, commit)| *commit);
         let covered = written.max(self.synced);
@@ -77,7 +78,7 @@ impl SyncedCommit {
         self.waiting.max(withheld) > covered
     }
 
-    /// Ready `number` must be synced, and has this commit index.
+    /// Records that Ready `number` contains this commit index and will be synced.
     pub fn on_write(&mut self, number: u64, commit: Index) {
         if let Some(&(before, synced)) = self.unsynced.back() {
             assert!(
@@ -88,7 +89,7 @@ impl SyncedCommit {
         self.unsynced.push_back((number, commit));
     }
 
-    /// Readys up to `number` are synced.
+    /// Records that Readys up to `number` are synced.
     pub fn on_persist(&mut self, number: u64) {
         while let Some((ready, commit)) = self.unsynced.front().copied()
             && ready <= number
@@ -98,7 +99,7 @@ impl SyncedCommit {
         }
     }
 
-    /// A snapshot covers all changes that wait.
+    /// Forgets the waiting changes, because a snapshot covers them.
     pub fn forget(&mut self) {
         self.waiting = 0;
         self.withheld = None;

@@ -1,4 +1,4 @@
-//! Tests of the log: each of its parts, alone and over a storage.
+//! Tests of `RaftLog` on top of an in-memory storage.
 
 use bytes::Bytes;
 use strata_proto::eraftpb::SnapshotMetadata;
@@ -20,7 +20,7 @@ fn run(first: Index, terms: &[Term]) -> Vec<Entry> {
     terms.iter().enumerate().map(entry).collect()
 }
 
-/// A log whose entries 1.. have `terms`, all stored and persisted.
+/// Returns a log with persisted entries of the given terms, starting at index 1.
 fn stored(terms: &[Term], committed: Index, applied: Index) -> (MemStorage, RaftLog<MemStorage>) {
     let storage = MemStorage::new();
     storage.append(&run(1, terms));
@@ -28,7 +28,7 @@ fn stored(terms: &[Term], committed: Index, applied: Index) -> (MemStorage, Raft
     (storage, log)
 }
 
-/// Does what a driver does, but for the sync.
+/// Writes a Ready as a driver would, but does not sync it.
 fn write(storage: &MemStorage, log: &mut RaftLog<MemStorage>, number: u64) {
     let entries = log.take_write(number, false);
     if let Some(snapshot) = log.snapshot() {
@@ -50,7 +50,7 @@ fn snapshot(term: Term, index: Index) -> Snapshot {
 }
 
 #[test]
-fn term_answers_at_the_truncation_point_and_nowhere_before() {
+fn term_is_known_from_the_truncation_point_onwards() {
     let (storage, _) = stored(&[1, 1, 2, 2, 3], 5, 5);
     storage.compact(3).unwrap();
     let log = RaftLog::new(storage, 5, 5, false).unwrap();
@@ -91,7 +91,7 @@ fn entries_span_storage_and_unstable_within_the_limit() {
 }
 
 #[test]
-fn append_keeps_what_is_the_same_and_replaces_from_the_first_difference() {
+fn append_keeps_matching_entries_and_replaces_conflicting_ones() {
     let (_, mut log) = stored(&[1, 2, 3], 1, 1);
     let refused = log.append_from_leader(id(9, 3), Vec::new());
     assert_eq!(refused, Err(AppendRefusal::PrevMismatch));
@@ -105,7 +105,7 @@ fn append_keeps_what_is_the_same_and_replaces_from_the_first_difference() {
 }
 
 #[test]
-fn only_what_is_committed_and_persisted_is_handed_out() {
+fn only_committed_and_persisted_entries_are_applied() {
     let (storage, mut log) = stored(&[1], 1, 0);
     assert_eq!(log.take_committed(u64::MAX).len(), 1);
     for entry in run(2, &[1, 1]) {
@@ -117,8 +117,8 @@ fn only_what_is_committed_and_persisted_is_handed_out() {
     log.commit_to(4);
     assert!(!log.has_committed());
     assert!(log.on_persist(1));
-    let handed = log.take_committed(u64::MAX);
-    assert_eq!(handed.iter().map(|e| e.index).collect::<Vec<_>>(), [2, 3]);
+    let to_apply = log.take_committed(u64::MAX);
+    assert_eq!(to_apply.iter().map(|e| e.index).collect::<Vec<_>>(), [2, 3]);
     log.applied_to(3);
     assert!(log.take_committed(u64::MAX).is_empty());
     assert!(log.on_persist(2));
@@ -126,13 +126,13 @@ fn only_what_is_committed_and_persisted_is_handed_out() {
 }
 
 #[test]
-fn a_write_under_way_counts_up_to_the_cut_only() {
+fn truncated_entries_of_a_pending_write_are_not_persisted() {
     let (storage, mut log) = stored(&[1], 1, 1);
     log.append_from_leader(id(1, 1), run(2, &[1, 1])).unwrap();
     write(&storage, &mut log, 1);
     log.append_from_leader(id(1, 1), run(2, &[2])).unwrap();
     write(&storage, &mut log, 2);
-    // The same entries as at first come back; on the disk they are replaced meanwhile.
+    // The original entries return, but write 2 has overwritten them on disk in the meantime.
     log.append_from_leader(id(1, 1), run(2, &[1, 1])).unwrap();
     write(&storage, &mut log, 3);
     assert!(!log.on_persist(2));
@@ -142,7 +142,7 @@ fn a_write_under_way_counts_up_to_the_cut_only() {
 }
 
 #[test]
-fn a_cut_between_ready_and_advance_leaves_the_rest_to_be_written() {
+fn entries_replaced_before_advance_are_written_again() {
     let (storage, mut log) = stored(&[1], 1, 1);
     log.append_from_leader(id(1, 1), run(2, &[1, 1])).unwrap();
     let taken = log.take_write(1, false);
@@ -160,7 +160,7 @@ fn a_cut_between_ready_and_advance_leaves_the_rest_to_be_written() {
 }
 
 #[test]
-fn a_snapshot_comes_out_once_and_before_anything_is_applied() {
+fn snapshot_is_returned_once_and_before_later_entries() {
     let (storage, mut log) = stored(&[1, 1, 1], 1, 1);
     log.push(run(4, &[1]).remove(0));
     write(&storage, &mut log, 1);
@@ -195,12 +195,12 @@ fn conflict_search_skips_whole_terms() {
 
 #[test]
 #[should_panic(expected = "commit 9 is beyond the last index 1")]
-fn commit_behind_the_end_is_a_broken_invariant() {
+fn committing_past_the_last_index_panics() {
     stored(&[1], 0, 0).1.commit_to(9);
 }
 
 #[test]
 #[should_panic(expected = "applied 0 -> 2, applying 0")]
-fn applied_before_handed_out_is_a_broken_invariant() {
+fn applying_entries_before_they_are_taken_panics() {
     stored(&[1, 1], 2, 0).1.applied_to(2);
 }

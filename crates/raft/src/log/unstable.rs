@@ -1,32 +1,32 @@
-//! The end of the log that the storage does not have yet.
+//! The tail of the log that is not in the storage yet.
 //!
-//! Its entries take precedence over those that the storage has at the same indices. A snapshot to
-//! be installed replaces all of the storage.
+//! Its entries take precedence over stored entries with the same index. A pending snapshot
+//! supersedes the entire storage.
 //!
 //! Invariants
 //! * The first entry follows `prev`, and entries have no gaps.
-//! * With a snapshot, no entry lies at or before its index.
+//! * If there is a snapshot, all entries follow its index.
 
 use strata_proto::eraftpb::{Entry, Snapshot};
 
 use crate::types::{EntryId, Index, Term};
 
-/// Capacity that the buffer may keep when it has run empty.
+/// Capacity that the buffer may keep once it is empty.
 const KEPT_CAPACITY: usize = 64;
 
-/// Entries, and perhaps a snapshot, that the storage does not have yet.
+/// Entries and an optional snapshot that are not in the storage yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Unstable {
-    /// The entry before the first of `entries`; the last of the log if there are none.
+    /// The entry that precedes `entries`. If `entries` is empty, this is the log's last entry.
     prev: EntryId,
     entries: Vec<Entry>,
     snapshot: Option<Snapshot>,
-    /// Empty; memory for the next copy of the entries.
+    /// An empty buffer that `copy_entries` reuses.
     spare: Vec<Entry>,
 }
 
 impl Unstable {
-    /// Nothing lies behind `last`, the end of the stored log.
+    /// Creates an empty tail after `last`, the last stored entry.
     pub fn new(last: EntryId) -> Self {
         Self {
             prev: last,
@@ -36,36 +36,35 @@ impl Unstable {
         }
     }
 
-    /// Index of the first unstable entry, or of the next one to come.
+    /// Returns the index of the first unstable entry, or of the next entry if there are none.
     #[inline]
     pub fn offset(&self) -> Index {
         self.prev.index + 1
     }
 
-    /// The entries.
     #[inline]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// The snapshot to be installed.
+    /// Returns the pending snapshot.
     #[inline]
     pub fn snapshot(&self) -> Option<&Snapshot> {
         self.snapshot.as_ref()
     }
 
-    /// Index and term of the snapshot to be installed.
+    /// Returns the index and term of the pending snapshot.
     pub fn snapshot_id(&self) -> Option<EntryId> {
         self.snapshot.as_ref().map(snapshot_id)
     }
 
-    /// Id of the last entry of the whole log.
+    /// Returns the ID of the last entry of the whole log.
     #[inline]
     pub fn last(&self) -> EntryId {
         self.entries.last().map_or(self.prev, EntryId::of)
     }
 
-    /// Term at `index`, if it is known without the storage.
+    /// Returns the term at `index`, if it is known without reading the storage.
     #[inline]
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.prev.index {
@@ -80,7 +79,7 @@ impl Unstable {
             .map(|id| id.term)
     }
 
-    /// Entries in `[low, high)`; the range lies within the unstable ones.
+    /// Returns the entries in `[low, high)`, which must all be unstable.
     #[inline]
     pub fn slice(&self, low: Index, high: Index) -> &[Entry] {
         let end = self.offset() + self.entries.len() as u64;
@@ -92,7 +91,7 @@ impl Unstable {
         &self.entries[(low - self.offset()) as usize..(high - self.offset()) as usize]
     }
 
-    /// Appends an entry behind the last one.
+    /// Appends an entry, which must directly follow the last entry.
     #[inline]
     pub fn push(&mut self, entry: Entry) {
         let EntryId { term, index: last } = self.last();
@@ -111,7 +110,7 @@ impl Unstable {
         self.entries.push(entry);
     }
 
-    /// Appends entries that follow one another behind the last one.
+    /// Appends consecutive entries, which must directly follow the last entry.
     #[inline]
     pub fn extend(&mut self, mut entries: Vec<Entry>) {
         let (Some(first), EntryId { term, index: last }) = (entries.first(), self.last()) else {
@@ -131,13 +130,13 @@ impl Unstable {
         );
         if self.entries.is_empty() {
             let mut emptied = std::mem::replace(&mut self.entries, entries);
-            self.take_back(&mut emptied);
+            self.recycle(&mut emptied);
         } else {
             self.entries.append(&mut entries);
         }
     }
 
-    /// A copy of the entries, in the memory that was given back last.
+    /// Returns a copy of the entries, reusing the spare buffer.
     pub fn copy_entries(&mut self) -> Vec<Entry> {
         if self.entries.is_empty() {
             return Vec::new();
@@ -147,17 +146,17 @@ impl Unstable {
         copy
     }
 
-    /// Keeps the memory of `used` for the next copy, unless there is some or it is large.
+    /// Keeps the buffer of `used` as the spare, unless there already is one or it is too large.
     #[inline]
-    pub fn take_back(&mut self, used: &mut Vec<Entry>) {
+    pub fn recycle(&mut self, used: &mut Vec<Entry>) {
         if self.spare.capacity() == 0 && used.capacity() <= KEPT_CAPACITY {
             used.clear();
             std::mem::swap(&mut self.spare, used);
         }
     }
 
-    /// Removes every entry behind `last`, which may lie in the storage.
-    pub fn truncate_behind(&mut self, last: EntryId) {
+    /// Removes all entries after `last`, which may be a stored entry.
+    pub fn truncate_after(&mut self, last: EntryId) {
         if let Some(id) = self.snapshot_id() {
             assert!(
                 last.index >= id.index,
@@ -176,7 +175,7 @@ impl Unstable {
         self.shrink();
     }
 
-    /// Replaces everything by a snapshot.
+    /// Replaces the whole log with a snapshot.
     pub fn restore(&mut self, snapshot: Snapshot) {
         self.prev = snapshot_id(&snapshot);
         self.entries.clear();
@@ -184,7 +183,7 @@ impl Unstable {
         self.snapshot = Some(snapshot);
     }
 
-    /// The storage now shows the entries up to `index`, if it is as far.
+    /// Drops the entries up to `index`, which the storage now has.
     #[inline]
     pub fn stable_to(&mut self, index: Index) {
         if index <= self.prev.index {
@@ -198,14 +197,14 @@ impl Unstable {
         self.shrink();
     }
 
-    /// The storage now shows the snapshot at `index`.
+    /// Drops the pending snapshot if it is at `index`, because the storage now has it.
     pub fn stable_snapshot(&mut self, index: Index) {
         if self.snapshot_id().is_some_and(|id| id.index == index) {
             self.snapshot = None;
         }
     }
 
-    /// Returns memory that a burst has left behind.
+    /// Frees excess capacity after a burst of entries.
     #[inline]
     fn shrink(&mut self) {
         if self.entries.capacity() > KEPT_CAPACITY
@@ -216,7 +215,7 @@ impl Unstable {
     }
 }
 
-/// Id of the last entry that `snapshot` stands for.
+/// Returns the ID of the last entry that `snapshot` covers.
 pub(crate) fn snapshot_id(snapshot: &Snapshot) -> EntryId {
     snapshot
         .metadata
@@ -254,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_the_terms_of_its_part() {
+    fn term_is_unknown_outside_the_unstable_range() {
         let unstable = from_5(&[1, 2]);
         assert_eq!(unstable.term(3), None);
         assert_eq!(unstable.term(4), Some(1));
@@ -265,23 +264,23 @@ mod tests {
 
     #[test]
     #[should_panic = "entry 7 of term 1 follows one of term 2"]
-    fn terms_never_fall() {
+    fn pushing_a_lower_term_panics() {
         from_5(&[1, 2, 1]);
     }
 
     #[test]
-    fn truncates_within_and_before() {
+    fn truncation_works_inside_and_before_the_unstable_entries() {
         let mut unstable = from_5(&[1, 1, 1]);
-        unstable.truncate_behind(id(1, 5));
+        unstable.truncate_after(id(1, 5));
         assert_eq!(unstable.last(), id(1, 5));
-        unstable.truncate_behind(id(1, 2));
+        unstable.truncate_after(id(1, 2));
         assert_eq!((unstable.last(), unstable.offset()), (id(1, 2), 3));
         unstable.push(entry(3, 3));
         assert_eq!(unstable.last(), id(3, 3));
     }
 
     #[test]
-    fn stable_entries_leave() {
+    fn stable_entries_are_dropped() {
         let mut unstable = from_5(&[1, 1, 2]);
         unstable.stable_to(3);
         assert_eq!(unstable.entries().len(), 3);
@@ -292,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_replaces_everything() {
+    fn snapshot_replaces_all_entries() {
         let mut unstable = from_5(&[1, 1, 2]);
         unstable.restore(Snapshot {
             metadata: Some(SnapshotMetadata {
@@ -314,14 +313,14 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_leaves_no_memory_behind() {
+    fn buffer_shrinks_after_a_burst() {
         let mut unstable = from_5(&[1; 5000]);
         unstable.stable_to(5 + 4999);
         assert!(unstable.entries.capacity() <= KEPT_CAPACITY);
     }
 
     #[test]
-    fn a_copy_made_in_used_memory_holds_the_entries_alone() {
+    fn recycled_buffer_contains_only_the_new_entries() {
         let mut unstable = from_5(&[1, 1]);
         let mut used = unstable.copy_entries();
         assert_eq!(used, unstable.entries());
@@ -331,16 +330,16 @@ mod tests {
             unstable.copy_entries().is_empty(),
             "nothing is left to copy"
         );
-        unstable.take_back(&mut used);
+        unstable.recycle(&mut used);
         unstable.push(entry(2, 7));
         let copy = unstable.copy_entries();
         assert_eq!((copy.as_ptr(), copy), (memory, vec![entry(2, 7)]));
-        unstable.take_back(&mut Vec::with_capacity(KEPT_CAPACITY + 1));
+        unstable.recycle(&mut Vec::with_capacity(KEPT_CAPACITY + 1));
         assert_eq!(unstable.spare.capacity(), 0, "too large to be kept");
     }
 
     #[test]
-    fn entries_join_those_before_them() {
+    fn extend_appends_after_existing_entries() {
         let mut unstable = from_5(&[]);
         unstable.extend(vec![entry(1, 5), entry(1, 6)]);
         unstable.extend(vec![entry(2, 7)]);
@@ -351,13 +350,13 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "entries from 7 do not follow last index 5")]
-    fn a_gap_before_several_is_a_broken_invariant() {
+    fn extending_with_a_gap_panics() {
         from_5(&[1]).extend(vec![entry(1, 7), entry(1, 8)]);
     }
 
     #[test]
     #[should_panic(expected = "entry 9 does not follow last index 5")]
-    fn a_gap_is_a_broken_invariant() {
+    fn pushing_with_a_gap_panics() {
         from_5(&[1]).push(entry(1, 9));
     }
 }

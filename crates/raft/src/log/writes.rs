@@ -1,8 +1,8 @@
-//! Writes in flight: the driver has them and has not reported them as synced.
+//! Tracks writes that the driver has received but not yet reported as synced.
 //!
-//! One record for each Ready that has to be synced, in the order of their numbers. When the log is
-//! truncated, records end there, too: the entries behind are on their way to the disk, but a later
-//! write replaces them, so they must never count as persisted.
+//! Each Ready that must be synced has one record, in order. Truncating the log also truncates the
+//! records: the removed entries may still reach the disk, but a later write replaces them, so they
+//! must never count as persisted.
 
 use std::collections::VecDeque;
 
@@ -12,12 +12,12 @@ use crate::types::Index;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record {
     number: u64,
-    /// Index of the snapshot in it.
+    /// Index of the snapshot in this write.
     pub snapshot: Option<Index>,
-    /// Last of its entries that still belongs to the log.
+    /// Index of the last entry in this write that is still part of the log.
     pub last: Option<Index>,
     /// Whether term or vote changed.
-    promises: bool,
+    new_term_or_vote: bool,
 }
 
 /// Writes in flight, oldest first.
@@ -33,7 +33,7 @@ impl Writes {
         number: u64,
         snapshot: Option<Index>,
         last: Option<Index>,
-        promises: bool,
+        new_term_or_vote: bool,
     ) {
         if let Some(before) = self.records.back() {
             assert!(
@@ -46,13 +46,13 @@ impl Writes {
             number,
             snapshot,
             last,
-            promises,
+            new_term_or_vote,
         });
     }
 
     #[inline]
     pub fn get(&self, number: u64) -> Option<Record> {
-        // The one asked for is the newest.
+        // Search from the back, because callers want the newest record.
         self.records
             .iter()
             .rev()
@@ -60,14 +60,14 @@ impl Writes {
             .copied()
     }
 
-    /// The log ends at `index` now; entries behind it no longer count.
-    pub fn truncate_behind(&mut self, index: Index) {
+    /// Stops counting entries after `index`, where the log was truncated.
+    pub fn truncate_after(&mut self, index: Index) {
         for record in &mut self.records {
             record.last = record.last.map(|last| last.min(index));
         }
     }
 
-    /// A snapshot replaces the log; earlier writes no longer count.
+    /// Stops counting all earlier writes, because a snapshot has replaced the log.
     pub fn forget_entries(&mut self) {
         for record in &mut self.records {
             record.last = None;
@@ -95,8 +95,8 @@ impl Writes {
     }
 
     #[inline]
-    pub fn has_promise(&self) -> bool {
-        self.records.iter().any(|record| record.promises)
+    pub fn has_term_or_vote(&self) -> bool {
+        self.records.iter().any(|record| record.new_term_or_vote)
     }
 }
 
@@ -105,30 +105,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_what_is_synced_in_order() {
+    fn synced_returns_the_highest_persisted_index() {
         let mut writes = Writes::default();
         writes.add(1, None, Some(3), true);
         writes.add(2, None, None, true);
         writes.add(4, None, Some(6), false);
         assert_eq!(writes.synced(0), None);
         assert_eq!(writes.synced(3), Some(3));
-        assert!(!writes.has_promise());
+        assert!(!writes.has_term_or_vote());
         assert_eq!(writes.synced(9), Some(6));
         assert!(writes.is_empty());
     }
 
     #[test]
-    fn a_cut_reaches_writes_under_way() {
+    fn truncation_applies_to_writes_in_flight() {
         let mut writes = Writes::default();
         writes.add(1, None, Some(10), false);
-        writes.truncate_behind(7);
+        writes.truncate_after(7);
         writes.add(2, None, Some(10), false);
         assert_eq!(writes.synced(1), Some(7));
         assert_eq!(writes.synced(2), Some(10));
     }
 
     #[test]
-    fn a_snapshot_makes_earlier_writes_void() {
+    fn snapshot_invalidates_earlier_writes() {
         let mut writes = Writes::default();
         writes.add(1, None, Some(10), false);
         writes.forget_entries();

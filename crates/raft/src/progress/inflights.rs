@@ -1,14 +1,14 @@
-//! The window of appends that are on their way to one follower.
+//! The window of appends in flight to one follower.
 //!
-//! Each append is noted by its last index; an answer frees all up to the index that it
-//! confirms. Indices are added in rising order, so the window is a queue. It takes memory
-//! only as it fills.
+//! Each append is recorded by its last index, and a response frees all appends up to the
+//! acknowledged index. Indexes are added in ascending order, so the window is a queue. It allocates
+//! memory only as it fills.
 
 use std::collections::VecDeque;
 
 use crate::types::Index;
 
-/// Last indices of appends that were sent and not confirmed.
+/// The last index of each unacknowledged append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inflights {
     sent: VecDeque<Index>,
@@ -16,7 +16,7 @@ pub struct Inflights {
 }
 
 impl Inflights {
-    /// An empty window for at most `limit` appends.
+    /// Creates an empty window for at most `limit` appends.
     pub fn new(limit: usize) -> Self {
         Self {
             sent: VecDeque::new(),
@@ -24,26 +24,26 @@ impl Inflights {
         }
     }
 
-    /// Whether no further append may be sent.
+    /// Returns whether the window has reached its limit.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.sent.len() >= self.limit
     }
 
-    /// How many appends are on their way.
+    /// Returns the number of appends in flight.
     pub fn len(&self) -> usize {
         self.sent.len()
     }
 
-    /// Whether no append is on its way.
+    /// Returns whether no append is in flight.
     pub fn is_empty(&self) -> bool {
         self.sent.is_empty()
     }
 
-    /// Notes an append whose last entry is `last`.
+    /// Records an append whose last entry is `last`.
     ///
     /// # Panics
-    /// If the window is full or `last` does not rise: the caller checks `is_full` first.
+    /// If the window is full, or `last` does not exceed the previous index. Check `is_full` first.
     #[inline]
     pub fn add(&mut self, last: Index) {
         assert!(
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frees_up_to_the_confirmed_index() {
+    fn appends_are_freed_up_to_the_acknowledged_index() {
         let mut window = Inflights::new(3);
         for last in [3, 5, 9] {
             assert!(!window.is_full());
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "inflights overflow: 1 of 1")]
-    fn refuses_to_overflow() {
+    fn adding_to_a_full_window_panics() {
         let mut window = Inflights::new(1);
         window.add(1);
         window.add(2);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "inflights out of order: 4 after 4")]
-    fn refuses_disorder() {
+    fn adding_out_of_order_panics() {
         let mut window = Inflights::new(2);
         window.add(4);
         window.add(4);

@@ -1,16 +1,16 @@
-//! What a leader knows of one follower's log, and how it sends to it.
+//! A leader's replication state for one follower.
 //!
-//! Probe      the place where the logs meet is unknown: one append at a time, the next one
-//!            after an answer or a heartbeat's answer.
-//! Replicate  appends are sent ahead of the answers, as many as the in-flight window holds.
-//! Snapshot   the follower needs entries that are compacted: nothing is sent until the
-//!            snapshot has arrived or failed.
+//! * Probe: the point where the logs match is unknown. The leader sends one append, and sends the
+//!   next after an append response or heartbeat response.
+//! * Replicate: appends are pipelined, up to the size of the in-flight window.
+//! * Snapshot: the follower needs compacted entries. No append is sent until the snapshot has
+//!   arrived or failed.
 //!
-//! A rejection leads from Replicate to Probe, an acceptance from Probe to Replicate, a
-//! compacted log from either to Snapshot.
+//! A rejection moves the follower from Replicate to Probe, and an acknowledgement from Probe to
+//! Replicate. Both states move to Snapshot if the required entries are compacted.
 //!
-//! Invariant: `matched < next`. `matched` never decreases in the leader's term, except that
-//! nothing is known of a peer that was removed and added again.
+//! Invariant: `matched < next`. `matched` never decreases during the leader's term, unless the peer
+//! is removed and added again.
 
 mod inflights;
 
@@ -18,54 +18,55 @@ pub use inflights::Inflights;
 
 use crate::types::Index;
 
-/// How a leader sends to one follower.
+/// How a leader replicates to one follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProgressState {
-    /// One append at a time, to find where the logs meet.
+    /// One append is sent at a time, to find where the logs match.
     #[default]
     Probe,
-    /// Appends are sent ahead of the answers.
+    /// Appends are pipelined without waiting for responses.
     Replicate,
-    /// A snapshot is on its way.
+    /// A snapshot is in flight.
     Snapshot,
 }
 
 /// A leader's view of one follower.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    /// Highest index known to be synced in the follower's log, equal to the leader's.
+    /// Highest index up to which the follower's log is known to be synced and to match the
+    /// leader's.
     pub matched: Index,
-    /// Index of the next entry to send. Invariant: above `matched`.
+    /// Index of the next entry to send. Always greater than `matched`.
     pub next: Index,
-    /// How the leader sends.
+    /// The replication state.
     pub state: ProgressState,
-    /// In Probe: an append was sent and not answered yet.
+    /// In Probe: whether an append is awaiting its response.
     pub paused: bool,
-    /// The next entries to send are being read from disk.
+    /// Whether the next entries to send are being read from disk.
     pub fetching: bool,
-    /// In Snapshot: index of the snapshot on its way, else 0.
+    /// In Snapshot: index of the snapshot in flight. Otherwise 0.
     pub pending_snapshot: Index,
     /// Whether the follower was heard from since the last quorum check.
     pub recent_active: bool,
-    /// Appends with entries on their way: the last index of each.
+    /// The last index of each non-empty append in flight.
     pub inflights: Inflights,
-    /// Highest commit index sent in an append that was not known to be lost.
+    /// Highest commit index sent in an append that is not known to be lost.
     pub sent_commit: Index,
-    /// A read on the follower waits for the commit index: it is sent at once, even with
-    /// [`Config::lazy_commit`](crate::Config::lazy_commit).
+    /// Whether a read on the follower is waiting for the commit index, which is then sent
+    /// immediately, even with [`Config::lazy_commit`](crate::Config::lazy_commit).
     pub needs_commit: bool,
-    /// An append is due even if it holds nothing new: the follower is behind and may have
-    /// missed the last one.
+    /// Whether to send an append even without new entries, because the follower is lagging and may
+    /// have missed the last one.
     pub resend: bool,
-    /// In Replicate: the last entry sent when the follower last answered a heartbeat. If it
-    /// is not acknowledged by the next answer, it may be lost.
+    /// In Replicate: the last index sent as of the follower's latest heartbeat response. If the
+    /// next heartbeat response arrives before this index is acknowledged, the append may be lost.
     pub sent_before_heartbeat: Index,
-    /// Highest heartbeat round of the leader's term that the follower has answered.
+    /// Highest heartbeat round in the leader's term that the follower has acknowledged.
     pub acked_round: u64,
 }
 
 impl Progress {
-    /// A follower of which nothing is known; the first append sends entries from `next` on.
+    /// Creates the progress of a follower whose log is unknown. The first append starts at `next`.
     pub fn new(next: Index, max_inflight_messages: usize) -> Self {
         Self {
             matched: 0,
@@ -105,7 +106,7 @@ impl Progress {
         self.inflights.clear();
     }
 
-    /// Goes back to one append at a time, behind the snapshot if one was sent.
+    /// Switches to Probe, starting after the snapshot if one was sent.
     pub fn become_probe(&mut self) {
         let from_snapshot = match self.state {
             ProgressState::Snapshot => self.pending_snapshot,
@@ -117,16 +118,16 @@ impl Progress {
         self.check();
     }
 
-    /// Sends ahead from the place where the logs meet.
+    /// Switches to Replicate, starting after the last matched entry.
     pub fn become_replicate(&mut self) {
         self.reset_state(ProgressState::Replicate);
         self.next = self.matched + 1;
     }
 
-    /// Waits for the snapshot at `index`.
+    /// Switches to Snapshot, to wait for the snapshot at `index`.
     ///
     /// # Panics
-    /// If the follower has all that the snapshot holds.
+    /// If the follower already has all entries that the snapshot covers.
     pub fn become_snapshot(&mut self, index: Index) {
         assert!(
             index > self.matched,
@@ -138,35 +139,35 @@ impl Progress {
         self.sent_commit = 0;
     }
 
-    /// The snapshot was not delivered: probe from what is known to match.
+    /// Records that the snapshot was not delivered, so that probing resumes after `matched`.
     pub fn snapshot_failed(&mut self) {
         self.pending_snapshot = 0;
     }
 
-    /// Notes that the follower's log matches up to `index`. Returns whether `matched` has moved.
+    /// Records that the follower's log matches up to `index`. Returns whether `matched` advanced.
     #[inline]
     pub fn maybe_update(&mut self, index: Index) -> bool {
-        let news = self.matched < index;
-        if news {
+        let advanced = self.matched < index;
+        if advanced {
             self.matched = index;
             self.paused = false;
         }
         self.next = self.next.max(index.saturating_add(1));
         self.check();
-        news
+        advanced
     }
 
-    /// The follower refused an append behind `rejected` and proposes to go on from `hint`. Returns
-    /// false if the refusal is stale.
+    /// Handles the rejection of an append whose previous index was `rejected`. The follower
+    /// suggests continuing after `hint`. Returns false if the rejection is stale.
     pub fn maybe_decrease(&mut self, rejected: Index, hint: Index) -> bool {
         if rejected <= self.matched {
-            // What matched once matches for the whole term. A follower that says otherwise
-            // has lost its log and would be asked for ever.
+            // A matched entry stays matched for the whole term. A follower that claims otherwise
+            // has lost its log, and would be probed forever.
             return false;
         }
         match self.state {
-            // The caller goes to Probe, which starts behind `matched`: safe, and the
-            // exception in which the hint would be nearer is rare.
+            // The caller switches to Probe, which starts after `matched`. That is safe, and the
+            // hint would rarely be a better starting point.
             ProgressState::Replicate => rejected < self.next,
             ProgressState::Probe => {
                 if self.next - 1 != rejected {
@@ -181,7 +182,7 @@ impl Progress {
         }
     }
 
-    /// Whether nothing may be sent now.
+    /// Returns whether sending appends is paused.
     #[inline]
     pub fn is_paused(&self) -> bool {
         match self.state {
@@ -191,8 +192,8 @@ impl Progress {
         }
     }
 
-    /// Notes that an append was sent whose last entry is `last` (`None`: without entries)
-    /// and which carried `commit`.
+    /// Records a sent append with its commit index and its last entry, which is `None` for an empty
+    /// append.
     #[inline]
     pub fn on_sent(&mut self, last: Option<Index>, commit: Index) {
         self.resend = false;
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn replicate_sends_ahead_until_the_window_is_full() {
+    fn replicate_pipelines_appends_until_the_window_is_full() {
         let mut progress = probing(4, 5);
         progress.become_replicate();
         progress.on_sent(Some(6), 0);
@@ -264,12 +265,12 @@ mod tests {
     }
 
     #[test]
-    fn old_answers_change_nothing() {
+    fn stale_responses_change_nothing() {
         let mut progress = probing(4, 8);
         assert!(!progress.maybe_update(4));
         assert!(!progress.maybe_update(2));
         assert_eq!((progress.matched, progress.next), (4, 8));
-        assert!(!progress.maybe_decrease(5, 1), "not what was asked last");
+        assert!(!progress.maybe_decrease(5, 1), "not the latest probe");
         assert!(!progress.maybe_decrease(4, 1), "known to match");
         progress.become_replicate();
         assert!(!progress.maybe_decrease(4, 1), "known to match");
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_never_leads_behind_what_matches_or_past_the_refusal() {
+    fn hint_is_clamped_between_matched_and_rejected_index() {
         let mut progress = probing(4, 20);
         assert!(progress.maybe_decrease(19, 1));
         assert_eq!(progress.next, 5);
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_pauses_until_it_ends_either_way() {
+    fn snapshot_pauses_appends_until_it_succeeds_or_fails() {
         let mut progress = probing(4, 5);
         progress.become_snapshot(30);
         assert!(progress.is_paused());

@@ -6,24 +6,25 @@ use crate::types::PeerId;
 /// A membership and, during a joint change, the one that it replaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Joint {
-    /// The membership to come; the only one outside a joint change.
+    /// The new voters, or the only voters outside a joint change.
     pub incoming: Majority,
-    /// The membership to be left; empty outside a joint change.
+    /// The old voters. Empty outside a joint change.
     pub outgoing: Majority,
 }
 
 impl Joint {
-    /// Whether two memberships are in force.
+    /// Returns whether a joint change is in progress.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether `id` votes in either of them.
+    /// Returns whether `id` is a voter in either half.
     pub fn contains(&self, id: PeerId) -> bool {
         self.incoming.contains(id) || self.outgoing.contains(id)
     }
 
-    /// All voters, each once: the incoming in rising order, then the merely outgoing.
+    /// Returns each voter once: the incoming voters in ascending order, then those that are only
+    /// outgoing.
     pub fn voters(&self) -> impl Iterator<Item = PeerId> + '_ {
         let leaving = self.outgoing.voters().iter().copied();
         self.incoming
@@ -33,7 +34,8 @@ impl Joint {
             .chain(leaving.filter(|&id| !self.incoming.contains(id)))
     }
 
-    /// The highest number that a quorum of both has reached; see [`Majority::agreed`].
+    /// Returns the highest number that a quorum of both halves has reached. See
+    /// [`Majority::agreed`].
     #[inline]
     pub fn agreed(&self, number_of: impl Fn(PeerId) -> u64) -> u64 {
         self.incoming
@@ -41,7 +43,7 @@ impl Joint {
             .min(self.outgoing.agreed(&number_of))
     }
 
-    /// State of a vote that both must win.
+    /// Returns the result of a vote, which needs a majority in both halves.
     pub fn vote_result(&self, vote_of: impl Fn(PeerId) -> Option<bool>) -> VoteResult {
         let incoming = self.incoming.vote_result(&vote_of);
         let outgoing = self.outgoing.vote_result(&vote_of);
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn one_half_alone_wins_nothing() {
+    fn one_half_alone_cannot_win_a_vote() {
         let yes = |ids: &'static [PeerId]| move |id| ids.contains(&id).then_some(true);
         assert_eq!(joint().vote_result(yes(&[1, 2, 3])), VoteResult::Pending);
         assert_eq!(joint().vote_result(yes(&[1, 3, 4])), VoteResult::Won);

@@ -13,7 +13,7 @@ pub struct Majority {
 }
 
 impl Majority {
-    /// The set of `voters`; duplicates count once.
+    /// Creates a set of `voters`, ignoring duplicates.
     pub fn new(voters: impl IntoIterator<Item = PeerId>) -> Self {
         let mut voters: Vec<PeerId> = voters.into_iter().collect();
         voters.sort_unstable();
@@ -21,43 +21,42 @@ impl Majority {
         Self { voters }
     }
 
-    /// The voters in rising order.
+    /// Returns the voters in ascending order.
     pub fn voters(&self) -> &[PeerId] {
         &self.voters
     }
 
-    /// Whether there is no voter.
+    /// Returns whether the set has no voters.
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty()
     }
 
-    /// Whether `id` is one of the voters.
+    /// Returns whether `id` is a voter.
     pub fn contains(&self, id: PeerId) -> bool {
         self.voters.binary_search(&id).is_ok()
     }
 
-    /// Adds a voter; no effect if it is there.
+    /// Adds a voter, unless it is already present.
     pub fn insert(&mut self, id: PeerId) {
         if let Err(at) = self.voters.binary_search(&id) {
             self.voters.insert(at, id);
         }
     }
 
-    /// Removes a voter; no effect if it is not there.
+    /// Removes a voter, if it is present.
     pub fn remove(&mut self, id: PeerId) {
         if let Ok(at) = self.voters.binary_search(&id) {
             self.voters.remove(at);
         }
     }
 
-    /// How many voters a quorum has at least.
+    /// Returns the minimum number of voters in a quorum.
     pub fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    /// The highest number that a quorum has reached; `number_of` gives that of each voter.
-    /// `u64::MAX` for the empty set, so that the incoming half alone decides when the outgoing half
-    /// is empty.
+    /// Returns the highest number that a quorum has reached, given each voter's number. An empty
+    /// set returns `u64::MAX`, so that an empty outgoing half does not affect the result.
     #[inline]
     pub fn agreed(&self, number_of: impl Fn(PeerId) -> u64) -> u64 {
         if self.voters.is_empty() {
@@ -75,11 +74,12 @@ impl Majority {
             *slot = number_of(id);
         }
         numbers.sort_unstable();
-        // In rising order, the quorum are the last ones; the first of them is the lowest.
+        // The voters with the highest numbers form a quorum. Return the lowest of their numbers.
         numbers[numbers.len() - self.quorum()]
     }
 
-    /// State of a vote; `vote_of` gives each voter's vote, if cast. The empty set has voted yes.
+    /// Returns the result of a vote. `vote_of` returns each voter's vote, if cast. An empty set
+    /// always wins.
     pub fn vote_result(&self, vote_of: impl Fn(PeerId) -> Option<bool>) -> VoteResult {
         if self.voters.is_empty() {
             return VoteResult::Won;
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agreed_of_even_and_odd_sets() {
+    fn agreed_handles_even_and_odd_voter_counts() {
         let reached = |id: PeerId| [0, 10, 20, 30, 40, 50][id as usize];
         assert_eq!(Majority::new([]).agreed(reached), u64::MAX);
         assert_eq!(Majority::new([3]).agreed(reached), 30);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_count_once() {
+    fn duplicate_voters_count_once() {
         assert_eq!(Majority::new([2, 1, 2]).voters(), &[1, 2]);
     }
 
@@ -145,8 +145,8 @@ mod tests {
             ..ProptestConfig::default()
         })]
 
-        /// The agreed number against its plain definition: the highest one that at least a
-        /// quorum has reached.
+        /// Compares `agreed` with a brute-force search for the highest number that a quorum has
+        /// reached.
         #[test]
         fn agreed_is_the_highest_number_a_quorum_reached(
             numbers in proptest::collection::vec(0u64..20, 1..14)

@@ -1,9 +1,8 @@
-//! When do enough members agree: majorities, single and joint.
+//! Majority and joint quorums.
 //!
-//! The same question is asked of votes (has a candidate won?), of match indices (what is
-//! committed?), of heartbeat rounds (up to which round has a quorum answered?) and of
-//! activity (does a quorum still answer?). All of them are answered here, from functions
-//! that give one member's vote or number.
+//! Quorums decide elections (from votes), the commit index (from match indexes), the latest
+//! confirmed heartbeat round, and whether a leader is still in contact with its group. The caller
+//! supplies a function that returns each member's vote or number.
 //!
 //! A joint quorum needs a majority of both memberships (Raft paper, section 6).
 
@@ -16,9 +15,9 @@ pub use majority::Majority;
 /// State of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
-    /// Undecided: the missing votes decide.
+    /// The outcome depends on votes that have not arrived yet.
     Pending,
-    /// A quorum of yes cannot be reached any more.
+    /// Too many voters have voted no for a quorum to be reached.
     Lost,
     /// A quorum has voted yes.
     Won,

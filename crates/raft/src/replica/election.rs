@@ -1,26 +1,27 @@
-//! Elections: when to campaign, how votes are asked for, given, withheld and counted.
+//! Elections: when to campaign, and how votes are requested, granted, withheld and counted.
 //!
-//! Time out   A follower that hears from no leader for a random number of ticks campaigns.
-//! Pre-vote   It first asks whether it could win, without raising its term, so that a replica that was
-//!            partitioned away does not disrupt the group when it returns (thesis, 9.6).
-//! Vote       It raises its term, votes for itself and asks for votes; a quorum makes it the
-//!            leader (section 5.2). A vote goes only to a log at least as new (5.4.1).
+//! * Timeout: a follower campaigns if it hears from no leader for a random number of ticks.
+//! * Pre-vote: it first checks whether it could win, without incrementing its term, so that a
+//!   partitioned replica does not disrupt the group when it returns (thesis, 9.6).
+//! * Vote: it increments its term, votes for itself and requests votes. A quorum makes it the
+//!   leader (section 5.2). A voter requires a log at least as up-to-date as its own (5.4.1).
 //!
-//! Two promises are kept by time, not by ticks, because leases rest on them:
-//! * for one election timeout after a message from a leader, no vote is given and no campaign
-//!   begun, unless that leader itself has asked for it (`CAMPAIGN_TRANSFER`);
-//! * for one election timeout after the start, neither at all: the replica no longer knows when it
-//!   last heard from a leader.
+//! Leases depend on two rules, which are therefore measured by the clock and not in ticks:
+//! * For one election timeout after a message from a leader, a replica neither votes nor campaigns,
+//!   unless that leader requested the election (`CAMPAIGN_TRANSFER`).
+//! * For one election timeout after it starts, a replica does neither, without exception, because
+//!   it no longer knows when it last heard from a leader.
 //!
-//! Each response to a request for votes carries the responder's committed entry, as far as it may be told
-//! (`log::synced_commit`). A membership takes
-//! effect when it is applied, so a candidate may still ask voters that a committed change has removed. If
-//! their logs are longer they refuse, and only their response can tell the candidate of that commit.
+//! Each vote response carries the index and term of the last entry that the responder may announce
+//! as committed (`log::synced_commit`). A membership takes effect when it is applied, so a
+//! candidate may still ask voters that a committed change has removed. If their logs are longer,
+//! they reject it, and their responses are its only way to learn of that commit.
 //!
-//! A request for votes implies the candidate's vote for itself, so it waits for the sync like a vote given.
-//! An election thus takes two syncs in sequence, which on a slow disk may exceed the election timeout.
-//! Without a leader the next campaign therefore waits until the own vote is synced, then as long again for
-//! the voters' syncs, and longer if a response still came too late. Both promises hold all the same.
+//! A vote request implies the candidate's vote for itself, so it waits for a sync like any other
+//! vote. An election thus takes two syncs in sequence, which on a slow disk may exceed the election
+//! timeout. Without a leader, the next campaign therefore waits until the local vote is synced,
+//! then as long again for the voters' syncs, and longer if a response still arrived too late. Both
+//! rules above continue to apply.
 
 use std::time::Duration;
 
@@ -33,8 +34,8 @@ use crate::quorum::VoteResult;
 use crate::storage::Storage;
 use crate::types::{EntryId, NO_PEER, Role, Term};
 
-/// Limit on what slow disks add to an election timeout, for each of the two reasons, in multiples
-/// of `election_ticks_max`.
+/// Limit on each of the two slow-disk extensions of the election timeout, in multiples of
+/// `election_ticks_max`.
 const SLOW_DISK_TIMEOUTS: usize = 16;
 
 impl<S: Storage> Replica<S> {
@@ -53,25 +54,25 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// True while this replica's vote, for itself or another, is not synced: until then no request
-    /// for votes may leave.
+    /// Returns whether this replica's vote, for itself or another, is still unsynced. No vote
+    /// request can be sent until it is synced.
     pub(super) fn awaits_vote_sync(&self) -> bool {
-        self.leader.is_none() && self.log.has_unsynced_promise()
+        self.leader.is_none() && self.log.has_unsynced_term_or_vote()
     }
 
-    /// Ticks without a leader after which this replica campaigns.
+    /// Returns the number of ticks without a leader after which this replica campaigns.
     pub(super) fn campaign_timeout(&self) -> usize {
         let disks = (2 * self.vote_sync_ticks).min(self.extra_ticks_max());
         self.election_timeout + disks + self.late_ticks
     }
 
-    /// Most ticks that slow disks add to a time-out.
+    /// Returns the limit in ticks on each slow-disk extension of the election timeout.
     fn extra_ticks_max(&self) -> usize {
         SLOW_DISK_TIMEOUTS * self.config.election_ticks_max
     }
 
-    /// A response to an earlier campaign has come after the next one had begun: the time that it took is
-    /// added to the timeout of the campaigns after that.
+    /// Handles a vote response that arrived after the next campaign had started. Its latency is
+    /// added to the timeout of later campaigns.
     pub(super) fn on_late_vote(&mut self, term: Term) {
         let campaign = self.campaigns.iter().find(|(of, _)| *of == term);
         if let Some((_, at)) = campaign
@@ -101,30 +102,31 @@ impl<S: Storage> Replica<S> {
 
     fn start_campaign(&mut self) {
         if self.config.pre_vote {
-            self.ask_pre_votes();
+            self.start_pre_vote();
         } else {
-            self.ask_votes(false);
+            self.start_election(false);
         }
     }
 
-    /// The time until which a promise forbids a campaign; `None` if none does now.
+    /// Returns the time until which a possible lease forbids campaigning, or `None` if it is
+    /// allowed now.
     fn no_campaign_until(&self) -> Option<Duration> {
         let heard = self.heard_at.filter(|_| self.config.check_quorum);
         let mut heard = heard.map_or(Duration::ZERO, |at| {
             at.saturating_add(self.config.election_timeout)
         });
         if planted!(TickBurst) {
-            // Planted: a promise ends by time, not by a number of ticks.
+            // The planted fault measures this period in ticks instead of by the clock.
             let over = self.election_elapsed >= self.config.election_ticks;
             heard = if over { Duration::ZERO } else { heard };
         }
         Some(self.quiet_until.max(heard)).filter(|&until| self.now < until)
     }
 
-    /// Whether this replica could lead: it votes, its state is its own (no snapshot waits to be
-    /// applied), and no committed membership change is unapplied. The last keeps an old membership
-    /// from electing a leader beside the new one; an append that brings a change also brings the
-    /// commit index of the previous change, so a replica lags by one change at most.
+    /// Returns whether this replica could become leader: it is a voter, no snapshot is pending, and
+    /// all committed membership changes are applied. The last condition stops an old membership
+    /// from electing a second leader. An append that carries a change also commits the previous
+    /// change, so a replica lags by at most one change.
     pub(super) fn is_promotable(&self) -> bool {
         self.tracker.is_voter(self.id)
             && self.term < u64::MAX
@@ -132,29 +134,30 @@ impl<S: Storage> Replica<S> {
             && !self.log.has_unapplied_change()
     }
 
-    fn ask_pre_votes(&mut self) {
+    fn start_pre_vote(&mut self) {
         self.reset(self.term);
         self.role = Role::PreCandidate;
         if self.tracker.record_vote(self.id, true) == VoteResult::Won {
-            return self.ask_votes(false);
+            return self.start_election(false);
         }
         self.request_votes(MessageType::MsgRequestPreVote, false);
     }
 
-    pub(super) fn ask_votes(&mut self, transfer: bool) {
+    pub(super) fn start_election(&mut self, transfer: bool) {
         self.check_may_vote();
         self.reset(self.term + 1);
         self.campaigns = [(self.term, self.now), self.campaigns[0]];
         self.role = Role::Candidate;
         self.vote = self.id;
         if self.tracker.record_vote(self.id, true) == VoteResult::Won {
-            // The only voter: its messages to learners wait until term and vote are synced.
+            // This replica is the only voter. Its messages to learners wait until its vote is
+            // synced.
             return self.become_leader();
         }
         self.request_votes(MessageType::MsgRequestVote, transfer);
     }
 
-    /// Panics if a vote, for itself or another, would break a promise from before the start.
+    /// Panics if this replica is still in the quiet period after its start, when it must not vote.
     fn check_may_vote(&self) {
         assert!(
             self.now >= self.quiet_until,
@@ -185,7 +188,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Whether a request for votes of this term or a later one must be ignored.
+    /// Returns whether a vote request for this term or a later one must be ignored.
     pub(super) fn withholds_vote(&self, message: &Message, msg_type: MessageType) -> bool {
         if self.now < self.quiet_until {
             return true;
@@ -195,12 +198,13 @@ impl<S: Storage> Replica<S> {
         if transfer || !self.config.check_quorum {
             return false;
         }
-        // A leader checks its quorum by itself and steps down without one.
+        // A leader needs no vote request to depose it: it steps down by itself if it loses its
+        // quorum.
         let leads = self.is_leader() && message.term > self.term;
         leads || self.no_campaign_until().is_some()
     }
 
-    /// A request of the present term, or a pre-vote of a later one.
+    /// Handles a vote or pre-vote request for the current term, or a pre-vote for a later term.
     pub(super) fn on_vote_request(&mut self, message: &Message, msg_type: MessageType) {
         let pre_vote = msg_type == MessageType::MsgRequestPreVote;
         let free = self.vote == message.from
@@ -212,8 +216,8 @@ impl<S: Storage> Replica<S> {
         };
         let is_up_to_date = self.log.is_up_to_date(last);
         if !is_up_to_date && self.role != Role::Candidate {
-            // The candidate cannot win against this log, so this replica should campaign soon: late
-            // responses, perhaps of a paused process, no longer defer it.
+            // The candidate's log is older, so this replica should campaign soon. Stop extending
+            // the timeout for late responses, which may have come from a paused process.
             self.late_ticks = 0;
         }
         let granted = free && is_up_to_date;
@@ -257,8 +261,7 @@ impl<S: Storage> Replica<S> {
             Role::Candidate => !pre_vote,
             Role::Follower | Role::Leader => false,
         };
-        // A granted pre-vote names the term asked for: one of an earlier election of ours
-        // does not count.
+        // A granted pre-vote carries the requested term. Ignore grants for earlier campaigns.
         let term = if pre_vote && !message.reject {
             message.term.checked_sub(1)
         } else {
@@ -270,20 +273,20 @@ impl<S: Storage> Replica<S> {
         match self.tracker.record_vote(message.from, !message.reject) {
             VoteResult::Pending => {}
             VoteResult::Lost => self.become_follower(self.term, None),
-            VoteResult::Won if pre_vote => self.ask_votes(false),
+            VoteResult::Won if pre_vote => self.start_election(false),
             VoteResult::Won => self.become_leader(),
         }
     }
 
-    /// Takes over the commit index in a response to a request for votes, if this log holds that
-    /// entry: then both logs are equal up to it (section 5.3).
+    /// Adopts the commit index of a vote response if the local log contains that entry, in which
+    /// case both logs are identical up to it (section 5.3).
     fn learn_commit(&mut self, message: &Message) {
         let id = EntryId {
             term: message.log_term,
             index: message.commit,
         };
-        let news = !self.is_leader() && id.term > 0 && id.index > self.log.committed();
-        if !news || !self.log.matches(id) {
+        let is_new = !self.is_leader() && id.term > 0 && id.index > self.log.committed();
+        if !is_new || !self.log.matches(id) {
             return;
         }
         self.log.commit_to(id.index);

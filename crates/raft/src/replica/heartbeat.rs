@@ -1,12 +1,12 @@
-//! Heartbeats: how a leader keeps its followers quiet and knows that it still leads.
+//! Heartbeats, which stop followers from campaigning and confirm the leadership.
 //!
-//! Every `heartbeat_ticks`, and when reads wait, a round goes to all members. It carries its
-//! number, which comes back in the answers: the latest round that a quorum has answered
-//! confirms reads and, by the time at which it was sent, the lease. It also carries the
-//! commit index as far as the follower is known to have the entries.
+//! The leader sends a round of heartbeats to all members every `heartbeat_ticks`, and when reads
+//! are pending. Responses echo the round number. The latest round that a quorum has acknowledged
+//! confirms pending reads, and its send time starts the lease. A heartbeat also carries the commit
+//! index, capped at the follower's match index.
 //!
-//! Every `election_ticks` the leader looks whether a quorum has answered anything at all, and
-//! steps down if not (thesis, 6.2).
+//! Every `election_ticks`, the leader checks whether it has heard from a quorum, and steps down if
+//! it has not (thesis, 6.2).
 
 use strata_proto::eraftpb::{Message, MessageType};
 
@@ -44,7 +44,7 @@ impl<S: Storage> Replica<S> {
         let round = self.rounds.begin(self.now);
         self.reads.assign(round);
         let mut at = None;
-        while let Some(to) = self.tracker.next_followed(at) {
+        while let Some(to) = self.tracker.next_tracked(at) {
             at = Some(to);
             let matched = self.tracker.progress(to).map_or(0, |p| p.matched);
             if to != self.id {
@@ -54,14 +54,14 @@ impl<S: Storage> Replica<S> {
                 self.send(message);
             }
         }
-        // Alone, this replica is its own quorum.
-        self.on_round_answered();
+        // A sole voter is its own quorum.
+        self.on_round_acknowledged();
     }
 
-    /// A heartbeat of the leader.
+    /// Handles a heartbeat from the leader.
     pub(super) fn on_heartbeat(&mut self, message: &Message) -> Result<(), Error> {
         if message.commit > self.log.last_index() {
-            // The leader knows these entries to be here: this log has lost some.
+            // This replica acknowledged those entries earlier, so its log has lost data.
             return Err(self.malformed(message, "commit index beyond the end of this log"));
         }
         self.follow(message);
@@ -73,7 +73,7 @@ impl<S: Storage> Replica<S> {
         Ok(())
     }
 
-    /// A follower's answer to a heartbeat.
+    /// Handles a follower's heartbeat response.
     pub(super) fn on_heartbeat_response(&mut self, message: &Message) -> Result<(), Error> {
         if !self.is_leader() {
             return Ok(());
@@ -91,9 +91,9 @@ impl<S: Storage> Replica<S> {
         match progress.state {
             ProgressState::Probe => progress.paused = false,
             ProgressState::Replicate => {
-                // Appends may be lost; one more makes the follower say how far its log matches.
-                // Entries sent since its last heartbeat get until the next one: their answer may
-                // wait for the follower's disk.
+                // Appends may have been lost, so send another to learn the follower's match index.
+                // Entries sent since the previous heartbeat response get until the next one,
+                // because their acknowledgement may be waiting for the follower's disk.
                 if progress.inflights.is_full() {
                     progress.inflights.free_first();
                 }
@@ -109,21 +109,21 @@ impl<S: Storage> Replica<S> {
         if progress.matched < last && progress.state == ProgressState::Probe {
             progress.resend = true;
         }
-        self.on_round_answered();
-        // Planted: a follower's promise runs from the time at which the round was sent.
+        self.on_round_acknowledged();
+        // The planted fault starts the lease now instead of when the round was sent.
         if planted!(LeaseFromAnswer) && self.lease_from != confirmed {
             self.rounds.count_from(self.now);
-            self.on_round_answered();
+            self.on_round_acknowledged();
         }
         Ok(())
     }
 
-    /// Renews the lease and answers reads by the latest round that a quorum has answered.
-    pub(super) fn on_round_answered(&mut self) {
+    /// Renews the lease and completes reads, using the latest round that a quorum has acknowledged.
+    pub(super) fn on_round_acknowledged(&mut self) {
         let round = self.tracker.confirmed_round(self.id, self.rounds.current());
         self.lease_from = self.rounds.confirmed(round);
         while let Some(read) = self.reads.take_confirmed(round) {
-            self.answer_confirmed_read(read.from, read.context, read.index);
+            self.complete_read(read.from, read.context, read.index);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Membership changes of a running group.
 //!
-//! Propose  One at a time: the next one may be proposed when the last one is applied here.
-//! Apply    The driver calls `apply_conf_change` when it applies the entry; from then on the
-//!          new membership counts votes and matches.
-//! Leave    A joint membership that leaves by itself gets an empty change from the leader
-//!          once everything up to the change that entered it is applied.
+//! * Propose: the leader accepts a change only after it has applied the previous one.
+//! * Apply: the driver calls `apply_conf_change` when it applies the entry. From then on, elections
+//!   and commits use the new membership.
+//! * Leave: with `auto_leave`, the leader proposes an empty change once it has applied the change
+//!   that entered the joint membership.
 //!
-//! A leader sends a member that is removed the commit index before it drops its progress. A leader
-//! that is no longer a voter sends the commit index to all others, then steps down.
+//! A leader sends the commit index to a removed member before it drops that member's progress. A
+//! leader that is no longer a voter sends the commit index to all others, then steps down.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -55,14 +55,14 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Puts a committed change in force.
+    /// Applies a committed membership change.
     pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, Error> {
         if self.log.awaits_snapshot() {
             return Err(ConfChangeError::CoveredBySnapshot.into());
         }
         let membership = change_membership(self.tracker.membership(), change)?;
         let state = membership.to_conf_state();
-        // A member that is removed learns that the change is committed.
+        // Send first, so that a removed member learns that the change is committed.
         self.send_appends();
         let next = self.log.last_index() + 1;
         let next = self.is_leader().then_some(next);
@@ -78,7 +78,7 @@ impl<S: Storage> Replica<S> {
         }
         // With fewer voters a quorum may have reached a higher index.
         self.maybe_commit();
-        self.on_round_answered();
+        self.on_round_acknowledged();
         if self.transferee.is_some_and(|id| !self.tracker.is_voter(id)) {
             self.transferee = None;
         }

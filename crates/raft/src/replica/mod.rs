@@ -1,15 +1,15 @@
-//! One replica: its state and the changes of role.
+//! The state of one replica, and its role transitions.
 //!
-//! `step` lets messages in; the other files hold one idea of the protocol each, for both
-//! sides of it: `election`, `replication`, `snapshot`, `heartbeat`, `read`, `transfer`,
-//! `membership`. `raw_node` is the face to the driver and makes the Readys.
+//! `step` receives messages. Each of the other modules implements both sides of one part of the
+//! protocol: `election`, `replication`, `snapshot`, `heartbeat`, `read`, `transfer` and
+//! `membership`. `raw_node` is the driver's interface and builds the Readys.
 //!
-//! Messages leave through two queues. Those that promise state which must survive a crash (requests
-//! for votes, votes, accepted entries) wait until it is synced; all others leave at once.
+//! There are two outgoing queues. Messages that depend on durable state (vote requests, votes and
+//! append responses) wait until that state is synced. All others are sent immediately.
 //!
 //! Invariants
-//! * Progress, reads, rounds, transferee are filled on a leader only.
-//! * A leader's own progress matches what is persisted here, not what is in memory.
+//! * Only a leader has progress, pending reads, heartbeat rounds and a transferee.
+//! * A leader's own match index is its persisted index, not its last index in memory.
 
 mod election;
 mod heartbeat;
@@ -38,8 +38,8 @@ use crate::storage::Storage;
 use crate::tracker::Tracker;
 use crate::types::{Index, NO_PEER, PeerId, ReadState, Role, SoftState, Term, entry_bytes};
 
-/// Context of a vote request that a leader has asked for by `MsgTimeoutNow`: that leader
-/// has given up its lease, so the vote need not be withheld for its sake.
+/// Context of a vote request that a leader triggered with `MsgTimeoutNow`. That leader has released
+/// its lease, so voters need not withhold their votes.
 pub const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// State of one replica.
@@ -54,34 +54,35 @@ pub(crate) struct Replica<S> {
     role: Role,
     leader: Option<PeerId>,
 
-    /// The latest time given by the driver; it never goes back.
+    /// The latest time that the driver supplied. It never decreases.
     now: Duration,
-    /// When a leader was last heard from, in this term or an earlier one.
+    /// When this replica last heard from a leader, in this term or an earlier one.
     heard_at: Option<Duration>,
-    /// Before this time this replica neither votes nor campaigns.
+    /// End of the quiet period after startup, during which this replica neither votes nor
+    /// campaigns.
     quiet_until: Duration,
-    /// Ticks since the last message from a leader, vote or campaign; on a leader, since the last
-    /// check of its quorum.
+    /// Ticks since the last message from a leader, the last vote or the last campaign. On a leader,
+    /// ticks since the last quorum check.
     election_elapsed: usize,
     heartbeat_elapsed: usize,
     election_timeout: usize,
-    /// Ticks that the sync of this replica's vote has taken.
+    /// Number of ticks that it took to sync this replica's vote.
     vote_sync_ticks: usize,
-    /// Ticks that a response to an earlier campaign took, if it came too late; added to the next
-    /// timeout.
+    /// Latency in ticks of a vote response that arrived too late for its campaign. It extends the
+    /// next election timeout.
     late_ticks: usize,
-    /// The last two terms in which it campaigned, with the time; the latest first.
+    /// Term and start time of this replica's last two campaigns, latest first.
     campaigns: [(Term, Duration); 2],
     random: ChaCha8Rng,
 
     /// Index of the first entry of this leader's term.
     term_start: Index,
-    /// Changes may be proposed once this is applied.
+    /// Index that must be applied before another change can be proposed.
     pending_conf_index: Index,
-    /// Bytes proposed here in this term and not yet in a Ready as committed.
+    /// Bytes that this leader has proposed in its term and not yet returned as committed.
     uncommitted_bytes: u64,
     rounds: Rounds,
-    /// When the latest round was sent that a quorum has answered.
+    /// Send time of the latest heartbeat round that a quorum has acknowledged.
     lease_from: Option<Duration>,
     reads: ReadQueue,
     transferee: Option<PeerId>,
@@ -89,7 +90,7 @@ pub(crate) struct Replica<S> {
     transfer_elapsed: usize,
     /// Whether a transferee was told to campaign in this term, which ends the lease.
     timeout_now_sent: bool,
-    /// Requests for votes that were ignored because a leader may hold a lease.
+    /// Number of vote requests that were ignored because a leader may hold a lease.
     votes_withheld: u64,
 
     pub messages: Vec<Message>,
@@ -105,8 +106,8 @@ impl<S: Storage> Replica<S> {
         let truncated = storage.first_index()?.saturating_sub(1);
         let last = storage.last_index()?;
         let applied = config.applied.max(truncated);
-        // The commit index is not synced when it moves alone; what is applied or truncated is
-        // committed as a matter of course.
+        // The saved commit index may lag, because it is not synced on its own. Applied and
+        // truncated entries are always committed.
         let committed = state.hard_state.commit.max(applied);
         if committed > last {
             return Err(Error::CorruptState(format!(
@@ -120,13 +121,14 @@ impl<S: Storage> Replica<S> {
                 "term {term}, term of the last entry {last_term}"
             )));
         }
-        // Planted: what was promised before a crash is not taken to be promised still.
+        // The planted fault skips the quiet period, forgetting any lease granted before the
+        // restart.
         let quiet = if config.quiet_after_start && !planted!(LeaseForgottenAfterRestart) {
             config.election_timeout
         } else {
             Duration::ZERO
         };
-        // The id is spread over the seed, so that replicas with equal seeds differ.
+        // Mix the ID into the seed, so that replicas with the same seed get different timeouts.
         let seed = config.seed ^ config.id.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut replica = Self {
             id: config.id,
@@ -134,7 +136,7 @@ impl<S: Storage> Replica<S> {
             log,
             tracker: Tracker::new(membership, config.max_inflight_messages),
             term,
-            // Planted: a vote is given once in a term (section 5.2).
+            // The planted fault forgets the vote, which allows two votes in a term (section 5.2).
             vote: match planted!(VoteTwiceAfterRestart) {
                 true => NO_PEER,
                 false => state.hard_state.vote,
@@ -199,12 +201,12 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Takes the driver's time; an earlier one than before is ignored.
+    /// Advances the time to `now`. An earlier time is ignored.
     pub fn set_now(&mut self, now: Duration) {
         self.now = self.now.max(now);
     }
 
-    /// Advances elections and heartbeats by one tick.
+    /// Advances the election and heartbeat timers by one tick.
     pub fn tick(&mut self) {
         match self.role {
             Role::Leader => self.tick_leader(),
@@ -212,7 +214,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// How many of the next ticks would only advance counters.
+    /// Returns how many upcoming ticks would only advance counters.
     pub fn idle_ticks(&self) -> usize {
         let before = |due: usize, elapsed: usize| due.saturating_sub(elapsed.saturating_add(1));
         match self.role {
@@ -226,7 +228,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Advances the counters by ticks that need no other work.
+    /// Advances the counters by this many idle ticks.
     pub fn skip_ticks(&mut self, ticks: usize) {
         self.election_elapsed += ticks;
         if self.is_leader() {
@@ -240,7 +242,7 @@ impl<S: Storage> Replica<S> {
         self.election_timeout = self.random.random_range(range);
     }
 
-    /// Drops the state of the present role, and the vote if the term is new.
+    /// Clears the state of the current role, and also the vote if the term is new.
     fn reset(&mut self, term: Term) {
         if term != self.term {
             assert!(term > self.term, "term {} -> {term}", self.term);
@@ -305,22 +307,22 @@ impl<S: Storage> Replica<S> {
             own.recent_active = true;
             own.maybe_update(persisted);
         }
-        // An unapplied entry may be a membership change; assume so rather than search.
+        // Any unapplied entry may be a membership change. Assume that one is, instead of scanning.
         self.pending_conf_index = last;
         self.term_start = last + 1;
         self.append_own(Entry::default());
     }
 
-    /// Appends `entry`, completed by term and index, to a leader's log.
+    /// Appends `entry` to the leader's log, with the current term and the next index.
     fn append_own(&mut self, entry: Entry) -> Index {
-        let entry = self.complete(entry);
+        let entry = self.assign_term_and_index(entry);
         let index = entry.index;
         self.log.push(entry);
         index
     }
 
-    /// Completes an entry by the term and index of the next one.
-    fn complete(&self, entry: Entry) -> Entry {
+    /// Sets the entry's term to the current term, and its index to the next index.
+    fn assign_term_and_index(&self, entry: Entry) -> Entry {
         assert_eq!(
             self.role,
             Role::Leader,
@@ -334,10 +336,10 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Counts a proposal against the limit of uncommitted bytes and appends it. Entries
-    /// without data always pass, and so does the first whatever its size.
+    /// Appends a proposal if it fits within the limit on uncommitted bytes. Empty entries are
+    /// always accepted, and so is a proposal of any size if nothing is uncommitted.
     fn append_proposal(&mut self, entry: Entry) -> Result<Index, Error> {
-        let entry = self.complete(entry);
+        let entry = self.assign_term_and_index(entry);
         let total = self.uncommitted_bytes.saturating_add(entry_bytes(&entry));
         let allowed = entry.data.is_empty()
             || self.uncommitted_bytes == 0
@@ -351,8 +353,8 @@ impl<S: Storage> Replica<S> {
         Ok(index)
     }
 
-    /// Subtracts `entries`, which are committed, from the uncommitted bytes. The leader's own
-    /// entries were never counted and are subtracted all the same: the count ends at 0.
+    /// Subtracts the committed `entries` from the uncommitted bytes. Entries that the leader
+    /// created itself are subtracted although they were never added, so the count saturates at 0.
     pub fn release_uncommitted(&mut self, entries: &[Entry]) {
         if self.uncommitted_bytes == 0 {
             return;
@@ -381,14 +383,14 @@ impl<S: Storage> Replica<S> {
         Ok(())
     }
 
-    /// A message to `to` in the present term.
+    /// Creates a message to `to` in the current term.
     fn message(&self, to: PeerId, msg_type: MessageType) -> Message {
         Message {
             msg_type: msg_type as i32,
             to,
             from: self.id,
             term: self.term,
-            // Every field by name: a default message would be built first and taken apart.
+            // List every field, because `..Default::default()` would build a whole message first.
             log_term: 0,
             index: 0,
             entries: Vec::new(),
@@ -403,21 +405,21 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Queues a message that promises nothing about this replica's disk.
+    /// Queues a message that makes no claim about this replica's disk.
     fn send(&mut self, message: Message) {
         self.messages.push(message);
     }
 
-    /// Queues a message that may leave only when all state up to now is synced.
+    /// Queues a message that is sent only after all current state is synced.
     fn send_after_sync(&mut self, message: Message) {
-        // Planted: an answer is sent when what it answers is synced (figure 2).
+        // The planted fault acknowledges entries before they are synced (figure 2).
         if planted!(AcknowledgeBeforeSync) && message.msg_type() == MessageType::MsgAppendResponse {
             return self.send(message);
         }
         self.messages_after_sync.push(message);
     }
 
-    /// The persisted index has moved: a leader counts its own log up to it.
+    /// Handles a new persisted index. A leader updates its own match index and tries to commit.
     pub fn on_persisted(&mut self) {
         if !self.is_leader() {
             return;
@@ -434,26 +436,26 @@ impl<S: Storage> Replica<S> {
         self.maybe_commit();
     }
 
-    /// The driver has applied everything up to `index`.
+    /// Records that the driver has applied all entries up to `index`.
     pub fn applied_to(&mut self, index: Index) {
         self.log.applied_to(index);
         self.maybe_leave_joint();
     }
 
-    /// Driver time until which a read from the own state is linearizable.
+    /// Returns the time on the driver's clock until which local reads are linearizable.
     pub fn lease_until(&self) -> Option<Duration> {
         let valid = self.is_leader()
             && self.config.check_quorum
             && self.config.leases
-            // Planted: a leader that has told a transferee to campaign has no lease.
+            // A transfer ends the lease. The planted fault keeps the lease.
             && (!self.timeout_now_sent || planted!(LeaseReadAfterTransfer))
             && self.log.applied() >= self.term_start;
         let from = self.lease_from.filter(|_| valid)?;
         Some(from.saturating_add(self.config.lease()))
     }
 
-    /// A read state for this replica's own reader.
-    fn answer_read(&mut self, index: Index, request_context: Bytes) {
+    /// Completes a local read by queueing its read state.
+    fn complete_local_read(&mut self, index: Index, request_context: Bytes) {
         self.read_states.push(ReadState {
             index,
             request_context,

@@ -1,13 +1,12 @@
-//! Replication: a leader's appends, the followers' answers, and what is committed by them.
+//! Log replication: the leader's appends, the followers' responses, and advancing the commit index.
 //!
-//! Propose   The entry goes to the end of the leader's log (`Replica::propose`); nothing is sent yet.
-//! Ready     `send_appends` sends each follower the entries from its next index on, in messages of
-//!           limited size, with the commit index. Without entries to send, a new commit index
-//!           leaves in an empty append, or, with `lazy_commit`, with the next append or heartbeat.
-//! Answer    An acceptance moves `matched`, and with it the commit index, but only to an
-//!           entry of the own term (section 5.4.2, figure 8). A refusal names the place where
-//!           the follower's log may meet, by index and term, so that a whole term is skipped
-//!           in one round trip.
+//! * Propose: the entry is appended to the leader's log (`Replica::propose`). Nothing is sent yet.
+//! * Ready: `send_appends` sends each follower the entries from its next index, in messages of
+//!   limited size that also carry the commit index. If there are no entries to send, a new commit
+//!   index goes in an empty append or, with `lazy_commit`, in the next append or heartbeat.
+//! * Response: an acknowledgement advances `matched` and possibly the commit index, but only to an
+//!   entry of the leader's term (section 5.4.2, figure 8). A rejection gives the index and term at
+//!   which the logs may match, so that one round trip skips a whole term.
 
 use strata_proto::eraftpb::{Message, MessageType};
 
@@ -19,7 +18,7 @@ use crate::storage::{Storage, StorageError};
 use crate::types::{EntryId, Index, PeerId};
 
 impl<S: Storage> Replica<S> {
-    /// Whether some follower is due an append.
+    /// Returns whether any follower needs an append.
     pub fn has_appends(&self) -> bool {
         self.is_leader()
             && self
@@ -29,15 +28,15 @@ impl<S: Storage> Replica<S> {
     }
 
     fn is_due(&self, progress: &Progress) -> bool {
-        let news = progress.next <= self.log.last_index()
+        let pending = progress.next <= self.log.last_index()
             || progress.resend
             || (progress.state == ProgressState::Replicate
                 && progress.sent_commit < self.log.commit_to_send()
                 && self.commit_is_due(progress));
-        news && !progress.is_paused() && !progress.fetching
+        pending && !progress.is_paused() && !progress.fetching
     }
 
-    /// Whether a commit index is worth a message of its own.
+    /// Returns whether a new commit index justifies a separate message.
     fn commit_is_due(&self, progress: &Progress) -> bool {
         !self.config.lazy_commit
             || progress.needs_commit
@@ -45,19 +44,20 @@ impl<S: Storage> Replica<S> {
             || self.pending_conf_index > self.log.applied()
     }
 
-    /// Builds the appends that the followers are due.
+    /// Builds appends for all followers that need them.
     pub fn send_appends(&mut self) {
         if !self.is_leader() {
             return;
         }
         let mut at = None;
-        while let Some(to) = self.tracker.next_followed(at) {
+        while let Some(to) = self.tracker.next_tracked(at) {
             at = Some(to);
             while to != self.id && self.send_append(to) {}
         }
     }
 
-    /// Sends one append, or a snapshot in its place; false if nothing is due.
+    /// Sends one append, or a snapshot if the entries are compacted. Returns whether it sent an
+    /// append.
     fn send_append(&mut self, to: PeerId) -> bool {
         let Some(progress) = self.tracker.progress(to) else {
             return false;
@@ -111,8 +111,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// The entries or the snapshot cannot be read now: try again after the follower's next
-    /// heartbeat.
+    /// Pauses a follower until its next heartbeat response, because the entries or the snapshot
+    /// cannot be read now.
     pub(super) fn retry_after_heartbeat(&mut self, to: PeerId) {
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.become_probe();
@@ -120,7 +120,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Entries from the leader.
+    /// Handles an append from the leader.
     pub(super) fn on_append(&mut self, message: &mut Message) -> Result<(), Error> {
         self.follow(message);
         let prev = EntryId {
@@ -129,7 +129,7 @@ impl<S: Storage> Replica<S> {
         };
         let mut response = self.message(message.from, MessageType::MsgAppendResponse);
         if prev.index < self.log.committed() {
-            // An old append: what it brings is known up to the commit index.
+            // A stale append: report that the logs already match up to the commit index.
             response.index = self.log.committed();
             self.send_after_sync(response);
             return Ok(());
@@ -160,7 +160,7 @@ impl<S: Storage> Replica<S> {
         Ok(())
     }
 
-    /// A follower's answer to an append or a snapshot.
+    /// Handles a follower's response to an append or a snapshot.
     pub(super) fn on_append_response(&mut self, message: &Message) -> Result<(), Error> {
         if !self.is_leader() {
             return Ok(());
@@ -169,16 +169,16 @@ impl<S: Storage> Replica<S> {
             return Err(self.malformed(message, "entries that the leader does not have"));
         }
         if message.reject {
-            self.on_append_refused(message);
+            self.on_append_rejected(message);
         } else {
             self.on_append_accepted(message);
         }
         Ok(())
     }
 
-    fn on_append_refused(&mut self, message: &Message) {
+    fn on_append_rejected(&mut self, message: &Message) {
         let hint = if message.log_term > 0 {
-            // Nothing of a later term than the follower's can match.
+            // Entries with a higher term than the follower's entry cannot match.
             self.log
                 .find_conflict_by_term(message.reject_hint, message.log_term)
                 .0
@@ -202,43 +202,45 @@ impl<S: Storage> Replica<S> {
             return;
         };
         progress.recent_active = true;
-        let news = progress.maybe_update(message.index);
+        let advanced = progress.maybe_update(message.index);
         match progress.state {
-            ProgressState::Probe if news || progress.matched == message.index => {
+            ProgressState::Probe if advanced || progress.matched == message.index => {
                 progress.become_replicate();
             }
             ProgressState::Probe => {}
             ProgressState::Replicate => progress.inflights.free_to(message.index),
             ProgressState::Snapshot => {
-                // It may also have caught up another way, as from an earlier snapshot.
+                // The follower may also have caught up another way, such as from an earlier
+                // snapshot.
                 let reached = progress.matched >= progress.pending_snapshot;
-                if news && (reached || progress.matched + 1 >= first_index) {
+                if advanced && (reached || progress.matched + 1 >= first_index) {
                     progress.become_replicate();
                 }
             }
         }
-        if news {
+        if advanced {
             self.maybe_commit();
             self.maybe_finish_transfer(message.from);
         }
     }
 
-    /// Commits what a quorum has in its logs, if it is of the own term.
+    /// Commits the highest entry that a quorum has, if it is from the current term.
     pub(super) fn maybe_commit(&mut self) -> bool {
         if planted!(OwnLogCountedBeforeSync) {
-            // Planted: a leader's own log counts as far as it is synced.
+            // The planted fault counts the leader's own entries before they are synced.
             let last = self.log.last_index();
             if let Some(own) = self.tracker.progress_mut(self.id) {
                 own.maybe_update(last);
             }
         }
         let index: Index = self.tracker.committed_index().min(self.log.last_index());
-        // Planted: entries of earlier terms are committed by one of the own term only (5.4.2).
+        // Only entries of the current term are committed by counting replicas (5.4.2). The planted
+        // fault skips that check.
         let before = self.log.committed();
         let moved = index > before
             && (self.log.term(index) == Ok(self.term) || planted!(OldTermCommittedByCounting))
             && self.log.commit_to(index);
-        // A leader's log has no change behind `pending_conf_index`.
+        // A leader's log has no change after `pending_conf_index`.
         if moved && self.pending_conf_index > before {
             self.log.withhold_changes(before);
         }

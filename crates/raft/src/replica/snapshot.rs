@@ -1,11 +1,11 @@
-//! Snapshots: for a follower that needs entries which the leader has compacted (section 7).
+//! Snapshots for followers that need entries that the leader has compacted (section 7).
 //!
-//! Send     The leader asks its storage; if the snapshot is still being made, it asks again after
-//!          the follower's next heartbeat. While one is on its way nothing else is sent to that
-//!          follower.
-//! Report   The driver says how the sending ended; the leader probes again.
-//! Restore  The follower replaces its log and membership, unless its log holds the snapshot's
-//!          last entry or is further already: then it keeps all it has.
+//! * Send: the leader requests a snapshot from its storage. If it is still being generated, the
+//!   leader retries after the follower's next heartbeat response. While a snapshot is in flight,
+//!   that follower gets no appends.
+//! * Report: the driver reports the outcome of the transfer, and the leader probes again.
+//! * Restore: the follower replaces its log and membership, unless it has already committed past
+//!   the snapshot or its log contains the snapshot's last entry.
 
 use strata_proto::eraftpb::{Message, MessageType};
 
@@ -21,7 +21,7 @@ impl<S: Storage> Replica<S> {
     /// Sends a snapshot to a follower whose next entry is compacted.
     pub(super) fn send_snapshot(&mut self, to: PeerId) {
         let active = self.tracker.progress(to).is_some_and(|p| p.recent_active);
-        // With a snapshot below the truncation point the follower would need another one at once.
+        // After a snapshot below the truncation point, the follower would immediately need another.
         let useful = self.log.first_index() - 1;
         let snapshot = match active {
             true => self.log.storage().snapshot(useful, to).ok(),
@@ -39,7 +39,7 @@ impl<S: Storage> Replica<S> {
         self.send(message);
     }
 
-    /// The driver reports how the sending of a snapshot ended.
+    /// Handles the driver's report on the outcome of a snapshot transfer.
     pub fn report_snapshot(&mut self, id: PeerId, status: SnapshotStatus) {
         let Some(progress) = self.tracker.progress_mut(id) else {
             return;
@@ -51,11 +51,11 @@ impl<S: Storage> Replica<S> {
             progress.snapshot_failed();
         }
         progress.become_probe();
-        // Until the follower answers the snapshot or the next heartbeat.
+        // Pause until the follower responds to the snapshot or to the next heartbeat.
         progress.paused = true;
     }
 
-    /// The driver reports that a message was not delivered: appends sent ahead are lost.
+    /// Handles the driver's report of an undelivered message. Pipelined appends are assumed lost.
     pub fn report_unreachable(&mut self, id: PeerId) {
         if let Some(progress) = self.tracker.progress_mut(id)
             && progress.state == ProgressState::Replicate
@@ -65,7 +65,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// A snapshot from the leader.
+    /// Handles a snapshot from the leader.
     pub(super) fn on_snapshot(&mut self, message: &mut Message) -> Result<(), Error> {
         self.follow(message);
         let mut response = self.message(message.from, MessageType::MsgAppendResponse);
@@ -83,25 +83,26 @@ impl<S: Storage> Replica<S> {
         };
         let id = snapshot_id(&snapshot);
         let stale = id.index <= self.log.committed();
-        // Planted: what is committed is never replaced.
+        // Committed entries are never replaced. The planted fault restores a stale snapshot anyway.
         if stale && !planted!(StaleSnapshotApplied) {
             return Ok(());
         }
         if !stale && self.log.matches(id) {
-            // The log has everything up to there, and more that is worth keeping.
+            // The log already has all entries that the snapshot covers, so keep it and any later
+            // entries.
             self.log.commit_to(id.index);
             return Ok(());
         }
         let meta = snapshot.metadata.clone().unwrap_or_default();
         let membership = Membership::from_conf_state(&meta.conf_state.unwrap_or_default());
-        // It may be older than this replica's own membership: what follows in the log adds
-        // it, and until then it cannot campaign.
+        // The snapshot may predate this replica's addition to the group. A later entry adds it, and
+        // until then it cannot campaign.
         let known = |membership: &Membership| !membership.voters.incoming.is_empty();
         let Some(membership) = membership.ok().filter(known) else {
             return Err(Error::Malformed { from, reason });
         };
         self.log.restore(*snapshot);
-        // Planted: the membership at an index is that of the snapshot at it.
+        // The planted fault keeps the old membership instead of adopting the snapshot's.
         if !planted!(ConfStateIgnored) {
             self.tracker.set_membership(membership, None);
         }

@@ -1,10 +1,10 @@
 //! Checks each message, compares terms and calls the handler.
 //!
-//! Check   A message that no correct replica sends is refused here; behind the gate its
-//!         numbers can be relied on, and what breaks then is our own fault.
-//! Term    A higher term makes a follower, a lower one is answered so that its sender
-//!         catches up (section 5.1); votes and pre-votes have rules of their own.
-//! Handle  By type and role.
+//! * Validate: a message that no correct replica would send is refused here. Handlers can then
+//!   trust its fields, so a later assertion failure is a bug in this crate.
+//! * Compare terms: a higher term makes this replica a follower. A lower term gets a response that
+//!   updates the sender (section 5.1). Votes and pre-votes have their own rules.
+//! * Dispatch by message type and role.
 
 use strata_proto::eraftpb::{Message, MessageType};
 
@@ -14,12 +14,12 @@ use crate::log::snapshot_id;
 use crate::storage::Storage;
 use crate::types::{Index, NO_PEER, Role};
 
-/// Highest index taken from a message. No log grows that long, and the next index cannot overflow.
+/// Highest index accepted in a message. No log grows that long, and the next index cannot overflow.
 const INDEX_MAX: Index = u64::MAX >> 1;
 
 impl<S: Storage> Replica<S> {
-    /// Takes a message from a peer. An error means that it was dropped. Handlers take out of
-    /// it what they keep; the message itself, which is large, is not moved about.
+    /// Processes a message from a peer. An error means that the message was dropped. The message is
+    /// large, so it is passed by reference, and handlers take the fields that they keep.
     pub fn step(&mut self, message: &mut Message) -> Result<(), Error> {
         let msg_type = self.check_message(message)?;
         if !self.pass_term(message, msg_type)? {
@@ -64,7 +64,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Refuses what no correct replica sends, by its form alone.
+    /// Refuses messages that no correct replica would send, without comparing them with the local
+    /// log or term.
     fn check_message(&self, message: &Message) -> Result<MessageType, Error> {
         let Ok(msg_type) = MessageType::try_from(message.msg_type) else {
             return Err(self.malformed(message, "unknown type"));
@@ -96,7 +97,7 @@ impl<S: Storage> Replica<S> {
             | MessageType::MsgHeartbeat
             | MessageType::MsgTimeoutNow
             | MessageType::MsgReadIndexResp => self.check_term(message)?,
-            // Forwarded on behalf of clients, so they may come without a term.
+            // These are forwarded on behalf of clients, so they may have no term.
             MessageType::MsgTransferLeader | MessageType::MsgReadIndex => {}
         }
         Ok(msg_type)
@@ -162,7 +163,7 @@ impl<S: Storage> Replica<S> {
             msg_type,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
         );
-        // Requests that are forwarded on behalf of clients may come without a term.
+        // Requests that are forwarded on behalf of clients may have no term.
         let forwarded = matches!(
             msg_type,
             MessageType::MsgTransferLeader | MessageType::MsgReadIndex
@@ -175,21 +176,23 @@ impl<S: Storage> Replica<S> {
             return self.check_one_leader(message, msg_type);
         }
         if message.term < self.term {
-            // Planted: what is left of an earlier term has no effect (section 5.1).
+            // Messages from earlier terms are ignored (section 5.1). The planted fault accepts this
+            // one.
             if planted!(LateTimeoutNow) && msg_type == MessageType::MsgTimeoutNow {
                 return Ok(true);
             }
             if msg_type == MessageType::MsgRequestVoteResponse {
                 self.on_late_vote(message.term);
             }
-            self.answer_lower_term(message, msg_type);
+            self.respond_to_lower_term(message, msg_type);
             return Ok(false);
         }
         let leader = match msg_type {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 Some(message.from)
             }
-            // A pre-vote raises no term; a grant names the term to come.
+            // Pre-vote requests and grants carry a future term, which must not raise the current
+            // one.
             MessageType::MsgRequestPreVote => return Ok(true),
             MessageType::MsgRequestPreVoteResponse if !message.reject => return Ok(true),
             _ => None,
@@ -198,7 +201,7 @@ impl<S: Storage> Replica<S> {
         Ok(true)
     }
 
-    /// One term has one leader (section 5.2): a second one must be an impostor.
+    /// Refuses a message from a second leader, because a term has at most one (section 5.2).
     fn check_one_leader(&self, message: &Message, msg_type: MessageType) -> Result<bool, Error> {
         let from_leader = matches!(
             msg_type,
@@ -210,11 +213,11 @@ impl<S: Storage> Replica<S> {
         Ok(true)
     }
 
-    /// Tells a sender of an earlier term what the term is, where that helps it.
-    fn answer_lower_term(&mut self, message: &Message, msg_type: MessageType) {
+    /// Sends the current term to a peer with a lower term, for the message types where that helps.
+    fn respond_to_lower_term(&mut self, message: &Message, msg_type: MessageType) {
         let response = match msg_type {
-            // An old leader steps down when it sees the term. With pre-vote this is the only
-            // way in which a replica that came back with a higher term gets in again.
+            // An old leader steps down when it sees the term. With pre-vote, this is the only way
+            // for a replica that returned with a higher term to rejoin.
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 MessageType::MsgAppendResponse
             }
@@ -228,12 +231,12 @@ impl<S: Storage> Replica<S> {
         self.send(response);
     }
 
-    /// Follows the leader of the present term, which has sent `message`.
+    /// Follows the sender of `message`, which is the leader of the current term.
     pub(super) fn follow(&mut self, message: &Message) {
         match self.role {
             Role::Follower => {
                 self.leader = Some(message.from);
-                // There is a leader: delays of the last election no longer defer the next campaign.
+                // There is a leader, so delays from the last election no longer extend the timeout.
                 (self.vote_sync_ticks, self.late_ticks) = (0, 0);
             }
             Role::PreCandidate | Role::Candidate => {

@@ -1,17 +1,17 @@
 //! Leader transfer (thesis, 3.10).
 //!
-//! Ask      The leader notes the transferee and refuses proposals meanwhile; a follower forwards
-//!          the request.
-//! Catch up The transferee gets the rest of the log.
-//! Go       `MsgTimeoutNow` tells it to campaign at once, without a pre-vote, and again with each
-//!          heartbeat: it may have a change of the membership to apply first. From then on the
-//!          leader has no lease in its term: others vote for the transferee although they
-//!          have just heard from the leader.
-//! End      The transferee's higher term ends the leadership; or nothing comes within an
-//!          election timeout and the leader goes on, reading by rounds.
+//! 1. The leader records the transferee and refuses proposals during the transfer. A follower
+//!    forwards the request.
+//! 2. The transferee catches up on the log.
+//! 3. `MsgTimeoutNow` tells the transferee to campaign immediately, without a pre-vote. It is
+//!    repeated with each heartbeat, because the transferee may have to apply a membership change
+//!    first. From then on, the leader has no lease in this term, because followers vote for the
+//!    transferee even if they have just heard from the leader.
+//! 4. The transferee's higher term deposes the leader. If that does not happen within an election
+//!    timeout, the leader continues, and serves reads with heartbeat rounds.
 //!
-//! Limit: the last commit index is sent after `MsgTimeoutNow`. The transferee has a new term by then,
-//! drops it, and learns the index with its own first entry.
+//! Limitation: the final commit index is sent after `MsgTimeoutNow`. By then the transferee has a
+//! new term, so it drops the message and learns the index when its own first entry commits.
 
 use strata_proto::eraftpb::{Message, MessageType};
 
@@ -20,14 +20,14 @@ use crate::storage::Storage;
 use crate::types::{PeerId, Role};
 
 impl<S: Storage> Replica<S> {
-    /// Begins a leader transfer to `to`. Naming the leader itself cancels one. No effect if `to` is
-    /// no voter or is the transferee already.
+    /// Starts a leader transfer to `to`. Naming the leader itself cancels a transfer. Has no effect
+    /// if `to` is not a voter or is already the transferee.
     pub fn transfer_leader(&mut self, to: PeerId) {
         if !self.is_leader() {
             return self.forward_transfer(to);
         }
         if to == self.id {
-            // The lease stays void if the transferee was told to campaign already.
+            // The lease stays invalid if the transferee was already told to campaign.
             self.transferee = None;
             return;
         }
@@ -46,13 +46,14 @@ impl<S: Storage> Replica<S> {
         let Some(leader) = self.leader.filter(|&leader| leader != to) else {
             return;
         };
-        // Sent in the name of the transferee, where the leader looks for it.
+        // The leader reads the transferee from the `from` field.
         let mut message = self.message(leader, MessageType::MsgTransferLeader);
         message.from = to;
         self.send(message);
     }
 
-    /// Cancels a transfer that has not succeeded within an election timeout.
+    /// Cancels a transfer after one election timeout. Until then, repeats `MsgTimeoutNow` with each
+    /// heartbeat.
     pub(super) fn tick_transfer(&mut self) {
         self.transfer_elapsed = self.transfer_elapsed.saturating_add(1);
         if self.transfer_elapsed >= self.config.election_ticks {
@@ -80,13 +81,13 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// The leader asks this replica to campaign at once.
+    /// Handles the leader's request to campaign immediately.
     pub(super) fn on_timeout_now(&mut self, message: &Message) {
-        // Planted: only the leader of this term may ask for it.
+        // Only the current leader may request this. The planted fault accepts any sender.
         let leads = self.leader == Some(message.from) || planted!(LateTimeoutNow);
         let from_leader = self.role == Role::Follower && leads;
         if from_leader && self.now >= self.quiet_until && self.is_promotable() {
-            self.ask_votes(true);
+            self.start_election(true);
         }
     }
 }

@@ -1,33 +1,33 @@
-//! The language of the scripts. N, M are nodes; output is whatever the nodes then do.
+//! The script language. N and M are nodes. The output shows how the nodes react.
 //!
 //! ```text
 //! cluster nodes=3 [learners=1] [check-quorum=off] [pre-vote=off] [quiet=on] [inflight=K]
 //!         [message-bytes=B] [uncommitted-bytes=B]   fresh nodes 1.. with empty logs
-//! given N terms=1,1,2 term=T vote=V commit=C   node N starts from such a disk instead
-//! join N             a fresh node N that knows the membership of the script's beginning
-//! elect N            campaign and stabilize, telling only the end
-//! quietly COMMAND    any command, without its output
-//! campaign N         after an election timeout without word from a leader
-//! campaign-now N     at once
-//! tick K [N]         K ticks on all nodes that are up, or on N alone
-//! run K              K times: a tick on all nodes, then everything is delivered
-//! pass MS            the clock moves on without a tick
-//! propose N DATA...  one entry each
-//! fill N DATA K      one entry with K bytes of data that begin with DATA
-//! change N [explicit|implicit] +4 ~5 -2      leave N        membership
-//! deliver [FILTER]   the first message that fits; `N>M`, a kind, or both
-//! deliver-all FILTER all that fit, once
-//! stabilize          everything, and all that follows from it
-//! lose [FILTER]      all that fit are lost
-//! repeat FILTER      the first that fits is put at the end of the queue once more
-//! delay FILTER       the first that fits goes to the end of the queue
-//! queue              what is on its way
-//! cut N M            isolate N            heal            links
-//! drop KIND          that kind is lost until `heal`
-//! persist N slow     persist N            persist N fast  sync by hand: the oldest write
+//! given N terms=1,1,2 term=T vote=V commit=C   start N from this saved state instead
+//! join N             add a fresh node N with the script's initial membership
+//! elect N            campaign and stabilize, printing only the final status
+//! quietly COMMAND    run a command without printing its output
+//! campaign N         advance the clock by an election timeout, then campaign
+//! campaign-now N     campaign immediately
+//! tick K [N]         tick all running nodes K times, or only N
+//! run K              tick all nodes and stabilize, K times
+//! pass MS            advance the clock without ticking
+//! propose N DATA...  propose one entry per word
+//! fill N DATA K      propose one entry, padding DATA to K bytes
+//! change N [explicit|implicit] +4 ~5 -2      leave N        change the membership
+//! deliver [FILTER]   deliver the first match; a filter is `N>M`, a message type, or both
+//! deliver-all FILTER deliver all currently queued matches
+//! stabilize          deliver messages until the queue is empty
+//! lose [FILTER]      drop all matches
+//! repeat FILTER      copy the first match to the end of the queue
+//! delay FILTER       move the first match to the end of the queue
+//! queue              print the messages in flight
+//! cut N M            isolate N            heal            cut and restore links
+//! drop KIND          drop messages of this type until `heal`
+//! persist N slow     persist N            persist N fast  sync manually, oldest write first
 //! crash N            restart N [quiet]
-//! compact N          snapshot at what is applied; the log before it goes
-//! snapshot-pending N | snapshot-ready N       whether the snapshot is being made
+//! compact N          take a snapshot at the applied index and compact the log up to it
+//! snapshot-pending N | snapshot-ready N       make the snapshot unavailable or available
 //! report-snapshot N M finish|failure          unreachable N M
 //! transfer N M       read N CONTEXT...    lease N
 //! log [N]            status [N]           members [N]        progress N
@@ -63,9 +63,9 @@ fn run(world: &mut World, name: &str, args: &[&str]) {
     match name {
         "cluster" => cluster(world, args),
         "quietly" => {
-            let said = world.output.len();
+            let output_len = world.output.len();
             run(world, args[0], &args[1..]);
-            world.output.truncate(said);
+            world.output.truncate(output_len);
         }
         "elect" => {
             run(world, "quietly", &["campaign", args[0]]);
@@ -96,7 +96,7 @@ fn run(world: &mut World, name: &str, args: &[&str]) {
 
 fn id(word: &str) -> PeerId {
     word.parse()
-        .unwrap_or_else(|_| panic!("{word} is no number"))
+        .unwrap_or_else(|_| panic!("{word} is not a number"))
 }
 
 fn ids(list: &str) -> Vec<u64> {
@@ -106,7 +106,7 @@ fn ids(list: &str) -> Vec<u64> {
         .collect()
 }
 
-/// The nodes named, or all that are up.
+/// Returns the node named in `args`, or else all running nodes.
 fn named(world: &World, args: &[&str]) -> Vec<PeerId> {
     match args.first() {
         Some(word) => vec![id(word)],
@@ -205,14 +205,14 @@ fn time(world: &mut World, name: &str, args: &[&str]) {
             let peer = id(args[0]);
             if let Err(error) = world.peer(peer).raw.campaign(now) {
                 let early = error.to_string().replace(&format!("{now:?}"), "now");
-                world.say(format!("{peer} refuses: {}", relative(&early)));
+                world.emit(format!("{peer} refuses: {}", relative(&early)));
             }
             world.drive(peer);
         }
     }
 }
 
-/// Times in errors, counted from the beginning of the script.
+/// Rewrites the time in an error message to be relative to the start of the script.
 fn relative(text: &str) -> String {
     match text.split_once("cannot campaign before ") {
         Some((before, time)) => {
@@ -255,7 +255,7 @@ fn client(world: &mut World, name: &str, args: &[&str]) {
         }
     }
     for refusal in refusals {
-        world.say(format!("{peer} refuses: {refusal}"));
+        world.emit(format!("{peer} refuses: {refusal}"));
     }
     world.drive(peer);
 }
@@ -285,8 +285,8 @@ fn conf_change(args: &[&str]) -> ConfChangeV2 {
     change
 }
 
-/// Whether `message` fits all words: `N>M` or a kind.
-fn fits(message: &Message, filter: &[&str]) -> bool {
+/// Returns whether `message` matches every word of the filter: `N>M` or a message type.
+fn matches_filter(message: &Message, filter: &[&str]) -> bool {
     filter.iter().all(|word| match word.split_once('>') {
         Some((from, to)) => message.from == id(from) && message.to == id(to),
         None => render::kind(message.msg_type()) == *word,
@@ -294,19 +294,19 @@ fn fits(message: &Message, filter: &[&str]) -> bool {
 }
 
 fn messages(world: &mut World, name: &str, args: &[&str]) {
-    let position = |queue: &VecDeque<Message>| queue.iter().position(|m| fits(m, args));
+    let position = |queue: &VecDeque<Message>| queue.iter().position(|m| matches_filter(m, args));
     match name {
         "deliver" => {
-            let at = position(&world.queue).expect("a message that fits");
+            let at = position(&world.queue).expect("a matching message");
             let message = world.queue.remove(at).expect("it is in the queue");
             world.deliver(message);
         }
         "deliver-all" | "lose" => {
             let all = std::mem::take(&mut world.queue);
             let (chosen, rest): (VecDeque<_>, VecDeque<_>) =
-                all.into_iter().partition(|m| fits(m, args));
+                all.into_iter().partition(|m| matches_filter(m, args));
             world.queue = rest;
-            assert!(!chosen.is_empty(), "no message fits {args:?}");
+            assert!(!chosen.is_empty(), "no message matches {args:?}");
             for message in chosen {
                 if name == "lose" {
                     world.lose(&message);
@@ -321,7 +321,7 @@ fn messages(world: &mut World, name: &str, args: &[&str]) {
             }
         }
         "repeat" | "delay" => {
-            let at = position(&world.queue).expect("a message that fits");
+            let at = position(&world.queue).expect("a matching message");
             let message = world.queue[at].clone();
             if name == "delay" {
                 world.queue.remove(at);
@@ -411,7 +411,7 @@ fn show(world: &mut World, name: &str, args: &[&str]) {
             "lease" => {
                 let until = world.peer(peer).raw.lease_until();
                 let now = world.elapsed.as_millis();
-                world.say(match until {
+                world.emit(match until {
                     Some(until) => format!(
                         "{peer} has the lease until {} ms, now {now} ms",
                         until.saturating_sub(START).as_millis()
@@ -427,22 +427,22 @@ fn show(world: &mut World, name: &str, args: &[&str]) {
                 } else {
                     String::new()
                 };
-                world.say(format!(
+                world.emit(format!(
                     "{peer} log {from}{}",
                     render::entries(&content.entries)
                 ));
             }
             "status" => {
                 let status = world.status(peer);
-                world.say(render::status(&status));
+                world.emit(render::status(&status));
             }
             "members" => {
                 let members = render::conf_state(&world.status(peer).conf_state);
-                world.say(format!("{peer} knows {members}"));
+                world.emit(format!("{peer} knows {members}"));
             }
             _ => {
                 for (other, progress) in world.status(peer).progress {
-                    world.say(render::progress(other, &progress));
+                    world.emit(render::progress(other, &progress));
                 }
             }
         }

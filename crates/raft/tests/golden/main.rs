@@ -1,15 +1,15 @@
-//! Golden scripts: one situation a file, commands and what comes of them, in
-//! `testdata/SUBJECT/NAME.txt`.
+//! Golden scripts. Each file `testdata/SUBJECT/NAME.txt` describes one scenario, as commands and
+//! their expected output.
 //!
-//! `script`    blocks of a file: commands, a line `---`, their output.
-//! `commands`  what each command does; its header lists the language.
-//! `world`     the nodes, what is between them, and the driver's work on their Readys.
-//! `render`    messages, entries and state in one compact notation.
+//! * `script` parses a file into blocks: commands, a `---` line, and their output.
+//! * `commands` implements the commands, and lists them in its header.
+//! * `world` holds the nodes and the network, and processes their Readys.
+//! * `render` prints messages, entries and state in a compact notation.
 //!
-//! A block's output is compared with what is in the file. With `STRATA_REWRITE=1` in the
-//! environment the file is written anew instead; its diff is then to be read line by line.
-//! After every command the world checks that no two leaders share a term and that all nodes
-//! applied the same entry at each index, whatever the script is about.
+//! Each block's output is compared with the file. With `STRATA_REWRITE=1`, the file is rewritten
+//! instead, and its diff must be reviewed line by line. In every script, the world checks after
+//! each command that no term has two leaders and that all nodes applied the same entry at each
+//! index.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -27,10 +27,10 @@ use world::World;
 
 /// Runs all scripts of one subject and compares or rewrites their output.
 fn run_directory(subject: &str) {
-    // Asked for at run time: one target folder may serve several checkouts.
+    // Read at run time, because several checkouts may share one target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let dir = Path::new(&package).join("testdata").join(subject);
-    let listing = std::fs::read_dir(&dir).expect("the folder of scripts exists");
+    let listing = std::fs::read_dir(&dir).expect("the script directory exists");
     let mut paths: Vec<PathBuf> = listing
         .map(|entry| entry.expect("an entry").path())
         .collect();
@@ -40,7 +40,7 @@ fn run_directory(subject: &str) {
     let mut wrong = Vec::new();
     for path in paths {
         let text = std::fs::read_to_string(&path).expect("the script can be read");
-        // Shown when a command of the script cannot be carried out.
+        // Identifies the script if one of its commands panics.
         println!("script {}", path.display());
         let fresh = run_script(&text, &path);
         if fresh == text {
@@ -59,7 +59,7 @@ fn run_directory(subject: &str) {
     assert!(wrong.is_empty(), "output differs:\n{}", wrong.join("\n"));
 }
 
-/// The script with the output that it really has.
+/// Runs a script and returns its text with the actual output.
 fn run_script(text: &str, path: &Path) -> String {
     let mut script = Script::parse(text);
     assert!(
@@ -87,37 +87,37 @@ fn first_difference(expected: &str, found: &str) -> String {
 }
 
 #[test]
-fn election() {
+fn election_scripts_match_their_output() {
     run_directory("election");
 }
 
 #[test]
-fn replication() {
+fn replication_scripts_match_their_output() {
     run_directory("replication");
 }
 
 #[test]
-fn snapshot() {
+fn snapshot_scripts_match_their_output() {
     run_directory("snapshot");
 }
 
 #[test]
-fn read() {
+fn read_scripts_match_their_output() {
     run_directory("read");
 }
 
 #[test]
-fn membership() {
+fn membership_scripts_match_their_output() {
     run_directory("membership");
 }
 
 #[test]
-fn transfer() {
+fn transfer_scripts_match_their_output() {
     run_directory("transfer");
 }
 
 #[test]
-fn a_changed_output_is_noticed() {
+fn changed_output_is_detected() {
     let text = "# Shows that the harness compares.\ncluster nodes=1\n---\nnonsense\n";
     let fresh = run_script(text, Path::new("inline"));
     assert_ne!(fresh, text);

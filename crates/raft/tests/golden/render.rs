@@ -1,8 +1,8 @@
 //! The compact notation of scripts.
 //!
-//! An entry is `index@term:data`, with `-` for the empty entry of a new leader and the peers
-//! in brackets for a membership change: `4@2:(+4 ~5 -2)` adds voter 4 and learner 5 and
-//! removes 2. A message is `from>to Kind term=T` and what matters in it; `x>` is one lost.
+//! An entry is printed as `index@term:data`. The data is `-` for a new leader's empty entry, and a
+//! list of peers for a membership change: `4@2:(+4 ~5 -2)` adds voter 4 and learner 5 and removes
+//! 2. A message is `from>to Kind term=T` plus its relevant fields. `x>` marks a lost message.
 
 use strata_proto::eraftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, Message, MessageType};
 use strata_raft::{Progress, ProgressState, Role, Status, conf_change_of};
@@ -63,12 +63,12 @@ pub fn conf_state(state: &ConfState) -> String {
     text.concat().trim_start().to_string()
 }
 
-/// `Append` for `MsgAppend`.
+/// Returns the type's name without its `Msg` prefix.
 pub fn kind(kind: MessageType) -> String {
     format!("{kind:?}").trim_start_matches("Msg").to_string()
 }
 
-/// `message` with `arrow` between the peers.
+/// Renders `message`, with `arrow` between the sender and the recipient.
 pub fn message(message: &Message, arrow: &str) -> String {
     let m = message;
     let details = match m.msg_type() {

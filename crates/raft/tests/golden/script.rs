@@ -1,4 +1,4 @@
-//! The form of a script: blocks of commands with their output.
+//! The script format: blocks of commands with their output.
 //!
 //! ```text
 //! # A comment, before any block or within its commands.
@@ -11,18 +11,18 @@
 //! ---
 //! ...
 //! ```
-//! A blank line ends a block. Output holds no blank line.
+//! A blank line ends a block, so the output cannot contain one.
 
-/// Some commands and what comes of them.
+/// A group of commands and their output.
 #[derive(Default)]
 pub struct Block {
     /// Commands and comments, as written.
     pub commands: Vec<String>,
-    /// What running them gives, a line each.
+    /// The lines that the commands print.
     pub output: Vec<String>,
 }
 
-/// A whole file.
+/// A parsed script file.
 pub struct Script {
     pub blocks: Vec<Block>,
 }

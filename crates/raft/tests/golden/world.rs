@@ -1,11 +1,10 @@
-//! The nodes of a script, the messages between them, and the driver's work.
+//! The nodes of a script, the messages between them, and their driver.
 //!
-//! Every input to a node is followed by `drive`, which takes its Readys until there is none:
-//! writes to the node's disk, sends, applies. What is written counts as synced at once,
-//! unless the node's disk is slow (`persist N slow`): then `persist N` syncs the oldest
-//! write, and answers that promise something wait for it. A crash loses what is not synced.
-//! Messages wait in one queue, in the order in which they were sent, until a command
-//! delivers or loses them.
+//! After every input to a node, `drive` processes all its Readys: it writes to the node's disk,
+//! sends messages and applies entries. Writes are synced immediately unless the disk is slow
+//! (`persist N slow`). In that case `persist N` syncs the oldest write, and messages that depend on
+//! it wait until then. A crash loses unsynced writes. Messages wait in a single FIFO queue until a
+//! command delivers or drops them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,7 +16,7 @@ use crate::render;
 use crate::support::disk::{Content, Disk};
 use crate::support::node::{START, TICK};
 
-/// A write on its way to the disk.
+/// A write that is not synced yet.
 struct Write {
     number: u64,
     content: Content,
@@ -35,19 +34,19 @@ pub struct Peer {
     applied: Index,
 }
 
-/// All of it.
+/// The whole simulated cluster, and the output of the current block.
 #[derive(Default)]
 pub struct World {
     pub peers: BTreeMap<PeerId, Peer>,
     pub elapsed: Duration,
     pub queue: VecDeque<Message>,
-    /// One-way links that lose everything.
+    /// One-way links that drop all messages.
     pub cut: BTreeSet<(PeerId, PeerId)>,
-    /// Kinds of messages that are lost.
+    /// Message types that are dropped.
     pub dropped: Vec<MessageType>,
     /// The membership at the beginning of the script.
     pub members: ConfState,
-    /// Settings of nodes that are made from now on.
+    /// Settings for nodes that are added later.
     pub config: Config,
     pub output: Vec<String>,
     leaders: BTreeMap<Term, PeerId>,
@@ -59,7 +58,7 @@ impl World {
         START + self.elapsed
     }
 
-    pub fn say(&mut self, line: String) {
+    pub fn emit(&mut self, line: String) {
         self.output.push(line);
     }
 
@@ -102,7 +101,7 @@ impl World {
         self.elapsed += TICK;
     }
 
-    /// Hands `message` to its receiver, or loses it.
+    /// Delivers `message` to its recipient, or drops it if the network or the recipient is down.
     pub fn deliver(&mut self, message: Message) {
         let (from, to) = (message.from, message.to);
         let lost = self.cut.contains(&(from, to))
@@ -111,36 +110,36 @@ impl World {
         if lost {
             return self.lose(&message);
         }
-        self.say(render::message(&message, ">"));
+        self.emit(render::message(&message, ">"));
         let now = self.now();
         if let Err(error) = self.peer(to).raw.step(now, message) {
-            self.say(format!("{to} refuses: {error}"));
+            self.emit(format!("{to} refuses: {error}"));
         }
         self.drive(to);
     }
 
     pub fn lose(&mut self, message: &Message) {
-        self.say(render::message(message, "x>"));
+        self.emit(render::message(message, "x>"));
     }
 
-    /// Takes every Ready of `id`.
+    /// Processes every Ready of node `id`.
     pub fn drive(&mut self, id: PeerId) {
         while self.peers[&id].raw.has_ready() {
             let now = self.now();
             let ready = self.peer(id).raw.ready(now);
-            self.carry_out(id, ready);
+            self.execute(id, ready);
         }
         self.check();
     }
 
-    fn carry_out(&mut self, id: PeerId, mut ready: Ready) {
+    fn execute(&mut self, id: PeerId, mut ready: Ready) {
         if let Some(soft_state) = ready.soft_state {
             let term = self.status(id).hard_state.term;
             let leader = match soft_state.leader {
                 Some(leader) if leader != id => format!(" of {leader}"),
                 _ => String::new(),
             };
-            self.say(format!(
+            self.emit(format!(
                 "{id} is {}{leader} in term {term}",
                 render::role(soft_state.role)
             ));
@@ -148,7 +147,7 @@ impl World {
         self.queue.extend(ready.messages.drain(..));
         for read in &ready.read_states {
             let context = String::from_utf8_lossy(&read.request_context).into_owned();
-            self.say(format!("{id} may read {context} at {}", read.index));
+            self.emit(format!("{id} may read {context} at {}", read.index));
         }
         self.write(id, &ready);
         let messages = std::mem::take(&mut ready.persisted_messages);
@@ -182,13 +181,13 @@ impl World {
         if let Some(snapshot) = &ready.snapshot {
             let metadata = snapshot.metadata.clone().expect("a snapshot has metadata");
             disk.install(snapshot);
-            self.say(format!(
+            self.emit(format!(
                 "{id} installs snapshot {}@{}",
                 metadata.index, metadata.term
             ));
         }
         if !ready.entries.is_empty() {
-            self.say(format!("{id} appends {}", render::entries(&ready.entries)));
+            self.emit(format!("{id} appends {}", render::entries(&ready.entries)));
         }
         disk.append(&ready.entries);
         if let Some(hard_state) = ready.hard_state {
@@ -196,7 +195,7 @@ impl World {
         }
     }
 
-    /// Syncs the oldest write of `id` that is not synced; false if there is none.
+    /// Syncs the oldest unsynced write of node `id`. Returns false if all writes are synced.
     pub fn sync_one(&mut self, id: PeerId) -> bool {
         let peer = self.peer(id);
         let Some(write) = peer.writes.pop_front() else {
@@ -210,7 +209,7 @@ impl World {
 
     fn apply(&mut self, id: PeerId, entries: Vec<Entry>) {
         for entry in entries {
-            self.say(format!("{id} applies {}", render::entry(&entry)));
+            self.emit(format!("{id} applies {}", render::entry(&entry)));
             let known = self
                 .applied
                 .entry(entry.index)
@@ -239,7 +238,7 @@ impl World {
         }
     }
 
-    /// Loses memory and unsynced writes of `id`.
+    /// Crashes node `id`, which loses its memory and its unsynced writes.
     pub fn crash(&mut self, id: PeerId) {
         let peer = self.peer(id);
         peer.up = false;
@@ -247,7 +246,7 @@ impl World {
         peer.disk.crash();
     }
 
-    /// Starts `id` again from its disk; what its state machine applied is kept.
+    /// Restarts node `id` from its disk. Its state machine keeps its applied index.
     pub fn restart(&mut self, id: PeerId, quiet_after_start: bool) {
         let now = self.now();
         let peer = self.peer(id);
@@ -261,7 +260,7 @@ impl World {
         self.drive(id);
     }
 
-    /// No two leaders in one term, none in a term that had another.
+    /// Checks that no term has ever had two leaders.
     fn check(&mut self) {
         for (&id, peer) in self.peers.iter().filter(|(_, peer)| peer.up) {
             let status = peer.raw.status();

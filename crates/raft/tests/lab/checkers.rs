@@ -1,13 +1,12 @@
-//! What must hold in every run: the rules, and the history against which they are checked.
+//! Checks the rules against the history of a run.
 //!
-//! The harness reports each event (a role seen, entries written, a commit seen, an entry
-//! applied, a message sent, a read answered); [`History`] compares it with all events so
-//! far, over all servers, and notes the first violation. The five safety properties are
-//! those of figure 3 of the Raft paper; the other rules follow from the architecture.
+//! The harness reports each event: a role change, a write, a commit, an applied entry, a sent
+//! message or a completed read. [`History`] compares it with all earlier events on all servers, and
+//! records violations. Five of the rules are the safety properties in figure 3 of the Raft paper,
+//! and the others follow from the architecture.
 //!
-//! The checkers know what is on the disks, not only what a server claims: a commit counts
-//! only if a quorum of disks holds the entry synced, a vote only if it is on the disk of
-//! its giver.
+//! The checkers inspect the disks instead of trusting the servers. A commit is valid only if a
+//! quorum of disks has synced the entry, and a vote only if it is on the voter's disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,28 +26,29 @@ struct Committed {
     leader_term: Term,
 }
 
-/// Everything that happened, as far as the rules need it.
+/// The events of a run, in as much detail as the rules need.
 #[derive(Debug)]
 pub struct History {
-    /// Simulated time of the event at hand.
+    /// Simulated time of the current event.
     pub now: Duration,
-    /// What was broken, in order.
+    /// The violations found, in order.
     pub violations: Vec<Violation>,
     leaders: BTreeMap<Term, PeerId>,
     votes: BTreeMap<(PeerId, Term), PeerId>,
-    /// (index, term) to the entry's digest and the term of the entry before it.
+    /// Maps (index, term) to the entry's digest and the term of the preceding entry.
     entries: BTreeMap<(Index, Term), (u64, Term)>,
     /// Last index of the log that a leader has written in its term.
     leader_log: BTreeMap<Term, Index>,
-    /// Index i at position i - 1.
+    /// The committed entries. Index `i` is at position `i - 1`.
     committed: Vec<Committed>,
-    /// Index i at position i - 1: entry digest and state digest as first applied.
+    /// Entry digest and state digest when each index was first applied. Index `i` is at position
+    /// `i - 1`.
     applied: Vec<(u64, u64)>,
-    /// Where each command was applied.
-    command_places: BTreeMap<CommandId, Index>,
-    /// Highest index that a leader has applied and so acknowledged.
+    /// The index at which each command was applied.
+    command_indexes: BTreeMap<CommandId, Index>,
+    /// Highest index that a leader has applied, and therefore acknowledged.
     pub acknowledged: Index,
-    /// The membership after each change, by its index; None where the change was refused.
+    /// The membership after each change, keyed by the change's index. `None` if it was refused.
     conf_states: BTreeMap<Index, Option<ConfState>>,
     conf_changes: u64,
     starts: u64,
@@ -58,7 +58,7 @@ pub struct History {
 }
 
 impl History {
-    /// A history that begins with the bootstrap: its entries are committed and applied.
+    /// Creates a history in which the bootstrap entries are committed and applied.
     pub fn new() -> Self {
         let bootstrap = Committed {
             term: BOOTSTRAP.term,
@@ -74,7 +74,7 @@ impl History {
             leader_log: BTreeMap::new(),
             committed: vec![bootstrap; BOOTSTRAP.index as usize],
             applied: vec![(0, 0); BOOTSTRAP.index as usize],
-            command_places: BTreeMap::new(),
+            command_indexes: BTreeMap::new(),
             acknowledged: BOOTSTRAP.index,
             conf_states: BTreeMap::new(),
             conf_changes: 0,
@@ -85,7 +85,7 @@ impl History {
         }
     }
 
-    /// How much has happened.
+    /// Returns the event counts of the run so far.
     pub fn coverage(&self) -> Coverage {
         Coverage {
             elections: self.leaders.len() as u64,
@@ -98,7 +98,7 @@ impl History {
         }
     }
 
-    /// Notes a violation.
+    /// Records a violation.
     pub fn violate(&mut self, rule: Rule, detail: String) {
         self.violations.push(Violation {
             rule,
@@ -107,23 +107,23 @@ impl History {
         });
     }
 
-    /// Highest index known to be committed by any leader.
+    /// Returns the highest index that any leader has committed.
     pub fn committed_index(&self) -> Index {
         self.committed.len() as u64
     }
 
-    /// Number of commands committed and applied anywhere.
+    /// Returns the number of commands that at least one server has applied.
     pub fn commands(&self) -> u64 {
-        self.command_places.len() as u64
+        self.command_indexes.len() as u64
     }
 
-    /// Where `command` was applied.
-    pub fn place_of(&self, command: CommandId) -> Option<Index> {
-        self.command_places.get(&command).copied()
+    /// Returns the index at which `command` was applied.
+    pub fn index_of(&self, command: CommandId) -> Option<Index> {
+        self.command_indexes.get(&command).copied()
     }
 
-    /// A server's role, term or commit index has changed. `disks` are those of all servers,
-    /// `conf` is the membership that this server has applied.
+    /// Checks a change of a server's role, term or commit index. `disks` has the disks of all
+    /// servers, and `conf` is the membership that this server has applied.
     pub fn on_view(
         &mut self,
         id: PeerId,
@@ -147,8 +147,8 @@ impl History {
             disks[&id].current(|image| self.on_leader(id, new.term, image));
         }
         if new.commit > old.commit {
-            // One that has just stepped down, as a leader that applies its own removal,
-            // committed as the leader of that term.
+            // A server that just stepped down, such as a leader that applied its own removal, made
+            // this commit as the leader of that term.
             let led = old.role == Role::Leader && old.term == new.term;
             if leads || led {
                 self.on_leader_commit(id, new, disks, conf);
@@ -249,8 +249,8 @@ impl History {
         }
     }
 
-    /// A server writes `entries`. `before` is its log before the write, `leading` the term
-    /// that it leads.
+    /// Checks a server's write of `entries`. `before` is its log before the write, and `leading` is
+    /// its term if it is the leader.
     pub fn on_write(
         &mut self,
         id: PeerId,
@@ -274,7 +274,7 @@ impl History {
                 self.violate(Rule::LogMatching, detail);
             }
             let Some(previous_term) = previous else {
-                let detail = format!("{id} writes at {} behind a hole", entry.index);
+                let detail = format!("{id} writes at {} after a gap", entry.index);
                 return self.violate(Rule::LogMatching, detail);
             };
             let content = (entry_digest(entry), previous_term);
@@ -300,8 +300,8 @@ impl History {
         }
     }
 
-    /// A server applies `entry`; `service` is its state after it, `before` the index applied
-    /// before it.
+    /// Checks that a server may apply `entry`. `service` is its resulting state, and `before` is
+    /// its previous applied index.
     pub fn on_apply(
         &mut self,
         id: PeerId,
@@ -349,7 +349,7 @@ impl History {
         let Some(last) = service.commands.last().filter(|last| last.index == index) else {
             return;
         };
-        if let Some(first) = self.command_places.insert(last.command, index) {
+        if let Some(first) = self.command_indexes.insert(last.command, index) {
             let detail = format!("command {} applied at {first} and {index}", last.command);
             self.violate(Rule::ApplyOrder, detail);
         }
@@ -366,8 +366,8 @@ impl History {
         }
     }
 
-    /// A server has applied the membership change at `index`; None if it was refused, which
-    /// must be so on every server.
+    /// Checks that all servers get the same result for the membership change at `index`. `None`
+    /// means that the change was refused.
     pub fn on_conf_change(&mut self, id: PeerId, index: Index, state: Option<ConfState>) {
         self.conf_changes += u64::from(state.is_some());
         let first = self
@@ -380,7 +380,7 @@ impl History {
         }
     }
 
-    /// A server takes over the state of a snapshot in place of `before`.
+    /// Checks a snapshot that a server installs. `before` is its previous applied index.
     pub fn on_install(&mut self, id: PeerId, before: Index, service: &Service) {
         self.installs += 1;
         let index = service.applied.index;
@@ -391,7 +391,7 @@ impl History {
         self.check_state(id, index, service.digest);
     }
 
-    /// A server sends `message`; `disk` is its own.
+    /// Checks an outgoing `message` against the sender's `disk`.
     pub fn on_send(&mut self, message: &Message, disk: &Disk) {
         let (from, term) = (message.from, message.term);
         match message.msg_type() {
@@ -427,7 +427,7 @@ impl History {
         }
     }
 
-    /// A server starts (again) from `disk` with the service at `applied`.
+    /// Checks a server that starts or restarts from `log`, with its service at index `applied`.
     pub fn on_start(&mut self, id: PeerId, applied: Index, log: &Image) {
         self.starts += 1;
         if log.truncated.index > applied || applied > log.last_index() {
@@ -451,16 +451,17 @@ impl History {
         }
     }
 
-    /// A read that was asked for when `floor` was committed is answered at `index`.
+    /// Checks a read that returned `index`. `floor` was the commit index when it was requested.
     pub fn on_read(&mut self, id: PeerId, floor: Index, index: Index) {
         self.reads += 1;
         if index < floor {
-            let detail = format!("{id} answers a read at {index}, {floor} was there before it");
+            let detail =
+                format!("{id} serves a read at {index}, but {floor} was committed earlier");
             self.violate(Rule::StaleRead, detail);
         }
     }
 
-    /// The leaders whose lease holds now, each with the index it has applied.
+    /// Checks the leaders that currently hold a lease, each given with its applied index.
     pub fn on_leases(&mut self, holders: &[(PeerId, Index)]) {
         self.leased_steps += u64::from(!holders.is_empty());
         if holders.len() > 1 {
@@ -478,7 +479,7 @@ impl History {
     }
 }
 
-/// True if `holders` are a majority of the voters, and of the outgoing voters if there are.
+/// Returns whether `holders` include a majority of the voters, and of any outgoing voters.
 pub fn is_quorum(conf: &ConfState, holders: &[PeerId]) -> bool {
     let majority = |voters: &[PeerId]| {
         let count = voters

@@ -1,7 +1,6 @@
-//! What must hold when a run has come to rest, shared by the rows and the random schedules.
+//! Checks at the end of a run, shared by the scenarios and the random schedules.
 //!
-//! While a run goes on, `checkers` looks at every step; here the servers are compared as
-//! they stand.
+//! `checkers` verifies every step of a run. These functions compare the servers' final state.
 
 use std::collections::BTreeMap;
 
@@ -19,17 +18,17 @@ fn violated(group: &Group, rule: Rule, detail: String) -> Result<(), Violation> 
     })
 }
 
-/// Each acknowledged command stands at its place on all of `members`, and nowhere else.
+/// Checks that all `members` applied each acknowledged command exactly once, at its index.
 pub fn check_acknowledged(
     group: &Group,
     members: &[PeerId],
     acknowledged: &BTreeMap<Index, CommandId>,
 ) -> Result<(), Violation> {
     for id in members {
-        let Some(life) = group.life(*id) else {
+        let Some(process) = group.process(*id) else {
             return violated(group, Rule::Acknowledged, format!("{id} is down"));
         };
-        let commands = &life.service.commands;
+        let commands = &process.service.commands;
         for (index, command) in acknowledged {
             let found = commands.binary_search_by_key(index, |applied| applied.index);
             let found = found.ok().map(|at| commands[at].command);
@@ -49,13 +48,13 @@ pub fn check_acknowledged(
     Ok(())
 }
 
-/// All of `members` have the same commands at the same places.
+/// Checks that all `members` applied the same commands at the same indexes.
 pub fn check_replicas_equal(group: &Group, members: &[PeerId]) -> Result<(), Violation> {
-    let lives: Vec<_> = members
+    let processes: Vec<_> = members
         .iter()
-        .filter_map(|id| Some((*id, group.life(*id)?)))
+        .filter_map(|id| Some((*id, group.process(*id)?)))
         .collect();
-    for pair in lives.windows(2) {
+    for pair in processes.windows(2) {
         let [(one, left), (other, right)] = pair else {
             continue;
         };
@@ -73,7 +72,7 @@ pub fn check_replicas_equal(group: &Group, members: &[PeerId]) -> Result<(), Vio
     Ok(())
 }
 
-/// Any two logs hold the same entries up to the last place where their terms agree.
+/// Checks that any two logs are identical up to the last index at which their terms agree.
 pub fn check_logs_match(group: &Group) -> Result<(), Violation> {
     for (id, disk) in &group.disks {
         for (other_id, other) in group.disks.range(id + 1..) {
@@ -96,7 +95,7 @@ pub fn check_logs_match(group: &Group) -> Result<(), Violation> {
     Ok(())
 }
 
-/// No log of `members` has more than `entries_max` entries or `bytes_max` bytes.
+/// Checks that no log of `members` exceeds `entries_max` entries or `bytes_max` bytes.
 pub fn check_log_limits(
     group: &Group,
     members: &[PeerId],

@@ -1,25 +1,26 @@
-//! Raft groups in simulated time: the rows of 6.824's labs 2A to 2D, random schedules
-//! checked for the safety properties of the Raft paper, and planted faults that show that
+//! Raft groups in simulated time: scenarios ported from MIT 6.824 labs 2A to 2D, random schedules
+//! that are checked for the safety properties of the Raft paper, and planted faults that show that
 //! the checkers can fail.
 //!
-//! * `harness`: virtual time, network, disks, servers; the course's vocabulary.
-//! * `rules`, `checkers`: what must hold at every step.
-//! * `final_checks`: what must hold when a run has come to rest.
-//! * `scenarios_2a` .. `scenarios_2d`: the rows, each a few lines.
+//! * `harness`: virtual time, network, disks and servers, with the test API of 6.824.
+//! * `rules`, `checkers`: invariants that are checked at every step.
+//! * `final_checks`: invariants that are checked at the end of a run.
+//! * `elections`, `agreement`, `persistence`, `churn`, `snapshots`: the scenarios.
 //! * `schedule`, `random_schedule`, `safety_properties`: thousands of seeded schedules.
-//! * `planted_faults`: a broken server, disk, network or service is found out.
+//! * `planted_faults`: tests that a broken server, disk, network or service is detected.
 //!
-//! A run is repeated by its seed: `RAFT_LAB_SEED=n cargo test -p strata-raft --test lab NAME`.
+//! To reproduce a run: `RAFT_LAB_SEED=n cargo test -p strata-raft --test lab NAME`.
 
+mod agreement;
 mod checkers;
+mod churn;
+mod elections;
 mod final_checks;
 mod harness;
+mod persistence;
 mod planted_faults;
 mod random_schedule;
 mod rules;
 mod safety_properties;
-mod scenarios_2a;
-mod scenarios_2b;
-mod scenarios_2c;
-mod scenarios_2d;
 mod schedule;
+mod snapshots;

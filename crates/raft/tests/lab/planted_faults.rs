@@ -1,7 +1,7 @@
-//! The harness can fail: each planted fault ends in the violation that belongs to it.
+//! Tests that the harness can fail: each planted fault causes the corresponding violation.
 //!
-//! A group with the fault runs through seeds of a schedule until a checker speaks. That the
-//! same schedules are clean without a fault is shown by `safety_properties`.
+//! A group with the fault runs a schedule with successive seeds until a checker reports a
+//! violation. `safety_properties` shows that the same schedules pass without a fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::random_schedule::{isolate_slow_leader, run_schedule};
 use crate::rules::Rule;
 use crate::schedule::Schedule;
 
-/// Seeds tried until a fault shows.
+/// Maximum number of seeds to try before a fault must be detected.
 const SEEDS: u64 = 100;
 
 /// Runs schedules with `fault` until one breaks a rule, which must be one of `rules`.
@@ -43,7 +43,7 @@ fn expect(fault: Fault, schedule: Schedule, rules: &[Rule]) {
     }
 }
 
-/// Disks, servers, services, messages and clocks that are broken: a checker reports each.
+/// The checkers detect a forgotten vote, a response before its sync, and a faulty service.
 #[test]
 fn planted_faults_fail_the_raft_group_harness() {
     let crashes = Schedule::CRASHES;
@@ -54,7 +54,7 @@ fn planted_faults_fail_the_raft_group_harness() {
     expect(Fault::ApplyOther, crashes, &[Rule::StateMachineSafety]);
 }
 
-/// A disk that loses what it said was synced: committed entries are missing afterwards.
+/// A disk that loses synced writes causes committed entries to go missing.
 #[test]
 fn planted_fault_lost_sync_fails_the_harness() {
     let lost = [
@@ -66,7 +66,8 @@ fn planted_fault_lost_sync_fails_the_harness() {
     expect(Fault::LoseSyncedEntries, Schedule::CRASHES, &lost);
 }
 
-/// Messages changed on the way: entries, the commit index, the length of a candidate's log.
+/// Messages are dropped, or their entries, commit index or last log position are altered in
+/// transit.
 #[test]
 fn planted_fault_rewritten_messages_fail_the_harness() {
     expect(
@@ -87,7 +88,7 @@ fn planted_fault_rewritten_messages_fail_the_harness() {
     expect(Fault::SilentNetwork, Schedule::NETWORK, &[Rule::Liveness]);
 }
 
-/// Snapshots that are empty, and logs that are never cut.
+/// Snapshots arrive empty, or logs are never compacted.
 #[test]
 fn planted_fault_snapshots_fail_the_harness() {
     expect(
@@ -98,7 +99,7 @@ fn planted_fault_snapshots_fail_the_harness() {
     expect(Fault::NeverCompact, Schedule::SNAPSHOTS, &[Rule::LogLimit]);
 }
 
-/// Reads that trust the own role, and leases under clocks that differ too much.
+/// Leaders serve reads without confirmation, or rely on leases under excessive clock drift.
 #[test]
 fn planted_fault_stale_reads_fail_the_harness() {
     expect(
@@ -106,7 +107,7 @@ fn planted_fault_stale_reads_fail_the_harness() {
         Schedule::READS,
         &[Rule::StaleRead],
     );
-    // Clocks that differ by far more than leases allow for.
+    // The clocks drift far more than leases allow for.
     let found = (0..20).find_map(|seed| isolate_slow_leader(700_000, 1_300_000, seed).err());
     let found = found.map(|violation| violation.rule);
     assert!(
@@ -115,8 +116,8 @@ fn planted_fault_stale_reads_fail_the_harness() {
     );
 }
 
-/// A service that acknowledges a command when it is proposed: its leader is cut off, and the
-/// command is nowhere to be found in the end.
+/// A service acknowledges a command as soon as it is proposed. Its leader is disconnected, so the
+/// command is lost.
 #[test]
 fn planted_fault_early_acknowledgement_fails_the_harness() {
     let mut group = Group::new(Options::new(3, 1));
@@ -125,7 +126,9 @@ fn planted_fault_early_acknowledgement_fails_the_harness() {
         .leaders()
         .last()
         .expect("a leader after three quiet seconds");
-    let (index, kept) = group.propose(leader, 0).expect("the leader takes commands");
+    let (index, kept) = group
+        .propose(leader, 0)
+        .expect("the leader accepts commands");
     let mut acknowledged = BTreeMap::from([(index, kept)]);
     group.run(Duration::from_secs(1));
     assert!(check_acknowledged(&group, &[1, 2, 3], &acknowledged).is_ok());
@@ -133,7 +136,7 @@ fn planted_fault_early_acknowledgement_fails_the_harness() {
     group.network.disconnected.insert(leader);
     let (index, lost) = group
         .propose(leader, 0)
-        .expect("the leader knows no better");
+        .expect("an isolated leader accepts commands");
     acknowledged.insert(index, lost);
     group.run(Duration::from_secs(3));
     group.network.disconnected.clear();

@@ -1,9 +1,9 @@
-//! One random schedule: trouble of all kinds for some seconds, then healing and agreement.
+//! Runs one random schedule: several seconds of faults, followed by healing and agreement.
 //!
-//! Trouble   Between short pauses an action is drawn by weight: proposals, and whatever the
-//!           `Schedule` asks for. Sizes and delays of the group come from the seed, too.
-//! Healing   Faults end, everything is up; the members of the newest leader must agree on a
-//!           new command within simulated 30 s.
+//! * Faults: after each short pause, an action is chosen by weight, either a proposal or one that
+//!   the `Schedule` enables. The seed also determines the group's size and delays.
+//! * Healing: faults stop and all servers are started. The members of the newest leader's group
+//!   must agree on a new command within 30 s of simulated time.
 
 use std::time::Duration;
 
@@ -24,27 +24,27 @@ use crate::schedule::Schedule;
 const HEALING: Duration = Duration::from_secs(30);
 /// Weight of proposals among the actions.
 const PROPOSALS: u32 = 100;
-/// Servers that ever take part in one schedule.
+/// Maximum number of servers that ever take part in one schedule.
 const SERVERS_MAX: u64 = 10;
 
-/// A schedule at work on its group.
+/// A running schedule.
 pub struct Run<'a> {
     schedule: &'a Schedule,
-    /// The group.
+    /// The simulated group.
     pub group: Group,
 }
 
-/// Runs one schedule. Err holds the first violation.
+/// Runs one schedule, and returns its coverage or the first violation.
 pub fn run_schedule(schedule: &Schedule, seed: u64) -> Result<Coverage, Violation> {
     let mut run = Run::new(schedule, seed);
-    run.trouble()?;
+    run.inject_faults()?;
     run.heal_and_agree()?;
     Ok(run.group.history.coverage())
 }
 
-/// The worst case for a lease: the leader's clock is slow, the others' are fast, and the
-/// leader is cut off while the others elect another and commit. Err holds the violation;
-/// Ok tells whether the leader held a lease when it was cut off.
+/// Runs the worst case for a lease: the leader's clock is slow, the other clocks are fast, and the
+/// leader is isolated while the others elect a new one and commit. Returns whether the leader held
+/// a lease when it was isolated, or the first violation.
 pub fn isolate_slow_leader(slow_ppm: u64, fast_ppm: u64, seed: u64) -> Result<bool, Violation> {
     let mut group = Group::new(Options::new(3, seed));
     for server in group.servers.values_mut() {
@@ -57,7 +57,9 @@ pub fn isolate_slow_leader(slow_ppm: u64, fast_ppm: u64, seed: u64) -> Result<bo
     let quiet = group.rng.random_range(500..1_500);
     group.run(Duration::from_millis(quiet));
     let local = group.servers[&1].clock.read(group.now);
-    let until = group.life(1).and_then(|life| life.node.lease_until());
+    let until = group
+        .process(1)
+        .and_then(|process| process.node.lease_until());
     group.network.disconnected.insert(1);
     for _ in 0..200 {
         for (leader, _) in group.leaders() {
@@ -72,7 +74,7 @@ pub fn isolate_slow_leader(slow_ppm: u64, fast_ppm: u64, seed: u64) -> Result<bo
 }
 
 impl<'a> Run<'a> {
-    /// A group whose settings follow from `seed`.
+    /// Creates a group whose settings are derived from `seed`.
     pub fn new(schedule: &'a Schedule, seed: u64) -> Self {
         let mut options = Options::new(if seed % 3 == 2 { 5 } else { 3 }, seed);
         options.snapshot_interval = schedule.snapshots.then_some(SNAPSHOT_INTERVAL);
@@ -99,8 +101,8 @@ impl<'a> Run<'a> {
             .map_or(Ok(()), |first| Err(first.clone()))
     }
 
-    /// The troubled part.
-    pub fn trouble(&mut self) -> Result<(), Violation> {
+    /// Runs the fault phase of the schedule.
+    pub fn inject_faults(&mut self) -> Result<(), Violation> {
         while self.group.now < self.schedule.span {
             let pause = self.group.rng.random_range(0..50);
             self.group.run(Duration::from_millis(pause));
@@ -115,7 +117,7 @@ impl<'a> Run<'a> {
         let schedule = self.schedule;
         let weights = [
             PROPOSALS,
-            schedule.weather,
+            schedule.network_faults,
             schedule.partitions,
             schedule.crashes,
             schedule.pauses,
@@ -134,7 +136,7 @@ impl<'a> Run<'a> {
                 None => true,
             });
         match action {
-            Some(1) => self.change_weather(),
+            Some(1) => self.change_network_faults(),
             Some(2) => self.change_partitions(),
             Some(3) => self.crash_or_restart(),
             Some(4) => self.pause(),
@@ -145,8 +147,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Trouble does not last: else a group would be without a leader most of the time, and
-    /// a schedule in which nothing is committed proves little.
+    /// Randomly repairs faults. Otherwise the group would rarely have a leader, and a schedule that
+    /// commits nothing proves little.
     fn recover(&mut self) {
         if self.group.rng.random_bool(0.02) {
             self.group.network.disconnected.clear();
@@ -167,7 +169,7 @@ impl<'a> Run<'a> {
             .expect("there are servers")
     }
 
-    /// A random server that believes to lead, mostly.
+    /// Returns a random server that considers itself the leader, or any server if none does.
     fn any_leader(&mut self) -> PeerId {
         let leaders = self.group.leaders();
         match leaders.choose(&mut self.group.rng) {
@@ -179,12 +181,12 @@ impl<'a> Run<'a> {
     fn propose(&mut self) {
         let id = self.any_leader();
         for _ in 0..self.group.rng.random_range(1..6) {
-            // A follower refuses; nothing else is expected of it.
+            // A follower refuses the proposal, which is fine.
             _ = self.group.propose(id, 0);
         }
     }
 
-    fn change_weather(&mut self) {
+    fn change_network_faults(&mut self) {
         let rng = &mut self.group.rng;
         let network = &mut self.group.network;
         network.unreliable = rng.random_bool(0.5);
@@ -194,7 +196,7 @@ impl<'a> Run<'a> {
     }
 
     fn change_partitions(&mut self) {
-        // A leader that is cut off and does not know it yet is the hardest to get right.
+        // The hardest case is an isolated leader that does not know it yet.
         let leads = self.group.rng.random_bool(0.5);
         let one = if leads { self.any_leader() } else { self.any() };
         let other = self.any();
@@ -244,7 +246,7 @@ impl<'a> Run<'a> {
             self.group.transfer(from, to);
         } else {
             let local = self.group.servers[&to].clock.read(self.group.now);
-            // Refused where a promise stands against it.
+            // The campaign is refused while a lease may be valid.
             self.group.with_node(to, |node| _ = node.campaign(local));
         }
     }
@@ -259,10 +261,10 @@ impl<'a> Run<'a> {
 
     fn change_membership(&mut self) {
         let leader = self.any_leader();
-        let Some(life) = self.group.life(leader) else {
+        let Some(process) = self.group.process(leader) else {
             return;
         };
-        let conf = life.service.conf_state.clone();
+        let conf = process.service.conf_state.clone();
         let joint = !conf.voters_outgoing.is_empty();
         let mut change = ConfChangeV2::default();
         if !joint {
@@ -291,11 +293,11 @@ impl<'a> Run<'a> {
             };
             change.set_transition(transition);
         }
-        // Refused while another change is open, or where nobody leads.
+        // The change is refused if another is pending, or if there is no leader.
         _ = self.group.propose_conf_change(leader, change);
     }
 
-    /// One random change; `voters` counts those that stay.
+    /// Returns one random change. `voters` counts the voters that remain.
     fn any_change(&mut self, conf: &ConfState, voters: &mut usize) -> ConfChangeSingle {
         let fresh = self.group.ids().len() as PeerId + 1;
         let member = *conf.voters.choose(&mut self.group.rng).unwrap_or(&1);
@@ -314,7 +316,7 @@ impl<'a> Run<'a> {
             *voters -= 1;
         }
         if id == fresh {
-            // It starts without members and is told of them by the leader.
+            // The new server starts with an empty membership, and learns it from the leader.
             self.group.add_server(id, ConfState::default());
         }
         ConfChangeSingle {
@@ -323,7 +325,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Heals everything and waits until a new command is applied by all members.
+    /// Repairs all faults and waits until all members have applied a new command.
     fn heal_and_agree(&mut self) -> Result<(), Violation> {
         let network = &mut self.group.network;
         network.disconnected.clear();
@@ -347,7 +349,8 @@ impl<'a> Run<'a> {
             {
                 return self.final_checks();
             }
-            // What a replaced leader took is gone, and its places with it: the lowest counts.
+            // A deposed leader's proposals are lost and their indexes reused, so wait for the
+            // lowest index.
             let newer = self.propose_at_newest_leader();
             proposed = proposed.min(newer).or(proposed).or(newer);
         }
@@ -355,13 +358,13 @@ impl<'a> Run<'a> {
             .group
             .servers
             .values()
-            .filter_map(|server| server.life.as_ref().map(|life| (server.id, life)))
-            .map(|(id, life)| {
+            .filter_map(|server| server.process.as_ref().map(|process| (server.id, process)))
+            .map(|(id, process)| {
                 (
                     id,
-                    life.view,
-                    life.service.applied,
-                    &life.service.conf_state,
+                    process.view,
+                    process.service.applied,
+                    &process.service.conf_state,
                 )
             })
             .collect();
@@ -383,15 +386,15 @@ impl<'a> Run<'a> {
         newest.map(|(_, id)| id)
     }
 
-    /// 0 while nobody leads.
+    /// Returns the newest leader's applied index, or 0 if there is no leader.
     fn applied_by_newest_leader(&self) -> Index {
-        let life = self.newest_leader().and_then(|id| self.group.life(id));
-        life.map_or(0, |life| life.service.applied.index)
+        let process = self.newest_leader().and_then(|id| self.group.process(id));
+        process.map_or(0, |process| process.service.applied.index)
     }
 
     fn propose_at_newest_leader(&mut self) -> Option<Index> {
         let leader = self.newest_leader()?;
-        let conf = &self.group.life(leader)?.service.conf_state;
+        let conf = &self.group.process(leader)?.service.conf_state;
         if !conf.voters_outgoing.is_empty() && !conf.auto_leave {
             _ = self
                 .group
@@ -400,23 +403,23 @@ impl<'a> Run<'a> {
         self.group.propose(leader, 0).ok().map(|(index, _)| index)
     }
 
-    /// All members of the newest leader's membership have applied `index` and are equal at
-    /// it; nothing is left open.
+    /// Returns whether all members of the newest leader's group have applied `index`, and no joint
+    /// change is in progress.
     fn is_agreed(&self, index: Index) -> bool {
         let Some(leader) = self.newest_leader() else {
             return false;
         };
-        let Some(life) = self.group.life(leader) else {
+        let Some(process) = self.group.process(leader) else {
             return false;
         };
-        let conf = &life.service.conf_state;
+        let conf = &process.service.conf_state;
         let mut members = conf.voters.iter().chain(&conf.learners);
         conf.voters_outgoing.is_empty()
-            && life.service.applied.index >= index
+            && process.service.applied.index >= index
             && members.all(|id| {
                 self.group
-                    .life(*id)
-                    .is_some_and(|life| life.service.applied.index >= index)
+                    .process(*id)
+                    .is_some_and(|process| process.service.applied.index >= index)
             })
     }
 
@@ -426,8 +429,8 @@ impl<'a> Run<'a> {
         let Some(interval) = self.group.options.snapshot_interval else {
             return Ok(());
         };
-        // Crashes may have lost checkpoints; the next one comes within an interval. A leader
-        // that is handing over takes no commands, and what a replaced one took is lost.
+        // Crashes may have lost checkpoints, so apply another interval of entries. This may take
+        // retries: a leader refuses commands during a transfer, and a deposed leader loses them.
         let goal = self.applied_by_newest_leader() + interval;
         for _ in 0..100 {
             if self.applied_by_newest_leader() >= goal {
@@ -442,7 +445,7 @@ impl<'a> Run<'a> {
         self.group.run(Duration::from_secs(2));
         self.check()?;
         let members = self.newest_leader().and_then(|leader| {
-            let conf = &self.group.life(leader)?.service.conf_state;
+            let conf = &self.group.process(leader)?.service.conf_state;
             Some([conf.voters.clone(), conf.learners.clone()].concat())
         });
         let entries_max = interval + self.group.options.kept_entries;

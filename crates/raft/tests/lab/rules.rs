@@ -1,4 +1,4 @@
-//! The words of the checkers: rules, violations, what they look at, how much happened.
+//! Types that the checkers use: rules, violations, server views and coverage.
 
 use std::time::Duration;
 
@@ -11,31 +11,32 @@ pub enum Rule {
     ElectionSafety,
     /// A leader never overwrites or deletes entries of its log (5.3).
     LeaderAppendOnly,
-    /// Equal index and term: equal entries up to there (5.3).
+    /// Logs that share an entry's index and term are identical up to that entry (5.3).
     LogMatching,
     /// A leader holds every entry committed in earlier terms (5.4).
     LeaderCompleteness,
     /// No two servers apply different entries at one index (5.4.3).
     StateMachineSafety,
-    /// A server gives its vote to one candidate in a term.
+    /// A server votes for at most one candidate per term.
     OneVote,
-    /// Votes and answers to appends leave only when the disk holds what they promise.
+    /// Votes and append responses are sent only after the state that they report is synced.
     PromiseSynced,
-    /// The terms and the commit index of a server never go back while it runs.
+    /// A running server's term and commit index never decrease.
     Monotonic,
-    /// What is committed is synced by a quorum, and a leader of that term said so (5.4.2).
+    /// A committed entry is synced on a quorum, and a leader commits by counting only in its own
+    /// term (5.4.2).
     CommitQuorum,
-    /// Entries are applied in index order, each once, synced and committed.
+    /// Entries are applied in order, exactly once, and only if they are synced and committed.
     ApplyOrder,
-    /// What is acknowledged is there at the end, once.
+    /// At the end of a run, every acknowledged command has been applied exactly once.
     Acknowledged,
     /// Replicas that applied the same index have the same state.
     ReplicasEqual,
-    /// The log stays within its limit where the service takes snapshots.
+    /// If the service takes snapshots, the log stays within its size limit.
     LogLimit,
-    /// A restart finds first <= applied <= last and no promise taken back.
+    /// After a restart, truncated <= applied <= last, and no vote is forgotten.
     Restart,
-    /// A read sees what was acknowledged before it was asked for.
+    /// A read sees every write that was acknowledged before the read started.
     StaleRead,
     /// No two leaders hold a lease at the same time.
     OneLease,
@@ -43,14 +44,14 @@ pub enum Rule {
     Liveness,
 }
 
-/// A broken rule, with the facts.
+/// A violation of a rule.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// Which rule.
+    /// The rule that was violated.
     pub rule: Rule,
     /// Simulated time.
     pub at: Duration,
-    /// Who did what.
+    /// A description of the servers and entries involved.
     pub detail: String,
 }
 
@@ -64,18 +65,18 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// What the checkers look at after each event of one server.
+/// The server state that the checkers inspect after each event.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct View {
-    /// What the server is.
+    /// The server's role.
     pub role: Role,
-    /// Its term.
+    /// The server's term.
     pub term: Term,
-    /// Its commit index.
+    /// The server's commit index.
     pub commit: Index,
 }
 
-/// How much happened in a run, so that a test can tell that it tested something.
+/// Event counts of a run, which let a test assert that it exercised what it claims to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// Leaders elected.
@@ -88,7 +89,7 @@ pub struct Coverage {
     pub installs: u64,
     /// Membership changes applied, by any server.
     pub conf_changes: u64,
-    /// Reads answered.
+    /// Reads completed.
     pub reads: u64,
     /// Steps at which some leader held a lease.
     pub leased_steps: u64,
@@ -107,7 +108,7 @@ impl Coverage {
         ]
     }
 
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: Coverage) {
         self.elections += other.elections;
         self.commands += other.commands;
@@ -118,7 +119,7 @@ impl Coverage {
         self.leased_steps += other.leased_steps;
     }
 
-    /// True if nothing is below `wanted`.
+    /// Returns whether every count is at least as high as in `wanted`.
     pub fn covers(&self, wanted: &Coverage) -> bool {
         self.fields()
             .iter()

@@ -1,22 +1,22 @@
-//! Random schedules, thousands of them, each from its seed: drops, duplicates, reordering,
-//! partitions, crashes that lose what was not synced, pauses, membership changes, leader
-//! transfers, snapshots, reads under drifting clocks.
+//! Thousands of seeded random schedules with drops, duplicates, reordering, partitions, crashes
+//! that lose unsynced writes, pauses, membership changes, leader transfers, snapshots, and reads
+//! under clock drift.
 //!
-//! Every step of every schedule is checked for the five safety properties of the Raft paper
-//! and the other rules of `checkers`. At its end all faults are healed and the group must
-//! agree on a new command everywhere.
+//! Every step is checked for the five safety properties of the Raft paper and the other rules in
+//! `checkers`. At the end of a schedule, all faults are healed, and all members must agree on a new
+//! command.
 //!
-//! A failing seed is printed. `RAFT_LAB_SEED=n` runs that one only, `RAFT_LAB_SEEDS=n` as
-//! many as one likes.
+//! A failing seed is printed. `RAFT_LAB_SEED=n` runs only that seed, and `RAFT_LAB_SEEDS=n` runs
+//! `n` seeds.
 
 use crate::random_schedule::{Run, isolate_slow_leader, run_schedule};
 use crate::rules::Coverage;
 use crate::schedule::Schedule;
 
 /// Prints which seed failed when a checker or the core panics in the middle of a schedule.
-struct Announce(u64);
+struct SeedReporter(u64);
 
-impl Drop for Announce {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
@@ -31,7 +31,7 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Runs `schedule` under `seeds` seeds and returns what they covered together.
+/// Runs `schedule` with `seeds` seeds and returns their total coverage.
 fn run_seeds(schedule: Schedule, seeds: u64) -> Coverage {
     let range = match number("RAFT_LAB_SEED") {
         Some(seed) => seed..seed + 1,
@@ -39,7 +39,7 @@ fn run_seeds(schedule: Schedule, seeds: u64) -> Coverage {
     };
     let mut total = Coverage::default();
     for seed in range {
-        let _announce = Announce(seed);
+        let _reporter = SeedReporter(seed);
         match run_schedule(&schedule, seed) {
             Ok(covered) => total.add(covered),
             Err(violation) => panic!("seed {seed}: {violation}"),
@@ -49,7 +49,7 @@ fn run_seeds(schedule: Schedule, seeds: u64) -> Coverage {
     total
 }
 
-/// A schedule that never gets anywhere would prove nothing.
+/// Asserts a minimum coverage, because a schedule that makes no progress would prove nothing.
 fn assert_covers(total: Coverage, wanted: Coverage) {
     if number("RAFT_LAB_SEED").is_none() && number("RAFT_LAB_SEEDS").is_none() {
         assert!(total.covers(&wanted), "{total:?} is less than {wanted:?}");
@@ -115,12 +115,12 @@ fn reads_are_never_stale_under_drifting_clocks() {
     assert_covers(total, wanted);
 }
 
-/// Clocks that drift apart by all that leases allow for: 5 % each way make 10 %.
+/// The clocks drift by the maximum that leases allow: 5 % in each direction, or 10 % in total.
 #[test]
-fn leases_end_in_time_at_the_worst_drift() {
+fn leases_expire_in_time_at_maximum_clock_drift() {
     let mut held = 0;
     for seed in 0..300 {
-        let _announce = Announce(seed);
+        let _reporter = SeedReporter(seed);
         match isolate_slow_leader(950_000, 1_050_000, seed) {
             Ok(had_lease) => held += u32::from(had_lease),
             Err(violation) => panic!("seed {seed}: {violation}"),
@@ -133,7 +133,7 @@ fn leases_end_in_time_at_the_worst_drift() {
 }
 
 #[test]
-fn safety_holds_under_everything_at_once() {
+fn safety_holds_with_all_faults_combined() {
     let total = run_seeds(Schedule::EVERYTHING, 400);
     let wanted = Coverage {
         conf_changes: 200,
@@ -144,13 +144,13 @@ fn safety_holds_under_everything_at_once() {
     assert_covers(total, wanted);
 }
 
-/// The same seed gives the same run, down to the last byte sent.
+/// Two runs with the same seed have the same outcome, coverage, and message and byte counts.
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in 0..20 {
         let run = || {
             let mut run = Run::new(&Schedule::EVERYTHING, seed);
-            let outcome = run.trouble().map_err(|violation| violation.rule);
+            let outcome = run.inject_faults().map_err(|violation| violation.rule);
             let counters = &run.group.counters;
             (
                 outcome,

@@ -1,41 +1,41 @@
-//! The kinds of trouble that a random schedule can make, and the mixtures that are tested.
+//! The actions that a random schedule can take, and the combinations that are tested.
 
 use std::time::Duration;
 
 use crate::harness::faults::Fault;
 
-/// Which kinds of trouble a schedule makes, each as a weight among the actions.
+/// The faults that a schedule injects. Each action has a weight that sets how often it is chosen.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
-    /// Length of the troubled part.
+    /// Duration of the fault phase.
     pub span: Duration,
-    /// Network on and off: unreliable, reordering, duplicates, long delays.
-    pub weather: u32,
-    /// Cut a server off, cut a link one way, split the group, heal.
+    /// Toggles message loss, reordering, duplicates and long delays.
+    pub network_faults: u32,
+    /// Isolates a server, cuts a link in one direction, splits the group, or heals the network.
     pub partitions: u32,
-    /// Crash a server; restart one.
+    /// Crashes or restarts a server.
     pub crashes: u32,
-    /// Let a server stand still for up to a second.
+    /// Pauses a server for up to a second.
     pub pauses: u32,
-    /// Change the membership.
+    /// Changes the membership.
     pub membership: u32,
-    /// Hand leadership over; call `campaign`.
+    /// Transfers leadership or calls `campaign`.
     pub transfers: u32,
-    /// Ask for a read point.
+    /// Requests a read index.
     pub reads: u32,
-    /// The service takes snapshots.
+    /// Whether the service takes snapshots.
     pub snapshots: bool,
-    /// How far clocks drift, in millionths.
+    /// Maximum clock drift, in parts per million.
     pub drift_ppm: u64,
-    /// What is broken on purpose.
+    /// The planted fault, if any.
     pub fault: Option<Fault>,
 }
 
 impl Schedule {
-    /// Nothing but proposals.
+    /// Only proposals, without faults.
     const QUIET: Schedule = Schedule {
         span: Duration::from_secs(10),
-        weather: 0,
+        network_faults: 0,
         partitions: 0,
         crashes: 0,
         pauses: 0,
@@ -46,30 +46,30 @@ impl Schedule {
         drift_ppm: 0,
         fault: None,
     };
-    /// A bad network.
+    /// An unreliable network with partitions.
     pub const NETWORK: Schedule = Schedule {
-        weather: 2,
+        network_faults: 2,
         partitions: 5,
         ..Self::QUIET
     };
-    /// Servers that crash and lose what they had not synced.
+    /// Servers crash and lose their unsynced writes.
     pub const CRASHES: Schedule = Schedule {
-        weather: 1,
+        network_faults: 1,
         partitions: 3,
         crashes: 8,
         ..Self::QUIET
     };
-    /// Logs that are cut off and followers that need snapshots.
+    /// Logs are compacted, so lagging followers need snapshots.
     pub const SNAPSHOTS: Schedule = Schedule {
-        weather: 1,
+        network_faults: 1,
         partitions: 4,
         crashes: 3,
         snapshots: true,
         ..Self::QUIET
     };
-    /// Members that come and go, one by one and jointly.
+    /// Members are added and removed, with single and joint changes.
     pub const MEMBERSHIP: Schedule = Schedule {
-        weather: 1,
+        network_faults: 1,
         partitions: 2,
         crashes: 3,
         membership: 10,
@@ -77,9 +77,9 @@ impl Schedule {
         snapshots: true,
         ..Self::QUIET
     };
-    /// Reads by lease and by quorum while leaders change and clocks drift by up to 5 %.
+    /// Lease reads and quorum reads, while leaders change and clocks drift by up to 5 %.
     pub const READS: Schedule = Schedule {
-        weather: 1,
+        network_faults: 1,
         partitions: 12,
         crashes: 2,
         pauses: 4,
@@ -88,9 +88,9 @@ impl Schedule {
         drift_ppm: 50_000,
         ..Self::QUIET
     };
-    /// All of it.
+    /// All kinds of faults combined.
     pub const EVERYTHING: Schedule = Schedule {
-        weather: 1,
+        network_faults: 1,
         partitions: 4,
         crashes: 4,
         pauses: 2,

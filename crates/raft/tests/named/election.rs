@@ -1,4 +1,4 @@
-//! TinyKV 2A: who leads.
+//! Leader election. Ported from TinyKV 2A.
 
 use strata_raft::{Config, PeerId, ProgressState, Role, Term};
 
@@ -8,7 +8,7 @@ use crate::support::node::{
     ELECTION_TIMEOUT, Node, append, append_response, config, vote_response,
 };
 
-/// A node with a log of these terms, whose term is that of its last entry.
+/// Returns a node with entries of these terms. Its current term is that of the last entry.
 fn with_log(id: PeerId, voters: &[PeerId], terms: &[Term]) -> Option<Node> {
     Some(Node::at(
         id,
@@ -21,7 +21,7 @@ fn with_log(id: PeerId, voters: &[PeerId], terms: &[Term]) -> Option<Node> {
 }
 
 #[test]
-fn progress_leader() {
+fn leader_tracks_its_own_progress() {
     let mut node = Node::of(1, &[1, 2]);
     node.lead();
     node.step(append_response(2, 1, 1, 1));
@@ -44,7 +44,7 @@ fn progress_leader() {
 
 #[test]
 fn leader_election() {
-    // `true` stands for a node, `false` for a peer that never answers.
+    // `true` is a working node, and `false` a peer that never responds.
     let cases: [(&[bool], Role); 5] = [
         (&[true, true, true], Role::Leader),
         (&[true, true, false], Role::Leader),
@@ -52,16 +52,16 @@ fn leader_election() {
         (&[true, false, false, true], Role::Candidate),
         (&[true, false, false, true, true], Role::Leader),
     ];
-    for (responses, wanted) in cases {
-        let voters: Vec<PeerId> = (1..=responses.len() as u64).collect();
-        let nodes = voters.iter().zip(responses);
-        let nodes = nodes.map(|(&id, &responses)| responses.then(|| Node::of(id, &voters)));
+    for (responsive, wanted) in cases {
+        let voters: Vec<PeerId> = (1..=responsive.len() as u64).collect();
+        let nodes = voters.iter().zip(responsive);
+        let nodes = nodes.map(|(&id, &responsive)| responsive.then(|| Node::of(id, &voters)));
         let mut net = Network::with(nodes.collect());
         net.campaign(1);
-        assert_eq!(net.role(1), wanted, "{responses:?}");
-        assert_eq!(net.nodes[&1].term(), 1, "{responses:?}");
+        assert_eq!(net.role(1), wanted, "{responsive:?}");
+        assert_eq!(net.nodes[&1].term(), 1, "{responsive:?}");
     }
-    // Three of five logs are longer; their owners refuse in the candidate's term.
+    // Three of the five nodes have longer logs, so they reject the candidate in its own term.
     let voters = [1, 2, 3, 4, 5];
     let mut net = Network::with(vec![
         Some(Node::of(1, &voters)),
@@ -82,21 +82,21 @@ fn leader_election_with_pre_vote() {
         (&[true, false, false, true], Role::PreCandidate, 0),
         (&[true, false, false, true, true], Role::Leader, 1),
     ];
-    for (responses, role, term) in cases {
-        let voters: Vec<PeerId> = (1..=responses.len() as u64).collect();
-        let nodes = voters.iter().zip(responses).map(|(&id, &responses)| {
+    for (responsive, role, term) in cases {
+        let voters: Vec<PeerId> = (1..=responsive.len() as u64).collect();
+        let nodes = voters.iter().zip(responsive).map(|(&id, &responsive)| {
             let config = Config {
                 pre_vote: true,
                 ..config(id)
             };
-            responses.then(|| Node::new(config, Disk::with_voters(&voters)))
+            responsive.then(|| Node::new(config, Disk::with_voters(&voters)))
         });
         let mut net = Network::with(nodes.collect());
         net.campaign(1);
         assert_eq!(
             (net.role(1), net.nodes[&1].term()),
             (role, term),
-            "{responses:?}"
+            "{responsive:?}"
         );
     }
 }
@@ -110,18 +110,18 @@ fn cycle(mut net: Network) {
 }
 
 #[test]
-fn leader_cycle() {
+fn leadership_cycles_through_all_nodes() {
     cycle(Network::of(3));
 }
 
 #[test]
-fn leader_cycle_with_pre_vote_and_quorum_check() {
-    cycle(Network::guarded(3));
+fn leadership_cycles_with_pre_vote_and_quorum_check() {
+    cycle(Network::with_production_config(3));
 }
 
-/// Node 1 won term 1, wrote an entry and gave it to node 2 only. Node 3 won term 2 with
-/// the votes of 4 and 5 and wrote an entry that it gave to nobody. Each of 1, 2 and 3 could
-/// win term 3 now; whoever does overwrites what the others have.
+/// Node 1 won term 1 and replicated an entry only to node 2. Node 3 won term 2 with the votes of 4
+/// and 5, and wrote an entry that it never replicated. Any of 1, 2 and 3 could now win term 3, and
+/// the winner overwrites the conflicting entries.
 fn overwrite_newer_logs(pre_vote: bool) {
     let voters = [1, 2, 3, 4, 5];
     let mut net = Network::with(vec![
@@ -143,7 +143,7 @@ fn overwrite_newer_logs(pre_vote: bool) {
             );
         }
     }
-    // Nodes 3, 4 and 5 know of term 2, so node 1 fails and learns of it.
+    // Nodes 3, 4 and 5 are already in term 2, so node 1 loses, but learns that term.
     net.campaign(1);
     assert_eq!((net.role(1), net.nodes[&1].term()), (Role::Follower, 2));
     net.campaign(1);
@@ -154,12 +154,12 @@ fn overwrite_newer_logs(pre_vote: bool) {
 }
 
 #[test]
-fn leader_election_overwrite_newer_logs() {
+fn leader_election_overwrites_newer_logs() {
     overwrite_newer_logs(false);
 }
 
 #[test]
-fn leader_election_overwrite_newer_logs_with_pre_vote() {
+fn leader_election_with_pre_vote_overwrites_newer_logs() {
     overwrite_newer_logs(true);
 }
 
@@ -170,11 +170,11 @@ fn dueling_candidates() {
     net.start_campaign(1);
     net.settle();
     net.campaign(3);
-    // Node 1 has its own vote and that of 2; node 3 has its own and a refusal of 2.
+    // Node 2 votes for node 1 and rejects node 3.
     assert_eq!(net.role(1), Role::Leader);
     assert_eq!(net.role(3), Role::Candidate);
     net.heal();
-    // Node 3 disturbs the leader with a higher term, but its log is too short to win.
+    // Node 3 disrupts the leader with a higher term, but its log is too short to win.
     net.campaign(3);
     for (id, log, commit) in [(1, vec![(1, 1)], 1), (2, vec![(1, 1)], 1), (3, vec![], 0)] {
         let node = &net.nodes[&id];
@@ -199,7 +199,7 @@ fn dueling_pre_candidates() {
     net.campaign(3);
     assert_eq!((net.role(1), net.role(3)), (Role::Leader, Role::Follower));
     net.heal();
-    // This time nobody is disturbed.
+    // With pre-vote, the campaign does not disrupt the leader.
     net.campaign(3);
     for (id, role) in [(1, Role::Leader), (2, Role::Follower), (3, Role::Follower)] {
         assert_eq!(
@@ -211,7 +211,7 @@ fn dueling_pre_candidates() {
 }
 
 #[test]
-fn candidate_concede() {
+fn candidate_concedes_to_the_elected_leader() {
     let mut net = Network::of(3);
     net.isolate(1);
     net.campaign(1);
@@ -242,19 +242,23 @@ fn single_node_candidate() {
 
 #[test]
 fn single_node_pre_candidate() {
-    let mut net = Network::guarded(1);
+    let mut net = Network::with_production_config(1);
     net.campaign(1);
     assert_eq!(net.role(1), Role::Leader);
 }
 
 #[test]
 fn campaign_while_leader() {
-    for mut net in [Network::of(1), Network::guarded(1), Network::of(3)] {
+    for mut net in [
+        Network::of(1),
+        Network::with_production_config(1),
+        Network::of(3),
+    ] {
         net.campaign(1);
         assert_eq!(net.role(1), Role::Leader);
         let term = net.nodes[&1].term();
         let now = net.now + ELECTION_TIMEOUT;
-        // Refused or ignored; either way the leader goes on as it was.
+        // Whether the call is refused or ignored, the leader keeps its role and term.
         let _ = net.node(1).raw.campaign(now);
         net.settle();
         assert_eq!((net.role(1), net.nodes[&1].term()), (Role::Leader, term));
@@ -270,7 +274,7 @@ fn split_vote() {
     let mut net = Network::with(nodes.collect());
     net.campaign(1);
     net.isolate(1);
-    // Both followers stand at the same moment; each votes for itself and neither wins.
+    // Both followers campaign at the same time. Each votes for itself, and neither wins.
     net.start_campaign(2);
     net.start_campaign(3);
     net.settle();
@@ -284,7 +288,7 @@ fn split_vote() {
 }
 
 #[test]
-fn stale_vote_answers_do_not_count() {
+fn stale_vote_responses_do_not_count() {
     let mut node = Node::at(1, &[1, 2, 3], 4, 0, &[], 0);
     node.campaign();
     let _ = node.try_step(vote_response(2, 1, 4, false));
@@ -297,7 +301,7 @@ fn stale_vote_answers_do_not_count() {
     assert_eq!(
         node.role(),
         Role::Candidate,
-        "a stranger's vote was counted"
+        "a vote of a non-member was counted"
     );
     node.step(vote_response(2, 1, 5, false));
     assert_eq!(node.role(), Role::Leader);

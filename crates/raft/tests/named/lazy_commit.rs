@@ -1,4 +1,4 @@
-//! A commit index without a message of its own (`Config::lazy_commit`).
+//! Tests of piggybacking the commit index on other messages (`Config::lazy_commit`).
 
 use strata_proto::eraftpb::{ConfChangeType, Message};
 use strata_raft::Config;
@@ -7,7 +7,7 @@ use crate::network::Network;
 use crate::support::disk::Disk;
 use crate::support::node::{Node, change, config};
 
-/// Three nodes of which 1 leads, and whose commit indices are lazy.
+/// Returns three nodes with `lazy_commit`, led by node 1.
 fn lazy() -> Network {
     let voters = [1, 2, 3];
     let node = |id| {
@@ -45,7 +45,7 @@ fn followers_learn_of_the_last_commit_with_the_next_heartbeat() {
 }
 
 #[test]
-fn an_entry_costs_an_append_and_an_answer_for_each_follower() {
+fn entry_costs_one_append_and_one_response_per_follower() {
     let mut net = lazy();
     net.propose(1, "one before, so that its commit index travels along");
     let leader = net.node(1);
@@ -64,11 +64,11 @@ fn an_entry_costs_an_append_and_an_answer_for_each_follower() {
         leader.step(response);
     }
     assert_eq!(leader.applied_data().last().unwrap(), "counted");
-    assert!(leader.sent().is_empty(), "nothing is left to be said");
+    assert!(leader.sent().is_empty(), "no further message is needed");
 }
 
-/// Hands `messages` to their receivers and returns what those send.
-fn pass_on(net: &mut Network, messages: Vec<Message>) -> Vec<Message> {
+/// Delivers `messages` and returns the messages that the recipients send.
+fn deliver(net: &mut Network, messages: Vec<Message>) -> Vec<Message> {
     let mut sent = Vec::new();
     for message in messages {
         let node = net.node(message.to);
@@ -79,24 +79,24 @@ fn pass_on(net: &mut Network, messages: Vec<Message>) -> Vec<Message> {
 }
 
 #[test]
-fn a_follower_whose_read_waits_learns_of_the_commit_at_once() {
+fn follower_with_a_pending_read_learns_of_the_commit_at_once() {
     let mut net = lazy();
     let leader = net.node(1);
     let index = leader.propose("read me").unwrap();
     let appends = leader.sent();
-    // Node 2 has the entry, but its answer is slow: the leader commits by that of node 3.
-    let mut responses = pass_on(&mut net, appends);
+    // Node 2 has the entry, but its response is delayed. The leader commits with node 3's response.
+    let mut responses = deliver(&mut net, appends);
     responses.retain(|response| response.from == 3);
-    assert!(pass_on(&mut net, responses).is_empty());
+    assert!(deliver(&mut net, responses).is_empty());
     assert_eq!((net.commit(1), net.commit(2)), (index, index - 1));
     let reader = net.node(2);
     reader.raw.read_index("who reads".into()).unwrap();
-    let question = reader.sent();
-    let round = pass_on(&mut net, question);
+    let request = reader.sent();
+    let round = deliver(&mut net, request);
     assert!(round.iter().all(|beat| beat.commit < index || beat.to == 3));
-    let responses = pass_on(&mut net, round);
-    let response = pass_on(&mut net, responses);
-    pass_on(&mut net, response);
+    let responses = deliver(&mut net, round);
+    let response = deliver(&mut net, responses);
+    deliver(&mut net, response);
     assert_eq!(net.nodes[&2].reads[0].index, index);
     assert_eq!(net.commit(2), index, "the read can be served");
 }
@@ -110,11 +110,15 @@ fn membership_changes_are_not_lazy() {
         .unwrap();
     net.settle();
     assert_eq!((net.commit(1), net.commit(2)), (at, at));
-    assert_eq!(net.nodes[&3].voters(), [1, 2], "the one that goes knows");
+    assert_eq!(
+        net.nodes[&3].voters(),
+        [1, 2],
+        "the removed node applied the change"
+    );
 }
 
 #[test]
-fn who_takes_over_commits_what_it_was_not_told_of() {
+fn transferee_commits_entries_whose_commit_it_missed() {
     let mut net = lazy();
     let last = net.propose(1, "before the transfer");
     assert!(net.commit(2) < last && net.commit(3) < last);

@@ -1,25 +1,25 @@
-//! The raft tests that TinyKV's projects 2A to 2C and 3A name, one by one, the tests of the
-//! Raft paper's section 5, and those for faults that others have reported.
+//! Raft tests ported from TinyKV's projects 2A to 2C and 3A, tests for section 5 of the Raft paper,
+//! and regression tests for bugs reported in other implementations.
 //!
-//! `network`      nodes joined by a network that delivers at once; used by all of them.
-//! `election`, `votes`, `replication`, `snapshot`, `membership`, `transfer`, `raw_node`
-//!                TinyKV's tests, by subject.
-//! `paper`        one test per rule of the paper.
-//! `faults`       faults that were seen elsewhere and must not be here.
-//! `lazy_commit`  commit indices that travel with the next append or heartbeat.
-//! `hostile`      malformed messages never panic.
+//! * `network`: a test network that delivers messages immediately.
+//! * `election`, `votes`, `replication`, `snapshot`, `membership`, `transfer`, `raw_node`: TinyKV's
+//!   tests, by subject.
+//! * `paper`: one test per rule of the paper.
+//! * `regressions`: bugs that other implementations had.
+//! * `lazy_commit`: commit indexes that are piggybacked on the next append or heartbeat.
+//! * `hostile`: malformed messages never cause a panic.
 
 #[path = "../support/mod.rs"]
 mod support;
 
 mod election;
-mod faults;
 mod hostile;
 mod lazy_commit;
 mod membership;
 mod network;
 mod paper;
 mod raw_node;
+mod regressions;
 mod replication;
 mod snapshot;
 mod transfer;

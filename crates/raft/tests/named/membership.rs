@@ -1,4 +1,4 @@
-//! TinyKV 3A: who is a member.
+//! Membership changes. Ported from TinyKV 3A.
 
 use bytes::Bytes;
 use strata_proto::eraftpb::{
@@ -44,7 +44,7 @@ fn add_learner_then_promote() {
         .apply_conf_change(&change(AddLearnerNode, 2))
         .unwrap();
     assert_eq!((node.voters(), node.learners()), (vec![1], vec![2]));
-    // A learner gets the log but is in no quorum.
+    // A learner receives the log but does not count towards a quorum.
     assert_eq!(node.propose("alone"), Ok(2));
     assert_eq!(node.commit(), 2);
     node.step(append_response(2, 1, 1, 2));
@@ -75,14 +75,14 @@ fn remove_node() {
     node.lead();
     node.raw.apply_conf_change(&change(RemoveNode, 2)).unwrap();
     assert_eq!(node.voters(), [1]);
-    // The last voter cannot go: no one could ever decide anything again.
+    // The last voter cannot be removed, because the group could never commit again.
     let refused = node.raw.apply_conf_change(&change(RemoveNode, 1));
     assert_eq!(refused, Err(Error::ConfChange(ConfChangeError::NoVoters)));
     assert_eq!(node.voters(), [1]);
 }
 
 #[test]
-fn remove_node_of_the_leader_itself() {
+fn leader_can_remove_itself() {
     let mut net = Network::of(3);
     net.campaign(1);
     net.node(1).propose_change(change(RemoveNode, 1)).unwrap();
@@ -90,7 +90,7 @@ fn remove_node_of_the_leader_itself() {
     for id in 2..=3 {
         assert_eq!(net.nodes[&id].voters(), [2, 3], "membership on {id}");
     }
-    // The others go on without it.
+    // The other nodes continue without the old leader.
     net.campaign(2);
     net.propose(2, "after");
     assert_eq!(net.nodes[&3].applied_data(), ["after"]);
@@ -104,8 +104,8 @@ fn commit_after_remove_node() {
     let at = node.propose_change(change(RemoveNode, 2)).unwrap();
     assert!(node.applied.is_empty());
     node.propose("hello").unwrap();
-    // Node 2 acknowledges its own removal, which commits with both votes; from then on the
-    // quorum is node 1 alone, so the command behind it commits too.
+    // Node 2 acknowledges its own removal, which commits it. From then on node 1 alone is the
+    // quorum, so the following command commits too.
     node.step(append_response(2, 1, 1, at));
     let applied: Vec<_> = node.applied.iter().map(|e| e.index).collect();
     assert_eq!(applied, [1, 2, 3]);
@@ -114,7 +114,7 @@ fn commit_after_remove_node() {
 }
 
 #[test]
-fn one_change_at_a_time() {
+fn second_change_is_refused_until_the_first_is_applied() {
     let mut node = Node::of(1, &[1, 2, 3]);
     node.lead();
     node.acknowledge_all();
@@ -134,7 +134,7 @@ fn new_leader_proposes_no_change_before_old_ones_are_applied() {
     let lone = net.node(1);
     lone.propose_change(change(AddNode, 4)).unwrap();
     lone.sent();
-    // Restarted, node 1 holds a change that may yet commit. It wins again and must wait.
+    // After restarting, node 1 has a change that may still commit. It wins again and must wait.
     net.heal();
     net.node(1).restart();
     net.ignore(MessageType::MsgAppend);
@@ -147,9 +147,10 @@ fn new_leader_proposes_no_change_before_old_ones_are_applied() {
     );
 }
 
-/// Messages to peers that exist in no test network are lost, as those to dead stores are.
+/// Nodes 4 and 5 do not exist in this test, so messages to them are lost, as if their stores were
+/// down.
 #[test]
-fn joint_change_needs_both_majorities_and_leaves_by_itself() {
+fn auto_leave_entry_needs_both_majorities() {
     let mut node = Node::of(1, &[1, 2, 3]);
     node.lead();
     node.acknowledge_all();
@@ -162,7 +163,7 @@ fn joint_change_needs_both_majorities_and_leaves_by_itself() {
         (vec![1, 4, 5], vec![1, 2, 3])
     );
     assert!(joint.auto_leave);
-    // The leave entry is appended by the leader itself; the old majority is not enough.
+    // The leader appends the leave entry by itself. The old majority is not enough to commit it.
     assert_eq!(node.last_index(), 3);
     node.step(append_response(2, 1, 1, 3));
     node.step(append_response(3, 1, 1, 3));
@@ -177,11 +178,11 @@ fn joint_change_needs_both_majorities_and_leaves_by_itself() {
     assert!(!left.auto_leave);
 }
 
-/// Reads and leases are confirmed by both majorities: each could elect a leader.
+/// Reads and leases need both majorities, because either could elect a leader.
 #[test]
 fn joint_membership_confirms_reads_by_both_majorities() {
     let confirmed = |voters: &[u64]| {
-        // Leases need it.
+        // Leases require `check_quorum`.
         let config = Config {
             check_quorum: true,
             ..config(1)
@@ -214,7 +215,7 @@ fn joint_membership_confirms_reads_by_both_majorities() {
 }
 
 #[test]
-fn explicit_joint_change_stays_until_told_to_leave() {
+fn explicit_joint_membership_is_not_left_automatically() {
     let mut node = Node::of(1, &[1]);
     node.lead();
     let mut enter = changes(&[(AddNode, 2), (AddLearnerNode, 3)]);

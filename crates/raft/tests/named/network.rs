@@ -1,9 +1,8 @@
-//! A network of nodes in one process that delivers at once.
+//! An in-process network of nodes that delivers messages immediately.
 //!
-//! `deliver` passes messages on, in the order in which they were sent, until nothing is on
-//! its way. Links can be cut and kinds of messages ignored. All nodes share one clock, which
-//! moves with ticks and with `pass`; nothing else makes time pass, so a test decides whether
-//! a promise to a leader has run out.
+//! `deliver` forwards messages in FIFO order until none are in flight. Links can be cut, and
+//! message types can be dropped. All nodes share one clock, which advances only with ticks and
+//! `pass`, so a test controls whether a lease has expired.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use strata_raft::{Index, PeerId, Role};
 use crate::support::disk::Disk;
 use crate::support::node::{ELECTION_TIMEOUT, Node, START, TICK, config};
 
-/// Nodes 1 to n and what is between them.
+/// Nodes 1 to n and the links between them.
 pub struct Network {
     pub nodes: BTreeMap<PeerId, Node>,
     pub now: Duration,
@@ -23,7 +22,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// `count` fresh nodes.
+    /// Creates `count` fresh nodes.
     pub fn of(count: u64) -> Network {
         let voters: Vec<PeerId> = (1..=count).collect();
         Network::with(
@@ -34,8 +33,8 @@ impl Network {
         )
     }
 
-    /// `count` fresh nodes with pre-vote and quorum check, as in production.
-    pub fn guarded(count: u64) -> Network {
+    /// Creates `count` fresh nodes with pre-vote and quorum checks, as in production.
+    pub fn with_production_config(count: u64) -> Network {
         let voters: Vec<PeerId> = (1..=count).collect();
         let node = |&id: &PeerId| {
             let config = strata_raft::Config {
@@ -48,7 +47,7 @@ impl Network {
         Network::with(voters.iter().map(node).collect())
     }
 
-    /// The given nodes; `None` is a peer that never answers.
+    /// Connects the given nodes. `None` is a peer that never responds.
     pub fn with(nodes: Vec<Option<Node>>) -> Network {
         let nodes = nodes
             .into_iter()
@@ -70,28 +69,28 @@ impl Network {
         node
     }
 
-    /// Lets `elapsed` pass without ticks.
+    /// Advances the clock by `elapsed`, without ticking.
     pub fn pass(&mut self, elapsed: Duration) {
         self.now += elapsed;
     }
 
-    /// Loses everything between `one` and `other` from now on.
+    /// Drops all further messages between `one` and `other`.
     pub fn cut(&mut self, one: PeerId, other: PeerId) {
         self.cut.extend([(one, other), (other, one)]);
     }
 
-    /// Cuts `id` off from all others.
+    /// Disconnects node `id` from all others.
     pub fn isolate(&mut self, id: PeerId) {
         let others: Vec<PeerId> = self.nodes.keys().copied().filter(|&o| o != id).collect();
         others.into_iter().for_each(|other| self.cut(id, other));
     }
 
-    /// Loses all messages of `kind` from now on.
+    /// Drops all further messages of type `kind`.
     pub fn ignore(&mut self, kind: MessageType) {
         self.ignored.push(kind);
     }
 
-    /// Messages pass everywhere again.
+    /// Restores all links and message types.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.ignored.clear();
@@ -112,7 +111,7 @@ impl Network {
         outboxes.flatten().collect()
     }
 
-    /// Steps `first`, then everything that follows from it.
+    /// Delivers `first`, and then all resulting messages.
     pub fn deliver(&mut self, first: Vec<Message>) {
         let mut queue = VecDeque::from(first);
         queue.extend(self.collect());
@@ -123,25 +122,25 @@ impl Network {
             let now = self.now;
             if let Some(node) = self.nodes.get_mut(&message.to) {
                 node.now = now;
-                // A refused message is a dropped one: the sender may be out of date.
+                // Errors are ignored, because the sender may be out of date.
                 let _ = node.try_step(message);
                 queue.extend(node.sent());
             }
         }
     }
 
-    /// Lets everything that is on its way arrive.
+    /// Delivers all messages in flight.
     pub fn settle(&mut self) {
         self.deliver(Vec::new());
     }
 
-    /// `id` campaigns after a quiet election timeout.
+    /// Makes node `id` campaign after an election timeout, and delivers all messages.
     pub fn campaign(&mut self, id: PeerId) {
         self.start_campaign(id);
         self.settle();
     }
 
-    /// `id` campaigns; nothing is delivered yet.
+    /// Makes node `id` campaign, without delivering any messages yet.
     pub fn start_campaign(&mut self, id: PeerId) {
         self.pass(ELECTION_TIMEOUT);
         let node = self.node(id);
@@ -149,17 +148,17 @@ impl Network {
         node.settle();
     }
 
-    /// `id` proposes `data`, which must be taken.
+    /// Proposes `data` on node `id`, which must accept it.
     pub fn propose(&mut self, id: PeerId, data: &str) -> Index {
         let index = self
             .node(id)
             .propose(data)
-            .expect("the leader takes the proposal");
+            .expect("the leader accepts the proposal");
         self.settle();
         index
     }
 
-    /// One tick passes on the clock, but only `id` takes notice: a leader sends heartbeats.
+    /// Advances the clock by one tick, but ticks only node `id`. A leader then sends heartbeats.
     pub fn beat(&mut self, id: PeerId) {
         self.pass(TICK);
         let node = self.node(id);
@@ -167,7 +166,7 @@ impl Network {
         self.settle();
     }
 
-    /// One tick passes on all nodes.
+    /// Ticks all nodes once.
     pub fn tick(&mut self) {
         self.pass(TICK);
         let now = self.now;
@@ -184,7 +183,7 @@ impl Network {
         }
     }
 
-    /// `id` begins to hand leadership to `to`.
+    /// Asks node `id` to transfer leadership to `to`.
     pub fn transfer(&mut self, id: PeerId, to: PeerId) {
         self.node(id).raw.transfer_leader(to);
         self.settle();
@@ -198,7 +197,7 @@ impl Network {
         self.nodes[&id].commit()
     }
 
-    /// Asserts that `leader` leads, and that each other node follows and knows it.
+    /// Asserts that `leader` is the leader, and that all other nodes follow it.
     pub fn assert_leader(&self, leader: PeerId) {
         for (&id, node) in &self.nodes {
             let wanted = if id == leader {

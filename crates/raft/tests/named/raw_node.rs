@@ -1,4 +1,4 @@
-//! TinyKV 2A and 3A: the handle itself, seen through its Readys.
+//! The `RawNode` API and its Readys. Ported from TinyKV 2A and 3A.
 
 use prost::Message as _;
 use strata_proto::eraftpb::{
@@ -28,8 +28,8 @@ fn raw_node_propose_and_conf_change() {
             learners_next: next.to_vec(),
             auto_leave,
         };
-    // A change proposed to the single node 1; the membership right after it, and, where
-    // that is joint, after leaving it.
+    // Each case is a change proposed on the single node 1, the resulting membership and, if that is
+    // joint, the membership after leaving it.
     let cases: [(ConfChangeV2, ConfState, Option<ConfState>); 7] = [
         (
             change(AddNode, 2),
@@ -65,7 +65,7 @@ fn raw_node_propose_and_conf_change() {
             Some(conf(&[1], &[], &[2, 3], &[], false)),
         ),
         (
-            // The voter that becomes a learner stays a voter of the outgoing half until then.
+            // A demoted voter stays in the outgoing half until the joint membership is left.
             explicit(&[(AddNode, 2), (AddLearnerNode, 1), (AddLearnerNode, 3)]),
             conf(&[2], &[1], &[3], &[1], false),
             Some(conf(&[2], &[], &[1, 3], &[], false)),
@@ -76,7 +76,7 @@ fn raw_node_propose_and_conf_change() {
     }
 }
 
-/// Proposes a command and `change` on a single node and follows it through its Readys.
+/// Proposes a command and `change` on a single node, and checks the resulting Readys.
 fn propose_and_apply(change: &ConfChangeV2, entered: &ConfState, left: Option<&ConfState>) {
     let mut node = Node::of(1, &[1]);
     node.lead();
@@ -112,7 +112,7 @@ fn propose_and_apply(change: &ConfChangeV2, entered: &ConfState, left: Option<&C
     assert_eq!(entry.entry_type(), EntryType::EntryConfChangeV2);
     let held = ConfChangeV2::decode(entry.data.clone()).unwrap();
     assert_eq!(held.changes, change.changes);
-    // Whoever is told to leave by itself does so: an entry of its own is in the log.
+    // With `auto_leave`, the leader has appended the leave entry by itself.
     assert_eq!(
         node.status().last_index,
         at + u64::from(entered.auto_leave),
@@ -144,7 +144,7 @@ fn raw_node_propose_add_duplicate_node() {
     node.lead();
     let first = node.propose_change(change(AddNode, 1)).unwrap();
     let again = node.propose_change(change(AddNode, 1)).unwrap();
-    // The change to the same effect did not block the next ones.
+    // The redundant changes do not block the next one.
     let other = node.propose_change(change(AddNode, 2)).unwrap();
     assert_eq!((first, again, other), (2, 3, 4));
     let applied: Vec<_> = node
@@ -168,7 +168,7 @@ fn raw_node_start() {
     let now = START + ELECTION_TIMEOUT;
     raw.campaign(now).unwrap();
 
-    // The election and the new leader's empty entry are to be saved.
+    // The vote and the new leader's empty entry must be saved.
     let mut entries = Vec::new();
     let mut roles = Vec::new();
     while raw.has_ready() {
@@ -218,7 +218,7 @@ fn raw_node_restart() {
     let mut raw = RawNode::new(&config(1), disk, START).unwrap();
     assert!(raw.has_ready());
     let ready = raw.ready(START);
-    // Nothing to save: it is saved already. The committed entry is to be applied.
+    // Everything is already saved, so the Ready only has the committed entry to apply.
     assert_eq!(
         (
             ready.hard_state,
@@ -236,7 +236,7 @@ fn raw_node_restart() {
 }
 
 #[test]
-fn raw_node_restart_with_applied_index_hands_nothing_out_twice() {
+fn raw_node_restart_does_not_return_applied_entries_again() {
     let disk = disk_at(&[1], 1, 0, &[1, 1, 1], 2);
     let config = Config {
         applied: 2,

@@ -1,4 +1,4 @@
-//! TinyKV 2A: the log.
+//! Log replication. Ported from TinyKV 2A.
 
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_raft::{Error, Index, PeerId, ProgressState, Role, Term};
@@ -8,7 +8,7 @@ use crate::support::node::{Node, append, append_response, message};
 
 #[test]
 fn log_replication() {
-    // A proposal on the first leader, then one on the peer that takes over, if any.
+    // Propose on the first leader and, in the second case, also on its successor.
     for (then, commit) in [(None, 2), (Some((2, "somedata2")), 4)] {
         let mut net = Network::of(3);
         net.campaign(1);
@@ -35,7 +35,7 @@ fn single_node_commit() {
     assert_eq!(net.commit(1), 3);
 }
 
-/// Node 1 of five leads; two entries are on nodes 1 and 2 only.
+/// Returns five nodes led by node 1, with two entries that only nodes 1 and 2 have.
 fn two_entries_on_a_minority() -> Network {
     let mut net = Network::of(5);
     net.campaign(1);
@@ -50,9 +50,9 @@ fn two_entries_on_a_minority() -> Network {
 }
 
 #[test]
-fn cannot_commit_without_new_term_entry() {
+fn old_entries_cannot_commit_without_a_new_term_entry() {
     let mut net = two_entries_on_a_minority();
-    // Node 2 is elected, but its own first entry does not get through.
+    // Node 2 is elected, but the appends with its first entry are dropped.
     net.ignore(MessageType::MsgAppend);
     net.campaign(2);
     assert_eq!(net.role(2), Role::Leader);
@@ -68,10 +68,10 @@ fn cannot_commit_without_new_term_entry() {
 }
 
 #[test]
-fn commit_without_new_term_entry() {
+fn new_term_entry_commits_old_entries_without_a_proposal() {
     let mut net = two_entries_on_a_minority();
     net.campaign(2);
-    // The new leader's own entry commits all before it, without any proposal.
+    // The new leader's empty entry commits all earlier entries, without any proposal.
     assert_eq!(net.commit(2), 4);
     net.beat(2);
     net.assert_same_logs();
@@ -90,7 +90,7 @@ fn commit_with_heartbeat() {
     net.ignore(MessageType::MsgAppend);
     net.beat(1);
     assert_eq!(net.commit(5), 1);
-    // The answer to a heartbeat shows the leader that the follower is behind.
+    // The heartbeat response shows the leader that the follower is lagging.
     net.heal();
     net.beat(1);
     assert_eq!(net.commit(5), 3);
@@ -98,11 +98,11 @@ fn commit_with_heartbeat() {
 }
 
 #[test]
-fn heartbeat_update_commit() {
+fn heartbeat_updates_the_commit_index() {
     for (failures, successes) in [(1, 1), (5, 3), (5, 10)] {
         let mut net = Network::of(5);
         net.campaign(1);
-        // Nothing commits while only two nodes are in touch.
+        // Nothing commits while only two nodes are connected.
         for far in [3, 4, 5] {
             net.isolate(far);
         }
@@ -112,7 +112,7 @@ fn heartbeat_update_commit() {
         assert_eq!(net.commit(1), 1, "{failures} proposals on a minority");
         net.heal();
         net.beat(1);
-        // Everything commits on four nodes; node 5 sees none of it.
+        // The proposals commit on four nodes, and node 5 receives none of them.
         net.isolate(5);
         for _ in 0..successes {
             net.propose(1, "some data");
@@ -129,11 +129,11 @@ fn heartbeat_update_commit() {
 }
 
 #[test]
-fn handle_heartbeat_moves_commit_but_never_back() {
-    for (told, wanted) in [(3, 3), (1, 2)] {
+fn heartbeat_advances_but_never_lowers_the_commit_index() {
+    for (leader_commit, wanted) in [(3, 3), (1, 2)] {
         let mut node = Node::at(1, &[1, 2], 2, 0, &[1, 2, 2], 2);
         node.step(Message {
-            commit: told,
+            commit: leader_commit,
             ..message(MessageType::MsgHeartbeat, 2, 1, 2)
         });
         assert_eq!(node.commit(), wanted);
@@ -144,12 +144,12 @@ fn handle_heartbeat_moves_commit_but_never_back() {
 }
 
 #[test]
-fn old_messages() {
+fn old_messages_from_a_deposed_leader_are_dropped() {
     let mut net = Network::of(3);
     for leader in [1, 2, 1] {
         net.campaign(leader);
     }
-    // Node 1 leads in term 3. A late append of node 2's term arrives and is dropped.
+    // Node 1 leads term 3. A delayed append from node 2's term arrives and is dropped.
     net.deliver(vec![append(2, 1, 2, (2, 2), &[(3, 2)], 0)]);
     net.propose(1, "somedata");
     for (id, node) in &net.nodes {
@@ -159,7 +159,7 @@ fn old_messages() {
 }
 
 #[test]
-fn old_messages_answers_of_a_lower_term_are_dropped() {
+fn responses_from_a_lower_term_are_dropped() {
     let mut node = Node::at(1, &[1, 2, 3], 4, 0, &[4], 0);
     node.lead();
     let _ = node.try_step(append_response(2, 1, 4, 2));
@@ -167,7 +167,7 @@ fn old_messages_answers_of_a_lower_term_are_dropped() {
 }
 
 #[test]
-fn proposal() {
+fn proposal_commits_only_with_a_majority() {
     let cases: [(&[bool], bool); 5] = [
         (&[true, true, true], true),
         (&[true, true, false], true),
@@ -175,10 +175,10 @@ fn proposal() {
         (&[true, false, false, true], false),
         (&[true, false, false, true, true], true),
     ];
-    for (responses, success) in cases {
-        let voters: Vec<PeerId> = (1..=responses.len() as u64).collect();
-        let nodes = voters.iter().zip(responses);
-        let nodes = nodes.map(|(&id, &responses)| responses.then(|| Node::of(id, &voters)));
+    for (responsive, success) in cases {
+        let voters: Vec<PeerId> = (1..=responsive.len() as u64).collect();
+        let nodes = voters.iter().zip(responsive);
+        let nodes = nodes.map(|(&id, &responsive)| responsive.then(|| Node::of(id, &voters)));
         let mut net = Network::with(nodes.collect());
         net.campaign(1);
         let proposed = net.node(1).propose("somedata");
@@ -189,7 +189,7 @@ fn proposal() {
             (vec![], 0)
         };
         match proposed {
-            Ok(index) => assert_eq!((index, success), (2, true), "{responses:?}"),
+            Ok(index) => assert_eq!((index, success), (2, true), "{responsive:?}"),
             Err(error) => {
                 assert_eq!((error, success), (Error::NotLeader { leader: None }, false));
             }
@@ -198,7 +198,7 @@ fn proposal() {
             assert_eq!(
                 (node.log(), node.commit()),
                 (log.clone(), commit),
-                "{responses:?} node {id}"
+                "{responsive:?} node {id}"
             );
         }
         assert_eq!(net.nodes[&1].term(), 1);
@@ -220,9 +220,9 @@ fn proposal_to_follower_is_refused_and_names_the_leader() {
 }
 
 #[test]
-fn handle_msg_append() {
-    // An append, then the follower's last index and commit index, and whether it refuses.
-    // The follower's log is 1@1 2@2.
+fn handle_msg_append_updates_log_and_commit_index() {
+    // Each case is an append, the follower's resulting last and commit index, and whether it
+    // rejects the append. The follower's log is 1@1 2@2.
     type Case = (
         (Index, Term),
         &'static [(Index, Term)],
@@ -230,7 +230,7 @@ fn handle_msg_append() {
         (Index, Index, bool),
     );
     let cases: [Case; 11] = [
-        // The entry before does not match, or is not there.
+        // The previous entry does not match, or is missing.
         ((2, 3), &[], 3, (2, 0, true)),
         ((3, 3), &[], 3, (2, 0, true)),
         // Conflicting entries are replaced, all others kept.
@@ -239,17 +239,24 @@ fn handle_msg_append() {
         ((2, 2), &[(3, 2), (4, 2)], 3, (4, 3, false)),
         ((2, 2), &[(3, 2)], 4, (3, 3, false)),
         ((1, 1), &[(2, 2)], 4, (2, 2, false)),
-        // The commit index goes no further than the last entry the message vouches for.
+        // The commit index is capped at the last entry that the append covers.
         ((1, 1), &[], 3, (2, 1, false)),
         ((1, 1), &[(2, 2)], 3, (2, 2, false)),
         ((2, 2), &[], 3, (2, 2, false)),
         ((2, 2), &[], 4, (2, 2, false)),
     ];
-    for (before, entries, told, (last, commit, refused)) in cases {
+    for (before, entries, leader_commit, (last, commit, refused)) in cases {
         let mut node = Node::at(1, &[1, 2], 2, 0, &[1, 2], 0);
         // No correct leader sends an entry of a later term than its own.
-        node.step(append(2, 1, before.1.max(2), before, entries, told));
-        let shown = format!("behind {before:?} {entries:?} commit {told}");
+        node.step(append(
+            2,
+            1,
+            before.1.max(2),
+            before,
+            entries,
+            leader_commit,
+        ));
+        let shown = format!("after {before:?} {entries:?} commit {leader_commit}");
         assert_eq!(
             (node.last_index(), node.commit()),
             (last, commit),
@@ -262,15 +269,15 @@ fn handle_msg_append() {
 }
 
 #[test]
-fn leader_increase_next() {
-    // Three old entries, the leader's own, one proposal.
+fn leader_increases_next_index_only_when_replicating() {
+    // The log has three old entries, the leader's empty entry and one proposal.
     for (state, next) in [(ProgressState::Replicate, 6), (ProgressState::Probe, 2)] {
         let mut node = Node::at(1, &[1, 2], 1, 0, &[1, 1, 1], 0);
         node.lead();
         match state {
-            // Where the logs meet is known: next runs ahead of the answers.
+            // The match index is known, so `next` advances without waiting for responses.
             ProgressState::Replicate => node.step(append_response(2, 1, 2, 4)),
-            // It is not: the follower says it may go on from 2 and gets one append.
+            // The match index is unknown. The follower's hint sets `next` to 2, where it stays.
             _ => node.step(Message {
                 index: 3,
                 reject: true,
@@ -287,7 +294,7 @@ fn leader_increase_next() {
 }
 
 #[test]
-fn everything_proposed_before_one_ready_leaves_in_one_append() {
+fn proposals_before_one_ready_share_one_append() {
     let mut node = Node::of(1, &[1, 2, 3]);
     node.lead();
     node.acknowledge_all();

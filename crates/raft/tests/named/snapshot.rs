@@ -1,4 +1,4 @@
-//! TinyKV 2C: snapshots at the raft level.
+//! Snapshots in the Raft core. Ported from TinyKV 2C.
 
 use strata_proto::eraftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
 use strata_raft::{Index, PeerId, ProgressState, Role, Storage as _, Term};
@@ -7,7 +7,7 @@ use crate::network::Network;
 use crate::support::disk::Disk;
 use crate::support::node::{Node, append_response, config, message};
 
-/// A snapshot of a group of `voters`.
+/// Returns a snapshot of a group of `voters`.
 pub fn snapshot(index: Index, term: Term, voters: &[PeerId]) -> Snapshot {
     Snapshot {
         data: "state".into(),
@@ -22,8 +22,8 @@ pub fn snapshot(index: Index, term: Term, voters: &[PeerId]) -> Snapshot {
     }
 }
 
-/// The message that carries `snapshot` from `from` to `to`.
-pub fn carry(from: PeerId, to: PeerId, term: Term, snapshot: Snapshot) -> Message {
+/// Returns a message that sends `snapshot` from `from` to `to`.
+pub fn snapshot_message(from: PeerId, to: PeerId, term: Term, snapshot: Snapshot) -> Message {
     Message {
         snapshot: Some(Box::new(snapshot)),
         ..message(MessageType::MsgSnapshot, from, to, term)
@@ -34,7 +34,7 @@ pub fn carry(from: PeerId, to: PeerId, term: Term, snapshot: Snapshot) -> Messag
 fn restore_snapshot() {
     let mut node = Node::of(1, &[1, 2]);
     let wanted = snapshot(11, 11, &[1, 2, 3]);
-    node.step(carry(2, 1, 11, wanted.clone()));
+    node.step(snapshot_message(2, 1, 11, wanted.clone()));
     assert_eq!(node.installed, std::slice::from_ref(&wanted));
     assert_eq!((node.last_index(), node.commit()), (11, 11));
     assert_eq!(node.disk.term(11), Ok(11));
@@ -48,17 +48,20 @@ fn restore_snapshot() {
         [(2, 11, false)]
     );
     // The same snapshot again changes nothing.
-    node.step(carry(2, 1, 11, wanted));
+    node.step(snapshot_message(2, 1, 11, wanted));
     assert_eq!(node.installed.len(), 1);
     assert_eq!((node.last_index(), node.commit()), (11, 11));
 }
 
 #[test]
-fn restore_snapshot_pending_stops_campaigns_until_installed() {
+fn pending_snapshot_prevents_campaigns_until_installed() {
     let mut node = Node::of(1, &[1, 2, 3]);
     let now = node.now;
     node.raw
-        .step(now, carry(2, 1, 11, snapshot(11, 11, &[1, 2, 3])))
+        .step(
+            now,
+            snapshot_message(2, 1, 11, snapshot(11, 11, &[1, 2, 3])),
+        )
         .unwrap();
     for tick in 1..100 {
         node.raw.tick(now + crate::support::node::TICK * tick);
@@ -66,24 +69,23 @@ fn restore_snapshot_pending_stops_campaigns_until_installed() {
     assert_eq!(
         node.role(),
         Role::Follower,
-        "campaigned on data that is not there yet"
+        "campaigned before installing the snapshot"
     );
 }
 
 #[test]
-fn restore_ignore_snapshot() {
+fn restore_ignores_a_snapshot_that_the_log_covers() {
     let mut node = Node::at(1, &[1, 2], 1, 0, &[1, 1, 1], 1);
-    // At the commit index: the follower has all of it.
-    node.step(carry(2, 1, 1, snapshot(1, 1, &[1, 2])));
+    // A snapshot at the commit index is ignored, because the follower already has its entries.
+    node.step(snapshot_message(2, 1, 1, snapshot(1, 1, &[1, 2])));
     assert_eq!(
         (node.installed.len(), node.commit(), node.last_index()),
         (0, 1, 3)
     );
     let responses = node.sent_of(MessageType::MsgAppendResponse);
     assert_eq!(responses.iter().map(|m| m.index).collect::<Vec<_>>(), [1]);
-    // Beyond it, but the log holds an entry of that index and term: the log stays, and all
-    // up to there is known to be committed.
-    node.step(carry(2, 1, 1, snapshot(2, 1, &[1, 2])));
+    // A later snapshot whose last entry is in the log only advances the commit index.
+    node.step(snapshot_message(2, 1, 1, snapshot(2, 1, &[1, 2])));
     assert_eq!(
         (node.installed.len(), node.commit(), node.last_index()),
         (0, 2, 3)
@@ -91,10 +93,10 @@ fn restore_ignore_snapshot() {
 }
 
 #[test]
-fn provide_snap() {
+fn leader_provides_snapshot_when_entries_are_compacted() {
     let mut node = Node::new(config(1), Disk::with_snapshot(snapshot(11, 11, &[1, 2])));
     node.lead();
-    // The follower holds nothing; what it needs is compacted.
+    // The follower's log is empty, and the entries that it needs are compacted.
     node.step(Message {
         index: node.progress(2).next - 1,
         reject: true,
@@ -117,19 +119,19 @@ fn provide_snap() {
 }
 
 #[test]
-fn ignore_providing_snap_to_inactive_or_paused_follower() {
+fn follower_gets_no_appends_while_its_snapshot_is_in_flight() {
     let mut node = Node::new(config(1), Disk::with_snapshot(snapshot(11, 11, &[1, 2])));
     node.lead();
-    let refusal = Message {
+    let rejection = Message {
         index: node.progress(2).next - 1,
         reject: true,
         ..message(MessageType::MsgAppendResponse, 2, 1, node.term())
     };
-    node.step(refusal.clone());
+    node.step(rejection.clone());
     assert_eq!(node.sent().len(), 1);
-    // While the snapshot is on its way, neither proposals nor old answers send more.
+    // While the snapshot is in flight, neither proposals nor stale responses trigger more messages.
     node.propose("somedata").unwrap();
-    let _ = node.try_step(refusal);
+    let _ = node.try_step(rejection);
     assert!(node.sent().iter().all(
         |m| m.msg_type() != MessageType::MsgSnapshot && m.msg_type() != MessageType::MsgAppend
     ));
@@ -138,7 +140,7 @@ fn ignore_providing_snap_to_inactive_or_paused_follower() {
 #[test]
 fn restore_from_snap_msg() {
     let mut node = Node::of(2, &[1, 2]);
-    node.step(carry(1, 2, 2, snapshot(11, 1, &[1, 2])));
+    node.step(snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])));
     assert_eq!(
         (node.leader(), node.term(), node.role()),
         (Some(1), 2, Role::Follower)
@@ -152,12 +154,12 @@ fn restore_from_snap_msg() {
 
 #[test]
 fn restore_from_snap_with_overlapping_peers() {
-    // The node knows the group {1, 2, 3}; by the snapshot it is {2, 3, 4}.
+    // The node's membership is {1, 2, 3}, and the snapshot's is {2, 3, 4}.
     let mut node = Node::of(3, &[1, 2, 3]);
-    node.step(carry(2, 3, 2, snapshot(11, 1, &[2, 3, 4])));
+    node.step(snapshot_message(2, 3, 2, snapshot(11, 1, &[2, 3, 4])));
     assert_eq!(node.voters(), [2, 3, 4]);
     node.sent();
-    // It acts on it: only members are asked for votes, and strangers' votes do not count.
+    // The node uses the new membership: it asks only members for votes, and ignores other votes.
     node.campaign();
     let asked: Vec<PeerId> = node.sent().iter().map(|m| m.to).collect();
     assert_eq!(asked, [2, 4]);
@@ -178,7 +180,7 @@ fn restore_from_snap_with_overlapping_peers() {
 }
 
 #[test]
-fn slow_node_restore() {
+fn slow_node_is_restored_from_a_snapshot() {
     let mut net = Network::of(3);
     net.campaign(1);
     net.isolate(3);
@@ -187,7 +189,7 @@ fn slow_node_restore() {
     }
     net.node(1).compact_at_applied();
     net.heal();
-    // The leader learns from a heartbeat's answer that node 3 is there again.
+    // A heartbeat response tells the leader that node 3 is back.
     net.beat(1);
     net.propose(1, "some data");
     net.propose(1, "some data");
@@ -198,9 +200,9 @@ fn slow_node_restore() {
 }
 
 #[test]
-fn follower_keeps_its_log_after_snapshot_and_goes_on_from_it() {
+fn replication_continues_after_a_restored_snapshot() {
     let mut node = Node::of(2, &[1, 2]);
-    node.step(carry(1, 2, 2, snapshot(11, 1, &[1, 2])));
+    node.step(snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])));
     node.sent();
     node.step(crate::support::node::append(
         1,
@@ -211,19 +213,19 @@ fn follower_keeps_its_log_after_snapshot_and_goes_on_from_it() {
         12,
     ));
     assert_eq!((node.log(), node.commit()), (vec![(12, 2)], 12));
-    // A leader takes the same way: entry 12 on the follower counts.
+    // A leader can also continue from a snapshot, and commits entry 12 once the follower has it.
     let mut leader = Node::new(config(1), Disk::with_snapshot(snapshot(11, 1, &[1, 2])));
     leader.lead();
     leader.step(append_response(2, 1, leader.term(), 12));
     assert_eq!(leader.commit(), 12);
 }
 
-/// A node that was added lately may get a snapshot from before that: the log behind it adds
-/// the node, and until then it cannot stand.
+/// A recently added node may receive a snapshot that predates its addition. A later entry adds the
+/// node, and until then it cannot campaign.
 #[test]
-fn restore_snapshot_older_than_own_membership() {
+fn node_missing_from_its_snapshot_cannot_campaign() {
     let mut node = Node::of(4, &[]);
-    node.step(carry(1, 4, 2, snapshot(11, 1, &[1, 2, 3])));
+    node.step(snapshot_message(1, 4, 2, snapshot(11, 1, &[1, 2, 3])));
     assert_eq!((node.installed.len(), node.voters()), (1, vec![1, 2, 3]));
     node.pass(crate::support::node::ELECTION_TIMEOUT);
     let now = node.now;

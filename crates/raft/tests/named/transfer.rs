@@ -1,4 +1,4 @@
-//! TinyKV 3A: handing over leadership.
+//! Leader transfer. Ported from TinyKV 3A.
 
 use strata_proto::eraftpb::{ConfChangeType, Message, MessageType};
 use strata_raft::{Config, Error, PeerId, ProgressState, Role};
@@ -20,10 +20,10 @@ fn transferee(net: &Network, id: PeerId) -> Option<PeerId> {
 
 #[test]
 fn leader_transfer_to_up_to_date_node() {
-    for mut net in [Network::of(3), Network::guarded(3)] {
+    for mut net in [Network::of(3), Network::with_production_config(3)] {
         net.campaign(1);
         net.assert_leader(1);
-        // Without waiting for any timeout.
+        // The transfer completes without waiting for a timeout.
         net.transfer(1, 2);
         net.assert_leader(2);
         net.propose(2, "some data");
@@ -34,7 +34,7 @@ fn leader_transfer_to_up_to_date_node() {
 
 #[test]
 fn leader_transfer_from_follower() {
-    // Asked of a follower, who passes it on to the leader.
+    // The request is made on a follower, which forwards it to the leader.
     let mut net = led_by_one();
     net.transfer(2, 2);
     net.assert_leader(2);
@@ -45,7 +45,7 @@ fn leader_transfer_from_follower() {
 
 #[test]
 fn leader_transfer_to_up_to_date_node_from_follower() {
-    for mut net in [Network::of(3), Network::guarded(3)] {
+    for mut net in [Network::of(3), Network::with_production_config(3)] {
         net.campaign(1);
         // Node 3 forwards the request and must not be mistaken for its target.
         net.transfer(3, 2);
@@ -58,8 +58,8 @@ fn leader_transfer_to_up_to_date_node_from_follower() {
 
 #[test]
 fn leader_transfer_with_check_quorum() {
-    // The others have just heard from the leader; a transfer overrides their promise.
-    let mut net = Network::guarded(3);
+    // The followers have just heard from the leader, but a transfer overrides vote withholding.
+    let mut net = Network::with_production_config(3);
     net.campaign(1);
     net.ticks(3);
     net.transfer(1, 2);
@@ -122,19 +122,19 @@ fn leader_transfer_to_learner_is_ignored() {
 }
 
 #[test]
-fn leader_transfer_higher_term_vote() {
+fn leader_transfer_ends_when_another_node_is_elected() {
     let mut net = led_by_one();
     net.isolate(3);
     net.transfer(1, 3);
     assert_eq!(transferee(&net, 1), Some(3));
-    // An election of another node ends the term and with it the transfer.
+    // Another node's election ends the term, which cancels the transfer.
     net.campaign(2);
     assert_eq!((net.role(1), net.role(2)), (Role::Follower, Role::Leader));
     assert_eq!(transferee(&net, 1), None);
 }
 
 #[test]
-fn leader_transfer_receive_higher_term_vote() {
+fn leader_transfer_ends_when_a_higher_term_vote_is_received() {
     let mut net = led_by_one();
     net.isolate(3);
     net.transfer(1, 3);
@@ -155,7 +155,7 @@ fn leader_transfer_receive_higher_term_vote() {
 }
 
 #[test]
-fn leader_transfer_remove_node() {
+fn leader_transfer_to_a_removed_node_is_cancelled() {
     let mut net = led_by_one();
     net.ignore(MessageType::MsgTimeoutNow);
     net.transfer(1, 3);
@@ -168,19 +168,19 @@ fn leader_transfer_remove_node() {
 }
 
 #[test]
-fn leader_transfer_back() {
+fn leader_transfer_back_to_the_leader_cancels_it() {
     let mut net = led_by_one();
     net.isolate(3);
     net.transfer(1, 3);
     assert_eq!(transferee(&net, 1), Some(3));
-    // To itself: the leader calls it off.
+    // A transfer to the leader itself cancels the pending one.
     net.transfer(1, 1);
     assert_eq!((net.role(1), transferee(&net, 1)), (Role::Leader, None));
     net.propose(1, "goes on");
 }
 
 #[test]
-fn leader_transfer_second_transfer() {
+fn leader_transfer_is_overridden_by_a_second_transfer() {
     let mut net = led_by_one();
     net.isolate(3);
     net.transfer(1, 3);
@@ -190,7 +190,7 @@ fn leader_transfer_second_transfer() {
 }
 
 #[test]
-fn leader_transfer_second_transfer_to_another_node() {
+fn second_leader_transfer_to_another_node_gets_a_new_deadline() {
     let mut net = led_by_one();
     net.ignore(MessageType::MsgTimeoutNow);
     net.transfer(1, 3);
@@ -209,7 +209,7 @@ fn leader_transfer_second_transfer_to_another_node() {
 }
 
 #[test]
-fn leader_transfer_second_transfer_to_same_node_keeps_its_deadline() {
+fn repeated_transfer_to_the_same_node_keeps_its_deadline() {
     let mut net = led_by_one();
     net.isolate(3);
     net.transfer(1, 3);
@@ -239,8 +239,8 @@ fn leader_transfer_timeout() {
 }
 
 #[test]
-fn transfer_non_member() {
-    // A node that is not in its own group's membership, as one that was removed.
+fn transfer_to_a_non_member_starts_no_election() {
+    // The node is not in its own membership, as if it had been removed.
     let mut node = Node::of(1, &[2, 3, 4]);
     let _ = node.try_step(message(MessageType::MsgTimeoutNow, 2, 1, 1));
     let _ = node.try_step(vote_response(2, 1, 1, false));
@@ -249,7 +249,7 @@ fn transfer_non_member() {
 }
 
 #[test]
-fn transfer_order_of_old_term_or_of_non_leader_is_ignored() {
+fn timeout_now_from_an_old_term_or_non_leader_is_ignored() {
     let mut net = led_by_one();
     net.campaign(2);
     let node = net.node(3);
@@ -267,8 +267,8 @@ fn transfer_order_of_old_term_or_of_non_leader_is_ignored() {
 }
 
 #[test]
-fn transfer_campaign_skips_pre_vote_and_says_so() {
-    let mut net = Network::guarded(3);
+fn transferee_skips_pre_vote_and_marks_its_vote_requests() {
+    let mut net = Network::with_production_config(3);
     net.campaign(1);
     let target = net.node(2);
     target.step(message(MessageType::MsgTimeoutNow, 1, 2, 1));
@@ -297,8 +297,8 @@ fn transfer_waits_while_the_target_is_sent_a_snapshot() {
     assert_eq!((net.role(1), transferee(&net, 1)), (Role::Leader, Some(3)));
 }
 
-/// Not even for a transfer does a node vote right after its start: the leader that asked for
-/// the transfer may be an older one than the one to which a promise was given.
+/// Right after it starts, a node does not vote even for a transfer. The leader that requested the
+/// transfer may be older than the leader whose lease the node granted.
 #[test]
 fn transfer_vote_is_withheld_after_a_start() {
     let disk = disk_at(&[1, 2, 3], 1, 1, &[1], 1);

@@ -1,4 +1,4 @@
-//! TinyKV 2A: what a node in each role does with votes, higher terms and heartbeats.
+//! How each role handles votes, higher terms and heartbeats. Ported from TinyKV 2A.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use strata_raft::{Config, Error, Index, PeerId, Role, Term};
 use crate::network::Network;
 use crate::support::node::{ELECTION_TICKS, ELECTION_TIMEOUT, Node, config, disk_at, message};
 
-/// Node 1 of three in term 1 and in each role.
+/// Returns node 1 of three in each role, all in term 1.
 fn in_each_role() -> Vec<(Role, Node)> {
     let fresh = || Node::at(1, &[1, 2, 3], 1, 0, &[], 0);
     let follower = fresh();
@@ -90,7 +90,7 @@ fn pre_vote_from_any_state() {
             MessageType::MsgRequestPreVoteResponse,
             "{role:?}"
         );
-        // A pre-vote is no promise: nothing of the voter's state moves.
+        // A pre-vote does not change the voter's state.
         assert_eq!(
             (node.role(), node.term(), node.vote()),
             (role, term, vote),
@@ -99,8 +99,8 @@ fn pre_vote_from_any_state() {
     }
 }
 
-/// Index and log term asked with, the voter's earlier vote, whether it refuses. The voter's
-/// log is 1@2 2@2.
+/// Each case is the request's index and log term, the voter's earlier vote, and whether it rejects
+/// the request. The voter's log is 1@2 2@2.
 const REQUESTS: [(Index, Term, PeerId, bool); 18] = [
     (0, 0, 0, true),
     (0, 1, 0, true),
@@ -123,7 +123,7 @@ const REQUESTS: [(Index, Term, PeerId, bool); 18] = [
 ];
 
 #[test]
-fn recv_msg_request_vote() {
+fn recv_msg_request_vote_checks_log_and_earlier_vote() {
     let request = |term, index, log_term| Message {
         index,
         log_term,
@@ -141,7 +141,7 @@ fn recv_msg_request_vote() {
         );
         assert_eq!(sent[0].term, term);
     }
-    // A candidate and a leader have voted for themselves, whatever the log of the other.
+    // A candidate or leader has voted for itself, so it rejects the request regardless of the log.
     let mut candidate = Node::at(1, &[1, 2, 3], 2, 0, &[2, 2], 0);
     candidate.campaign();
     let mut leader = Node::at(1, &[1, 2, 3], 2, 0, &[2, 2], 0);
@@ -158,7 +158,7 @@ fn recv_msg_request_vote() {
 }
 
 #[test]
-fn all_server_stepdown() {
+fn all_servers_step_down_on_a_higher_term() {
     for kind in [MessageType::MsgRequestVote, MessageType::MsgAppend] {
         for (role, mut node) in in_each_role() {
             node.sent();
@@ -189,7 +189,7 @@ fn candidate_resets_term_on(kind: MessageType) {
     net.campaign(2);
     net.campaign(1);
     assert_eq!((net.role(1), net.role(2)), (Role::Leader, Role::Follower));
-    // Node 3 hears nothing and stands for election in a term of its own.
+    // The isolated node 3 times out and campaigns in a new term.
     let lone = net.node(3);
     for _ in 0..2 * ELECTION_TICKS {
         lone.tick();
@@ -211,12 +211,12 @@ fn candidate_resets_term_on(kind: MessageType) {
 }
 
 #[test]
-fn candidate_reset_term_heartbeat() {
+fn candidate_resets_term_on_heartbeat() {
     candidate_resets_term_on(MessageType::MsgHeartbeat);
 }
 
 #[test]
-fn candidate_reset_term_append() {
+fn candidate_resets_term_on_append() {
     candidate_resets_term_on(MessageType::MsgAppend);
 }
 
@@ -234,7 +234,7 @@ fn disruptive_follower() {
     let mut net = Network::with((1..=3).map(|id| checked(id, false)).collect());
     net.campaign(1);
     net.assert_leader(1);
-    // The leader's heartbeats to node 3 are late: node 3 alone sees time pass.
+    // The leader's heartbeats to node 3 are delayed, so only node 3 times out.
     let late = net.node(3);
     while late.role() != Role::Candidate {
         late.tick();
@@ -243,8 +243,8 @@ fn disruptive_follower() {
     assert_eq!(requests.len(), 2);
     assert_eq!([1, 2, 3].map(|id| net.nodes[&id].term()), [2, 2, 3]);
     assert_eq!(net.role(1), Role::Leader);
-    // The heartbeat arrives. The answer of the higher term makes the leader step down, so
-    // that the group can elect again instead of keeping node 3 out for ever.
+    // The heartbeat arrives. The higher term in the response makes the leader step down, so that
+    // the group can hold a new election instead of excluding node 3 forever.
     net.deliver(vec![message(MessageType::MsgHeartbeat, 1, 3, 2)]);
     assert_eq!(
         [1, 2, 3].map(|id| net.role(id)),
@@ -263,7 +263,8 @@ fn disruptive_follower_with_pre_vote() {
         net.propose(1, "somedata");
     }
     net.heal();
-    // Nodes 1 and 2 have a leader and a longer log; node 3 gets nowhere and harms nobody.
+    // Nodes 1 and 2 have a leader and longer logs, so node 3's campaign fails without disrupting
+    // them.
     net.start_campaign(3);
     net.settle();
     assert_eq!([1, 2, 3].map(|id| net.nodes[&id].term()), [2, 2, 2]);
@@ -273,14 +274,14 @@ fn disruptive_follower_with_pre_vote() {
 }
 
 #[test]
-fn recv_msg_beat() {
+fn recv_msg_beat_from_a_peer_is_refused() {
     for (role, mut node) in in_each_role() {
         node.sent();
         node.tick();
         let beats = node.sent_of(MessageType::MsgHeartbeat);
         let wanted = if role == Role::Leader { 2 } else { 0 };
         assert_eq!(beats.len(), wanted, "{role:?}");
-        // The message of that name is local: nobody can make a node beat from outside.
+        // `MsgBeat` is a local message, so a peer cannot use it to trigger heartbeats.
         let refused = node.try_step(message(MessageType::MsgBeat, 2, 1, 1));
         assert!(
             matches!(refused, Err(Error::LocalMessage { .. })),
@@ -290,8 +291,9 @@ fn recv_msg_beat() {
     }
 }
 
-/// Votes that a paused process gives late look like those of a slow disk, and an election takes as long the
-/// next time. But whom the others need, as only it has all entries, must not keep them waiting.
+/// Late votes from a paused process look like a slow disk, so they extend the next election
+/// timeout. But a replica that the others need, because only it has all entries, must not keep them
+/// waiting.
 #[test]
 fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
     let disk = disk_at(&[1, 2, 3], 1, 0, &[1, 1], 0);
@@ -309,7 +311,7 @@ fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
             !node.sent_of(MessageType::MsgRequestPreVote).is_empty()
         })
     };
-    // Two candidacies to which nobody answers in time.
+    // Run two campaigns that get no votes in time.
     for _ in 0..2 {
         ticks_to_campaign(&mut node);
         let term = node.term() + 1;

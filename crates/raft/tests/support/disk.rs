@@ -1,8 +1,8 @@
 //! The disk of one node, in memory.
 //!
-//! Written data is visible to the core at once; `sync` makes it durable and `crash`
-//! goes back to what was durable. `MemStorage` has no such line, so tests that crash a
-//! node or refuse a snapshot use this disk.
+//! Written data is immediately visible to the core. `sync` makes it durable, and `crash` reverts to
+//! the durable state. `MemStorage` has no such distinction, so tests that crash a node or withhold
+//! a snapshot use this disk.
 //!
 //! Invariant: `entries[i].index == truncated.index + 1 + i`.
 
@@ -12,7 +12,7 @@ use std::rc::Rc;
 use strata_proto::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use strata_raft::{Index, PeerId, RaftState, Storage, StorageError, Term};
 
-/// What a disk holds; the unit that is made durable as a whole.
+/// The contents of a disk, which are synced atomically.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     pub hard_state: HardState,
@@ -20,7 +20,7 @@ pub struct Content {
     /// Index and term of the entry before the first.
     pub truncated: (Index, Term),
     pub entries: Vec<Entry>,
-    /// The snapshot handed to followers that need one.
+    /// The snapshot that is sent to followers that need one.
     pub snapshot: Option<Snapshot>,
 }
 
@@ -32,12 +32,12 @@ struct State {
     snapshot_requests: usize,
 }
 
-/// A handle; clones share the disk.
+/// A handle to a disk. Clones share the disk.
 #[derive(Clone, Default)]
 pub struct Disk(Rc<RefCell<State>>);
 
 impl Disk {
-    /// A disk of a group of `voters`, with `log` given as the terms of entries 1, 2, ...
+    /// Creates a disk for a group of `voters`, whose entries 1, 2, ... have the given `terms`.
     pub fn with_terms(voters: &[PeerId], terms: &[Term]) -> Disk {
         let disk = Disk::with_voters(voters);
         let entries: Vec<Entry> = terms
@@ -54,7 +54,7 @@ impl Disk {
         disk
     }
 
-    /// An empty disk of a group of `voters`.
+    /// Creates an empty disk for a group of `voters`.
     pub fn with_voters(voters: &[PeerId]) -> Disk {
         let disk = Disk::default();
         disk.0.borrow_mut().written.conf_state.voters = voters.to_vec();
@@ -62,7 +62,7 @@ impl Disk {
         disk
     }
 
-    /// The disk of a node that was created from `snapshot`.
+    /// Creates the disk of a node that was initialized from `snapshot`.
     pub fn with_snapshot(snapshot: Snapshot) -> Disk {
         let disk = Disk::default();
         disk.install(&snapshot);
@@ -88,7 +88,7 @@ impl Disk {
         self.0.borrow_mut().written.conf_state = conf_state;
     }
 
-    /// Writes and syncs the membership alone, as the state machine's own disk does when it
+    /// Writes and syncs only the membership, as a state machine with its own disk would when it
     /// applies a change.
     pub fn set_conf_state_durably(&self, conf_state: ConfState) {
         let mut state = self.0.borrow_mut();
@@ -96,7 +96,7 @@ impl Disk {
         state.synced.conf_state = conf_state;
     }
 
-    /// Writes `entries`, replacing what is there from the first one's index on.
+    /// Writes `entries`, overwriting the log from the first entry's index onwards.
     pub fn append(&self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let content = &mut self.0.borrow_mut().written;
@@ -113,7 +113,7 @@ impl Disk {
         content.entries.extend_from_slice(entries);
     }
 
-    /// Replaces the log by `snapshot`.
+    /// Replaces the log with `snapshot`.
     pub fn install(&self, snapshot: &Snapshot) {
         let metadata = snapshot.metadata.clone().expect("a snapshot has metadata");
         let content = &mut self.0.borrow_mut().written;
@@ -125,7 +125,7 @@ impl Disk {
         content.snapshot = Some(snapshot.clone());
     }
 
-    /// Makes the snapshot at `index` that followers get from now on.
+    /// Creates a snapshot at `index`, which followers receive from now on.
     pub fn make_snapshot(&self, index: Index, conf_state: ConfState) -> Snapshot {
         let term = self
             .term(index)
@@ -154,12 +154,12 @@ impl Disk {
         content.truncated = (index, term);
     }
 
-    /// While set, `snapshot` answers that it is still being generated.
+    /// While set, `snapshot` reports that the snapshot is still being generated.
     pub fn set_snapshot_unavailable(&self, unavailable: bool) {
         self.0.borrow_mut().snapshot_unavailable = unavailable;
     }
 
-    /// How many times the core asked for a snapshot.
+    /// Returns how many times the core requested a snapshot.
     pub fn snapshot_requests(&self) -> usize {
         self.0.borrow().snapshot_requests
     }
@@ -169,8 +169,8 @@ impl Disk {
         state.synced = state.written.clone();
     }
 
-    /// Makes `content` the durable state: what was written when it was taken is synced,
-    /// what came after it is not. A membership that was applied meanwhile stays.
+    /// Makes `content`, an earlier copy of the written state, the durable state. Later writes stay
+    /// unsynced, except that a membership applied since then is kept.
     pub fn sync_to(&self, content: Content) {
         let mut state = self.0.borrow_mut();
         let conf_state = state.written.conf_state.clone();
@@ -221,7 +221,7 @@ impl Storage for Disk {
         match index.checked_sub(truncated) {
             None => Err(StorageError::Compacted),
             Some(0) => Ok(term),
-            Some(place) => match content.entries.get(place as usize - 1) {
+            Some(offset) => match content.entries.get(offset as usize - 1) {
                 Some(entry) => Ok(entry.term),
                 None => Err(StorageError::Unavailable),
             },

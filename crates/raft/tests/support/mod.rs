@@ -1,9 +1,9 @@
-//! What both test targets of this crate stand on: a disk and a driven node.
+//! Helpers shared by the `golden` and `named` test targets.
 //!
-//! `disk`   The log and state of one node in memory; knows what was synced, so a crash can lose the rest.
-//! `node`   One `RawNode` with its disk, its clock and what it has sent and applied.
+//! * `disk`: one node's log and state in memory. A crash loses unsynced writes.
+//! * `node`: one `RawNode` with its disk, its clock, and a record of what it sent and applied.
 //!
-//! Nothing here judges a protocol rule; the tests do.
+//! The helpers do not check protocol rules. The tests do.
 
 // Each of the two targets uses its own part of these helpers.
 #![allow(dead_code)]

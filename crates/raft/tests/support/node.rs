@@ -1,8 +1,8 @@
 //! One raw node with its disk, its clock, and what it has sent and applied.
 //!
-//! `settle` does a driver's work in its plainest form: every Ready is written, synced,
-//! applied and advanced at once, and what it sends is kept in `outbox`. Membership changes
-//! are applied to the node as they come up.
+//! `settle` is a minimal driver: it writes, syncs, applies and advances every Ready immediately,
+//! and collects the messages in `outbox`. Membership changes are applied to the node as they
+//! commit.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ use strata_raft::{
 
 use super::disk::Disk;
 
-/// What one tick adds to the clock.
+/// Duration of one tick.
 pub const TICK: Duration = Duration::from_millis(50);
-/// Election timeout of all tests, in ticks: 10 to 19 ticks.
+/// Minimum election timeout in all tests. Actual timeouts are 10 to 19 ticks.
 pub const ELECTION_TICKS: usize = 10;
-/// The election timeout on the clock.
+/// The minimum election timeout as a duration.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(50 * ELECTION_TICKS as u64);
-/// The clock at the start of each test: not 0, so that "never" and "at the start" differ.
+/// The time at the start of each test. It is not 0, so that "never" and "at the start" differ.
 pub const START: Duration = Duration::from_secs(100);
 
-/// The plain protocol of the Raft paper: no pre-vote, no quorum check, ready to vote at once.
+/// Returns settings for basic Raft as in the paper: no pre-vote, quorum check or quiet period.
 pub fn config(id: PeerId) -> Config {
     Config {
         id,
@@ -43,14 +43,14 @@ pub fn config(id: PeerId) -> Config {
     }
 }
 
-/// A raw node and all that surrounds it.
+/// A raw node with its driver state.
 pub struct Node {
     pub id: PeerId,
     pub raw: RawNode<Disk>,
     pub disk: Disk,
     pub config: Config,
     pub now: Duration,
-    /// Messages that left and were not taken yet.
+    /// Sent messages that the test has not taken yet.
     pub outbox: Vec<Message>,
     /// Entries applied since the start, in order.
     pub applied: Vec<Entry>,
@@ -75,13 +75,13 @@ impl Node {
         }
     }
 
-    /// A fresh node `id` of a group of `voters`.
+    /// Creates a fresh node `id` in a group of `voters`.
     pub fn of(id: PeerId, voters: &[PeerId]) -> Node {
         Node::new(config(id), Disk::with_voters(voters))
     }
 
-    /// A fresh node that a test begins in `term`, having voted for `vote` (0: nobody), with
-    /// `terms` as the terms of its entries and `commit` of them committed.
+    /// Creates a node in `term` that has voted for `vote` (0 for none). Its entries have the given
+    /// `terms`, and are committed up to `commit`.
     pub fn at(
         id: PeerId,
         voters: &[PeerId],
@@ -125,7 +125,7 @@ impl Node {
         self.status().last_index
     }
 
-    /// The leader's view of `id`.
+    /// Returns this leader's progress for `id`.
     pub fn progress(&self, id: PeerId) -> Progress {
         let progress = self.status().progress;
         let found = progress.into_iter().find(|(peer, _)| *peer == id);
@@ -134,21 +134,21 @@ impl Node {
             .1
     }
 
-    /// Sorted voters of the applied membership.
+    /// Returns the sorted voters of the applied membership.
     pub fn voters(&self) -> Vec<PeerId> {
         let mut voters = self.status().conf_state.voters;
         voters.sort_unstable();
         voters
     }
 
-    /// Sorted learners of the applied membership.
+    /// Returns the sorted learners of the applied membership.
     pub fn learners(&self) -> Vec<PeerId> {
         let mut learners = self.status().conf_state.learners;
         learners.sort_unstable();
         learners
     }
 
-    /// Index and term of the whole saved log.
+    /// Returns the index and term of every saved entry.
     pub fn log(&self) -> Vec<(Index, Term)> {
         self.disk
             .content()
@@ -158,7 +158,7 @@ impl Node {
             .collect()
     }
 
-    /// Data of the applied ordinary entries that are not empty.
+    /// Returns the data of the applied commands.
     pub fn applied_data(&self) -> Vec<String> {
         let normal = self.applied.iter().filter(|e| is_command(e));
         normal
@@ -166,7 +166,7 @@ impl Node {
             .collect()
     }
 
-    /// Lets `elapsed` pass without a tick.
+    /// Advances the clock by `elapsed`, without ticking.
     pub fn pass(&mut self, elapsed: Duration) {
         self.now += elapsed;
     }
@@ -183,14 +183,14 @@ impl Node {
         }
     }
 
-    /// Campaigns once nothing promised stands against it any more.
+    /// Advances the clock until any lease has expired, then campaigns.
     pub fn campaign(&mut self) {
         self.pass(ELECTION_TIMEOUT);
         self.raw.campaign(self.now).expect("the node may campaign");
         self.settle();
     }
 
-    /// Steps a message that a correct peer may send.
+    /// Steps a message, and panics if the node refuses it.
     pub fn step(&mut self, message: Message) {
         let shown = format!("{message:?}");
         if let Err(error) = self.try_step(message) {
@@ -218,21 +218,21 @@ impl Node {
         result
     }
 
-    /// Takes what was sent and not taken yet.
+    /// Takes the messages sent since the last call.
     pub fn sent(&mut self) -> Vec<Message> {
         self.settle();
         std::mem::take(&mut self.outbox)
     }
 
-    /// What was sent of one kind; drops the rest.
+    /// Takes the sent messages of one type, and drops the rest.
     pub fn sent_of(&mut self, kind: MessageType) -> Vec<Message> {
         let mut sent = self.sent();
         sent.retain(|m| m.msg_type() == kind);
         sent
     }
 
-    /// Makes the node leader: campaigns, and the first voters that are needed say yes. What
-    /// it has sent up to then is dropped; its own entry stays unacknowledged.
+    /// Makes the node campaign and grants it just enough votes to win. Its messages so far are
+    /// dropped, and its empty entry stays unacknowledged.
     pub fn lead(&mut self) {
         self.campaign();
         for voter in self.voters() {
@@ -245,7 +245,8 @@ impl Node {
         self.sent();
     }
 
-    /// Every other voter acknowledges the leader's whole log. What is sent thereby is dropped.
+    /// Makes every other voter acknowledge the leader's whole log, and drops the resulting
+    /// messages.
     pub fn acknowledge_all(&mut self) {
         for voter in self.voters() {
             if voter != self.id {
@@ -260,27 +261,27 @@ impl Node {
         self.sent();
     }
 
-    /// Starts the node again from what it had synced.
+    /// Restarts the node from its synced state.
     pub fn restart(&mut self) {
         self.disk.crash();
         let mut config = self.config.clone();
         config.applied = self.applied.last().map_or(0, |e| e.index);
-        let truncated = self.disk.first_index().expect("a disk answers") - 1;
+        let truncated = self.disk.first_index().expect("the disk is readable") - 1;
         config.applied = config.applied.max(truncated);
         self.raw = RawNode::new(&config, self.disk.clone(), self.now).expect("the node restarts");
         self.outbox.clear();
         self.reads.clear();
     }
 
-    /// Carries out every Ready there is.
+    /// Executes all pending Readys.
     pub fn settle(&mut self) {
         while self.raw.has_ready() {
             let ready = self.raw.ready(self.now);
-            self.carry_out(ready);
+            self.execute(ready);
         }
     }
 
-    fn carry_out(&mut self, mut ready: Ready) {
+    fn execute(&mut self, mut ready: Ready) {
         self.outbox.append(&mut ready.messages);
         self.reads.append(&mut ready.read_states);
         self.write(&ready);
@@ -316,7 +317,7 @@ impl Node {
 
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
-            // A change that makes no sense has no effect, on every replica alike.
+            // An invalid change has no effect, on any replica.
             if let Ok(Some(change)) = conf_change_of(&entry)
                 && let Ok(conf_state) = self.raw.apply_conf_change(&change)
             {
@@ -327,7 +328,7 @@ impl Node {
         }
     }
 
-    /// Makes a snapshot at the applied index and deletes the log up to it.
+    /// Creates a snapshot at the applied index and compacts the log up to it.
     pub fn compact_at_applied(&mut self) {
         let applied = self.status().applied;
         self.disk.make_snapshot(applied, self.status().conf_state);
@@ -336,12 +337,12 @@ impl Node {
     }
 }
 
-/// Whether `entry` is a command: neither a leader's first entry nor a membership change.
+/// Returns whether `entry` is a command, and not a leader's empty entry or a membership change.
 pub fn is_command(entry: &Entry) -> bool {
     entry.entry_type() == EntryType::EntryNormal && !entry.data.is_empty()
 }
 
-/// The disk that [`Node::at`] starts from.
+/// Creates the disk that [`Node::at`] starts from.
 pub fn disk_at(voters: &[PeerId], term: Term, vote: PeerId, terms: &[Term], commit: Index) -> Disk {
     let disk = Disk::with_terms(voters, terms);
     disk.set_hard_state(HardState { term, vote, commit });
@@ -349,7 +350,7 @@ pub fn disk_at(voters: &[PeerId], term: Term, vote: PeerId, terms: &[Term], comm
     disk
 }
 
-/// A message of `kind`, to be completed with struct update syntax.
+/// Returns a message of type `kind`, to be completed with struct update syntax.
 pub fn message(kind: MessageType, from: PeerId, to: PeerId, term: Term) -> Message {
     Message {
         msg_type: kind.into(),
@@ -360,7 +361,7 @@ pub fn message(kind: MessageType, from: PeerId, to: PeerId, term: Term) -> Messa
     }
 }
 
-/// An append behind the entry `(index, log_term)` with `entries` of `(index, term)`.
+/// Returns an append of `entries`, given as `(index, term)`, after the entry `(index, log_term)`.
 pub fn append(
     from: PeerId,
     to: PeerId,
@@ -378,7 +379,7 @@ pub fn append(
     }
 }
 
-/// Empty entries with these indexes and terms.
+/// Returns empty entries with these indexes and terms.
 pub fn entries_of(ids: &[(Index, Term)]) -> Vec<Entry> {
     let entries = ids.iter().map(|&(index, term)| Entry {
         index,
@@ -388,7 +389,7 @@ pub fn entries_of(ids: &[(Index, Term)]) -> Vec<Entry> {
     entries.collect()
 }
 
-/// The answer that `from` holds everything up to `index`.
+/// Returns a response in which `from` acknowledges all entries up to `index`.
 pub fn append_response(from: PeerId, to: PeerId, term: Term, index: Index) -> Message {
     Message {
         index,
@@ -396,7 +397,7 @@ pub fn append_response(from: PeerId, to: PeerId, term: Term, index: Index) -> Me
     }
 }
 
-/// The answer to a vote request.
+/// Returns a response to a vote request.
 pub fn vote_response(from: PeerId, to: PeerId, term: Term, reject: bool) -> Message {
     Message {
         reject,
@@ -404,12 +405,12 @@ pub fn vote_response(from: PeerId, to: PeerId, term: Term, reject: bool) -> Mess
     }
 }
 
-/// The membership change of one peer.
+/// Returns a membership change for one peer.
 pub fn change(kind: ConfChangeType, peer: PeerId) -> ConfChangeV2 {
     changes(&[(kind, peer)])
 }
 
-/// Membership changes of several peers in one entry.
+/// Returns a membership change for several peers in one entry.
 pub fn changes(list: &[(ConfChangeType, PeerId)]) -> ConfChangeV2 {
     let singles = list.iter().map(|&(kind, node_id)| ConfChangeSingle {
         change_type: kind.into(),

@@ -11,7 +11,8 @@ use super::CertificateFiles;
 
 /// A certificate is due for renewal two weeks before it expires.
 const WARNING_SECONDS: u64 = 14 * 24 * 3600;
-/// A short-lived one is due only in the last fifth of its lifetime; it would otherwise always be due.
+/// A short-lived certificate is due only in the last fifth of its lifetime, or it would always be
+/// due.
 const WARNING_LIFETIME_DIVISOR: u64 = 5;
 
 type Fields = TbsCertificateInner<Raw>;
@@ -40,11 +41,11 @@ impl Lifetime {
     }
 }
 
-/// The lifetime of the first certificate in `chain`, followed by those of its issuers. Empty if that
+/// Returns the lifetimes of the first certificate in `chain` and of its issuers, or nothing if that
 /// certificate cannot be parsed.
 ///
 /// The CA is included: rustls ignores its dates, but other TLS libraries do not. Unrelated
-/// certificates in a bundle are left out.
+/// certificates in a bundle are excluded.
 pub(super) fn lifetimes(
     files: &CertificateFiles,
     chain: &[CertificateDer<'_>],
@@ -78,14 +79,15 @@ fn parse(der: &CertificateDer<'_>) -> Option<Fields> {
     Some(certificate.tbs_certificate().clone())
 }
 
-/// A bundle can hold both a CA and its renewal; the one that expires last counts.
+/// Removes and returns the issuer of `issued`. If a bundle has both a CA and its renewal, the later
+/// expiry wins.
 fn take_issuer(candidates: &mut Vec<Fields>, issued: &Fields) -> Option<Fields> {
     candidates
         .extract_if(.., |candidate| candidate.subject() == issued.issuer())
         .max_by_key(|issuer| issuer.validity().not_after.to_unix_duration())
 }
 
-/// Names the certificate that expires first among those that are due for renewal.
+/// Returns a warning about the first certificate to expire among those that are due for renewal.
 pub(super) fn warning(lifetimes: &[Lifetime], now: u64) -> Option<String> {
     let due = lifetimes.iter().filter(|lifetime| lifetime.is_due(now));
     let first = due.min_by_key(|lifetime| lifetime.not_after)?;

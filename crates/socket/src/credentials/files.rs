@@ -27,11 +27,11 @@ const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type, s
 /// Paths of the PEM files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// Certificates of the authorities that signed those of the other sides.
+    /// The CA certificates that are trusted to sign remote certificates.
     pub ca: PathBuf,
-    /// This side's certificate, and those between it and the authority.
+    /// The local certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// Its private key, without a password.
+    /// The local certificate's private key, without a password.
     pub key: PathBuf,
 }
 
@@ -41,25 +41,25 @@ pub enum CredentialsError {
     /// A file cannot be read.
     #[error("cannot read {path}: {reason}")]
     Unreadable {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// What the system said.
+        /// The operating system's error message.
         reason: String,
     },
-    /// A file does not hold what it should.
+    /// A file lacks the expected PEM section.
     #[error("{path} contains no {wanted} in PEM format")]
     Missing {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// What was looked for.
+        /// The kind of content that was expected.
         wanted: &'static str,
     },
     /// A certificate or key is invalid, or the two do not match.
     #[error("{path} cannot be used: {reason}")]
     Unusable {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// Why.
+        /// Why the file cannot be used.
         reason: String,
     },
 }
@@ -73,7 +73,7 @@ pub(super) struct Loaded {
     pub(super) lifetimes: Vec<Lifetime>,
 }
 
-/// How connections are secured on either end.
+/// The TLS configurations for accepting and for opening connections.
 #[derive(Clone)]
 pub(crate) struct Configs {
     pub(crate) server: Arc<ServerConfig>,
@@ -112,7 +112,7 @@ impl CertificateFiles {
             .key_provider
             .load_private_key(key.clone_key())
             .map_err(|_| unusable(&self.key, &UNSUPPORTED_KEY))?;
-        let own = |error| match error {
+        let certificate_error = |error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 let reason = format!("it does not match the key in {}", self.key.display());
                 unusable(&self.certificate, &reason)
@@ -121,20 +121,20 @@ impl CertificateFiles {
         };
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
-            .map_err(own)?
+            .map_err(certificate_error)?
             .with_client_cert_verifier(verifier.clone())
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(own)?;
-        // Clients of gRPC close a connection on which no protocol was agreed.
+            .map_err(certificate_error)?;
+        // gRPC clients close the connection unless ALPN negotiates a protocol.
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(own)?
+            .map_err(certificate_error)?
             .with_root_certificates(roots.clone())
             .with_client_auth_cert(chain.clone(), key)
-            .map_err(own)?;
+            .map_err(certificate_error)?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = Resumption::disabled();
         let configs = Configs {

@@ -113,7 +113,8 @@ impl Credentials {
         }
     }
 
-    /// The configurations for a new connection. A client has no thread for reloads, so it reloads here.
+    /// Returns the configurations for a new connection. A client has no reload thread, so it
+    /// reloads here.
     pub(crate) fn current(&self) -> Configs {
         if self.host.is_none()
             && let Some(mut reloads) = self.reloads.try_lock()

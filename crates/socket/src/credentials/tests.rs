@@ -1,4 +1,4 @@
-//! Defects, renewals and expiry, at fixed times.
+//! Tests of certificate defects, renewals and expiry, at fixed times.
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
@@ -16,7 +16,7 @@ const NOW: i32 = 2010;
 type Ca = CertifiedIssuer<'static, KeyPair>;
 type Change = fn(&mut CertificateParams);
 
-/// Defects that are independent of each other, and a part of each one's message.
+/// Mutually independent defects, each with a part of its message.
 const DEFECTS: [(Change, &str); 3] = [
     (
         |leaf| leaf.not_after = date_time_ymd(2005, 1, 1),
@@ -191,7 +191,7 @@ fn early_renewal_is_reported_once_and_loaded_when_it_becomes_valid() {
 }
 
 #[test]
-fn warning_begins_two_weeks_ahead_or_in_the_last_fifth() {
+fn expiry_warning_starts_later_for_short_lived_certificates() {
     let ten_days: Change = |leaf| leaf.not_before = leaf.not_after - 10 * DAY;
     for (changes, ahead) in [(&[][..], 14 * DAY), (&[ten_days], 2 * DAY)] {
         let setup = Setup::new();
@@ -265,7 +265,7 @@ fn hanging_certificate_file_blocks_no_handshake() {
 }
 
 #[test]
-fn mismatched_key_is_named() {
+fn error_names_the_mismatched_key_file() {
     let setup = Setup::new();
     setup.issue(&[]);
     let node = setup.start();

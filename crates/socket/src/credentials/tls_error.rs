@@ -37,7 +37,7 @@ impl fmt::Display for TlsError {
     }
 }
 
-/// The likely cause of an alert about a certificate. An alert carries no details.
+/// Returns the likely cause of a certificate alert, because an alert carries no details.
 fn rejection(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::CertificateExpired => "it has expired or is not yet valid",

@@ -9,7 +9,8 @@ use rustls::server::ParsedCertificate;
 use super::defect::Defect;
 use super::files::Loaded;
 
-/// The defects at `now` (Unix seconds) in the client role and, given a `host`, in the server role.
+/// Returns the certificate's defects at `now` (Unix seconds) as a client and, given a `host`, as a
+/// server.
 ///
 /// A verifier stops at the first defect. Dates, roles and name are therefore checked separately, so
 /// that a tolerated defect does not hide a new one in a renewal.

@@ -1,4 +1,4 @@
-//! Resolution with lookups that end only when the test answers them.
+//! Tests with DNS lookups that block until the test supplies a result.
 
 use std::sync::mpsc;
 
@@ -27,8 +27,8 @@ impl Scripted {
         }
     }
 
-    /// Ends the pending lookup.
-    async fn response(&self, result: io::Result<Addresses>) {
+    /// Completes the pending lookup with `result`.
+    async fn complete(&self, result: io::Result<Addresses>) {
         let mut entry = self.resolver.names.lock()[NAME].subscribe();
         self.responses.send(result).unwrap();
         timeout(HANG, entry.changed()).await.unwrap().unwrap();
@@ -56,7 +56,7 @@ async fn cancelled_attempts_share_a_lookup_that_serves_the_next_attempt() {
     dns.assert_waits(now).await;
     let threads = Arc::strong_count(&dns.resolver.lookup) - 1;
     assert_eq!(threads, 1);
-    dns.response(Ok(addresses(1))).await;
+    dns.complete(Ok(addresses(1))).await;
     assert_eq!(dns.resolve(now).await.unwrap(), addresses(1));
 }
 
@@ -64,13 +64,13 @@ async fn cancelled_attempts_share_a_lookup_that_serves_the_next_attempt() {
 async fn fallback_follows_the_latest_result_and_expires() {
     let (dns, now) = (Scripted::new(), Instant::now());
     dns.assert_waits(now).await;
-    dns.response(Err(io::Error::other("unknown host"))).await;
+    dns.complete(Err(io::Error::other("unknown host"))).await;
     assert_eq!(
         dns.resolve(now).await.unwrap_err().to_string(),
         "unknown host"
     );
     for host in [1, 2] {
-        dns.response(Ok(addresses(host))).await;
+        dns.complete(Ok(addresses(host))).await;
         assert_eq!(dns.resolve(now).await.unwrap(), addresses(host));
     }
     dns.assert_waits(Instant::now() + RESULT_AGE_MAX).await;

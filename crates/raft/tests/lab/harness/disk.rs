@@ -1,15 +1,14 @@
-//! The disk of one simulated server: what a write shows, and what a crash leaves.
+//! The disk of one simulated server, which can lose unsynced writes in a crash.
 //!
-//! Write   A batch is visible to the server at once and stands in the queue of unsynced
-//!         batches.
-//! Sync    The batches up to a sequence number join the synced image, in order.
-//! Crash   The image falls back to the synced one plus a prefix of the unsynced batches
-//!         (the operating system may have written some of them on its own account).
+//! * Write: a batch is immediately visible to the server, and is queued as unsynced.
+//! * Sync: the batches up to a sequence number are applied to the synced image, in order.
+//! * Crash: the disk reverts to the synced image plus a prefix of the unsynced batches, which the
+//!   operating system may have flushed by itself.
 //!
 //! Invariants
-//! * A batch is atomic, so log, hard state and checkpoint are always of one moment.
-//! * `truncated.index <= checkpoint.index`, and `entries` begin at `truncated.index + 1`
-//!   without a hole.
+//! * A batch is atomic, so the log, hard state and checkpoint are always consistent.
+//! * `truncated.index <= checkpoint.index`, and `entries` start at `truncated.index + 1` and have
+//!   no gaps.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,14 +17,14 @@ use std::rc::Rc;
 use strata_proto::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use strata_raft::{EntryId, Index, PeerId, RaftState, Storage, StorageError, Term};
 
-/// Where the log of the first members begins: the same on all of them, so that a server
-/// that joins later is behind the log's start and gets the membership in a snapshot.
+/// The truncation point of the initial members' logs. It is not 0, so that a server that joins
+/// later needs a snapshot, which gives it the membership.
 pub const BOOTSTRAP: EntryId = EntryId { term: 5, index: 5 };
 
 /// The service's state at one applied index, as it is written to disk and sent to others.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
-    /// The last entry whose effect the state holds.
+    /// The last entry that was applied to this state.
     pub at: EntryId,
     /// Membership after that entry.
     pub conf_state: ConfState,
@@ -40,25 +39,25 @@ pub struct Image {
     pub hard_state: HardState,
     /// The newest checkpoint of the service.
     pub checkpoint: Rc<Checkpoint>,
-    /// The last entry that is no longer in `entries`.
+    /// The last compacted entry.
     pub truncated: EntryId,
-    /// The log behind the truncation point.
+    /// The entries after the truncation point.
     pub entries: Vec<Entry>,
 }
 
 impl Image {
-    /// Index of the last entry, or of the truncation point where the log is empty.
+    /// Returns the index of the last entry, or the truncation point if the log is empty.
     pub fn last_index(&self) -> Index {
         self.truncated.index + self.entries.len() as u64
     }
 
-    /// The entry at `index`, or None where the log does not hold it.
+    /// Returns the entry at `index`, if the log contains it.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         let at = index.checked_sub(self.truncated.index + 1)?;
         self.entries.get(at as usize)
     }
 
-    /// The term of the entry at `index`; also known at the truncation point.
+    /// Returns the term at `index`, which may be the truncation point.
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.truncated.index {
             return Some(self.truncated.term);
@@ -66,12 +65,12 @@ impl Image {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// True if the log holds the entry, or held it before it was compacted away.
+    /// Returns whether the log contains the entry, or has compacted past it.
     pub fn holds(&self, index: Index, term: Term) -> bool {
         index < self.truncated.index || self.term(index) == Some(term)
     }
 
-    /// Bytes of the log and the hard state, without the checkpoint.
+    /// Returns the size of the log and the hard state, excluding the checkpoint.
     pub fn log_bytes(&self) -> usize {
         use prost::Message;
         let entries: usize = self.entries.iter().map(Message::encoded_len).sum();
@@ -113,13 +112,13 @@ impl Image {
 /// One atomic write.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// A snapshot from the leader: the log goes, its state becomes the checkpoint.
+    /// A snapshot from the leader, which clears the log and becomes the checkpoint.
     pub install: Option<Rc<Checkpoint>>,
-    /// Entries to append; what stands at and behind the first of them goes.
+    /// Entries to append. They overwrite the log from the first one's index onwards.
     pub entries: Vec<Entry>,
     /// The new hard state.
     pub hard_state: Option<HardState>,
-    /// A checkpoint of the own service, and up to where the log is dropped with it.
+    /// A checkpoint of the local service, and the entry up to which the log is compacted.
     pub compact: Option<(Rc<Checkpoint>, EntryId)>,
 }
 
@@ -129,8 +128,8 @@ struct State {
     synced: Image,
     unsynced: VecDeque<(u64, Batch)>,
     last_sequence: u64,
-    snapshots_asked: u64,
-    /// Every how many requests a snapshot is there; 1 for always.
+    snapshot_requests: u64,
+    /// A snapshot is available on every n-th request. 1 means always.
     snapshot_every: u64,
 }
 
@@ -139,9 +138,9 @@ struct State {
 pub struct Disk(Rc<RefCell<State>>);
 
 impl Disk {
-    /// A disk as the bootstrap leaves it where `conf_state` has voters, an empty one for a
-    /// server that joins later. A snapshot is served on every `snapshot_every`th request
-    /// and is "being generated" on the others.
+    /// Creates a bootstrapped disk if `conf_state` has voters, or else an empty disk for a server
+    /// that joins later. Only every `snapshot_every`th snapshot request succeeds, and the others
+    /// return "temporarily unavailable".
     pub fn new(conf_state: ConfState, snapshot_every: u64) -> Self {
         let mut image = Image::default();
         if !conf_state.voters.is_empty() {
@@ -159,7 +158,7 @@ impl Disk {
             synced: image,
             unsynced: VecDeque::new(),
             last_sequence: 0,
-            snapshots_asked: 0,
+            snapshot_requests: 0,
             snapshot_every,
         })))
     }
@@ -174,7 +173,7 @@ impl Disk {
         sequence
     }
 
-    /// Makes all batches up to and with `sequence` durable.
+    /// Makes all batches up to and including `sequence` durable.
     pub fn sync_through(&self, sequence: u64) {
         let state = &mut *self.0.borrow_mut();
         while state
@@ -187,12 +186,12 @@ impl Disk {
         }
     }
 
-    /// Number of batches that a crash may lose.
+    /// Returns the number of batches that a crash could lose.
     pub fn unsynced_batches(&self) -> usize {
         self.0.borrow().unsynced.len()
     }
 
-    /// Loses all unsynced batches but the first `kept`.
+    /// Discards all unsynced batches except the first `kept`.
     pub fn crash(&self, kept: usize) {
         let state = &mut *self.0.borrow_mut();
         for (_, batch) in state.unsynced.drain(..).take(kept) {
@@ -201,11 +200,11 @@ impl Disk {
         state.current = state.synced.clone();
     }
 
-    /// Changes the synced image behind the server's back; for planted faults, and for the
-    /// start, which raises commit to what the service has applied.
+    /// Modifies the synced image directly. Used by planted faults, and at startup to raise the
+    /// commit index to the service's applied index.
     pub fn tamper(&self, change: impl FnOnce(&mut Image)) {
         let state = &mut *self.0.borrow_mut();
-        assert!(state.unsynced.is_empty(), "only a disk at rest is changed");
+        assert!(state.unsynced.is_empty(), "the disk has unsynced writes");
         change(&mut state.synced);
         state.current = state.synced.clone();
     }
@@ -215,7 +214,7 @@ impl Disk {
         read(&self.0.borrow().current)
     }
 
-    /// Reads the image that a crash cannot take.
+    /// Reads the synced image, which survives a crash.
     pub fn synced<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(&self.0.borrow().synced)
     }
@@ -270,9 +269,9 @@ impl Storage for Disk {
 
     fn snapshot(&self, request_index: Index, _to: PeerId) -> Result<Snapshot, StorageError> {
         let state = &mut *self.0.borrow_mut();
-        state.snapshots_asked += 1;
+        state.snapshot_requests += 1;
         let checkpoint = &state.current.checkpoint;
-        if !state.snapshots_asked.is_multiple_of(state.snapshot_every)
+        if !state.snapshot_requests.is_multiple_of(state.snapshot_every)
             || checkpoint.at.index < request_index
         {
             return Err(StorageError::SnapshotTemporarilyUnavailable);
@@ -305,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest() {
+    fn crash_keeps_synced_batches_and_a_prefix_of_the_rest() {
         let disk = Disk::new(ConfState::default(), 1);
         let first = disk.write(entries(1..4, 1));
         disk.sync_through(first);
@@ -322,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compacted_log_answers_at_its_truncation_point_only() {
+    fn compacted_log_keeps_only_the_truncation_points_term() {
         let disk = Disk::new(ConfState::default(), 2);
         disk.write(entries(1..10, 3));
         let at = EntryId { term: 3, index: 6 };
@@ -342,6 +341,9 @@ mod tests {
         assert_eq!(disk.entries(7, 10, 0).map(|some| some.len()), Ok(1));
         let busy = disk.snapshot(0, 2);
         assert_eq!(busy, Err(StorageError::SnapshotTemporarilyUnavailable));
-        assert!(disk.snapshot(0, 2).is_ok(), "there on the second request");
+        assert!(
+            disk.snapshot(0, 2).is_ok(),
+            "available on the second request"
+        );
     }
 }

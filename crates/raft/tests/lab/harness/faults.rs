@@ -1,43 +1,43 @@
-//! Faults planted on purpose, to show that the checkers see them.
+//! Deliberate bugs that verify that the checkers detect them.
 //!
-//! Each breaks a server, a disk or a message, never the core and never a checker. A run
-//! with one of them must end in the violation that belongs to it.
+//! Each fault breaks a server, a disk or a message, but never the core or a checker. A run with a
+//! fault must end with the corresponding violation.
 
 use strata_proto::eraftpb::{Message, MessageType};
 
-/// What is broken.
+/// A deliberate bug in the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A restart loses the vote and keeps the term.
     ForgetVote,
     /// A restart loses the last synced entries, as a disk that ignores fsync would.
     LoseSyncedEntries,
-    /// Votes and answers to appends leave before the write is synced.
+    /// Votes and append responses are sent before the write is synced.
     PromiseBeforeSync,
-    /// The service applies each tenth entry twice.
+    /// The service applies every tenth entry twice.
     ApplyTwice,
-    /// The service skips each tenth entry.
+    /// The service skips every tenth entry.
     SkipEntry,
-    /// One server's service writes down something else than it was given.
+    /// One server's service applies different data from what was committed.
     ApplyOther,
-    /// An append tells that all it holds is committed.
+    /// An append claims that all its entries are committed.
     CommitUncommitted,
     /// Requests for votes claim a log that is longer than any other.
     ClaimLongLog,
-    /// An append's entries are changed on the way.
+    /// An append's entries are corrupted in transit.
     ChangeEntries,
-    /// Reads are answered from the own applied state by whoever believes to lead.
+    /// Any server that considers itself the leader serves reads without confirming that it is.
     ReadWithoutQuorum,
-    /// Snapshots are taken and the log stays.
+    /// Snapshots are taken, but the log is never compacted.
     NeverCompact,
-    /// An installed snapshot is lost, and its log with it, but not the index.
+    /// A snapshot loses its data in transit, but keeps its index.
     EmptySnapshot,
-    /// All messages are dropped, for ever.
+    /// All messages are dropped permanently.
     SilentNetwork,
 }
 
 impl Fault {
-    /// Changes a message on its way.
+    /// Modifies a message in transit according to this fault.
     pub fn rewrite(self, message: &mut Message) {
         match (self, message.msg_type()) {
             (Fault::CommitUncommitted, MessageType::MsgAppend) => {

@@ -1,10 +1,10 @@
 //! The simulation of one group: virtual time, events, crashes and restarts.
 //!
-//! Each step takes the earliest event, gives it to its server, and lets the server carry
-//! out its Readys (`pump`). Proposals do not pump: everything proposed between two events
-//! is in one Ready, as commands that arrive while a batch is collected.
+//! Each step delivers the earliest event to its server, and then executes the server's Readys
+//! (`pump`). Proposals do not trigger `pump`, so all proposals between two events share one Ready,
+//! like commands that arrive while a batch is being collected.
 //!
-//! Elsewhere: carrying out a Ready, syncs and apply (`pump`), what must hold (`checkers`).
+//! `pump` executes Readys, syncs and applies. `checkers` verifies the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::disk::Disk;
 use super::faults::Fault;
 use super::network::{Counters, Network, SendContext, is_request, render};
 use super::options::{Options, TICK};
-use super::server::{Clock, Life, Server};
+use super::server::{Clock, Process, Server};
 use super::service::{CommandId, command};
 use crate::checkers::History;
 
@@ -30,44 +30,44 @@ pub enum Event {
     Tick,
     /// A message arrives.
     Deliver(Box<Message>),
-    /// The write of this sequence number, and all before it, are durable.
+    /// All writes up to this sequence number become durable.
     Synced(u64),
-    /// The service gets to what it was given.
+    /// The service applies its pending entries.
     Apply,
-    /// A request to this peer failed; true for a snapshot.
+    /// A request to this peer failed. The flag is set if it was a snapshot.
     Failed(PeerId, bool),
     /// The snapshot to this peer has arrived.
     SnapshotDelivered(PeerId),
 }
 
-/// An event and the life of the server that it belongs to.
+/// An event, and the incarnation of the server that it is for.
 #[derive(Debug)]
 struct Scheduled {
     server: PeerId,
-    /// None for what comes from outside and meets whatever life there is.
+    /// `None` for external events, which any incarnation receives.
     incarnation: Option<u64>,
     event: Event,
 }
 
 /// A simulated group.
 pub struct Group {
-    /// Settings.
+    /// Settings of the simulation.
     pub options: Options,
     /// Simulated time since the start.
     pub now: Duration,
     /// All servers by id, up or down.
     pub servers: BTreeMap<PeerId, Server>,
-    /// The disks again, for the checkers.
+    /// Handles to the servers' disks, for the checkers.
     pub disks: BTreeMap<PeerId, Disk>,
     /// Faults of the network.
     pub network: Network,
-    /// What was sent.
+    /// Counts of the messages sent.
     pub counters: Counters,
-    /// What happened, and what it broke.
+    /// The events so far, and any violations.
     pub history: History,
     /// Source of all randomness.
     pub rng: ChaCha8Rng,
-    /// Messages that the core refused, by the kind of refusal; never a reason to stop.
+    /// Number of messages that the core refused. A refusal does not stop the run.
     pub refused: u64,
     /// Highest number of entries that any log held.
     pub log_entries_max: usize,
@@ -76,7 +76,7 @@ pub struct Group {
     touched: BTreeSet<PeerId>,
     next_command: CommandId,
     next_read: u64,
-    /// Events are printed.
+    /// Whether events are printed.
     pub traced: bool,
 }
 
@@ -115,11 +115,11 @@ impl Group {
         group
     }
 
-    /// Adds a server that knows of `conf_state` only, and starts it. A server that is to
-    /// join later begins with an empty one.
+    /// Adds a server with the membership `conf_state`, and starts it. A server that joins later
+    /// starts with an empty membership.
     pub fn add_server(&mut self, id: PeerId, conf_state: ConfState) {
         let disk = Disk::new(conf_state, self.options.snapshot_every);
-        // The extremes are where leases fail, if they do.
+        // Favour the extreme drifts, where leases are most likely to fail.
         let drift = self.options.drift_ppm;
         let rate_ppm = match self.rng.random_range(0..3) {
             0 => 1_000_000 - drift,
@@ -137,47 +137,47 @@ impl Group {
             clock,
             incarnation: 0,
             paused_until: Duration::ZERO,
-            life: None,
+            process: None,
         };
         self.servers.insert(id, server);
         self.start(id);
     }
 
-    /// The ids of all servers.
+    /// Returns the IDs of all servers.
     pub fn ids(&self) -> Vec<PeerId> {
         self.servers.keys().copied().collect()
     }
 
-    /// A server's life, if it is up.
-    pub fn life(&self, id: PeerId) -> Option<&Life> {
-        self.servers[&id].life.as_ref()
+    /// Returns a server's in-memory state, if it is up.
+    pub fn process(&self, id: PeerId) -> Option<&Process> {
+        self.servers[&id].process.as_ref()
     }
 
-    /// A server's life for a change, if it is up.
-    pub fn life_mut(&mut self, id: PeerId) -> Option<&mut Life> {
+    /// Returns a server's in-memory state mutably, if it is up.
+    pub fn process_mut(&mut self, id: PeerId) -> Option<&mut Process> {
         self.servers
             .get_mut(&id)
-            .and_then(|server| server.life.as_mut())
+            .and_then(|server| server.process.as_mut())
     }
 
-    /// True if the server is up.
+    /// Returns whether the server is up.
     pub fn is_up(&self, id: PeerId) -> bool {
-        self.life(id).is_some()
+        self.process(id).is_some()
     }
 
-    /// The terms that live servers believe to lead.
+    /// Returns the ID and term of each running server that considers itself the leader.
     pub fn leaders(&self) -> Vec<(PeerId, Term)> {
-        let lives = self
+        let processes = self
             .servers
             .values()
-            .filter_map(|server| Some((server.id, server.life.as_ref()?)));
-        lives
-            .filter(|(_, life)| life.view.role == Role::Leader)
-            .map(|(id, life)| (id, life.view.term))
+            .filter_map(|server| Some((server.id, server.process.as_ref()?)));
+        processes
+            .filter(|(_, process)| process.view.role == Role::Leader)
+            .map(|(id, process)| (id, process.view.term))
             .collect()
     }
 
-    /// Lets a server stand still for `span`; its clock runs on.
+    /// Pauses a server for `span`. Its clock keeps running.
     pub fn pause(&mut self, id: PeerId, span: Duration) {
         let until = self.now + span;
         let server = self.servers.get_mut(&id).expect("the server exists");
@@ -188,8 +188,10 @@ impl Group {
     pub fn propose(&mut self, id: PeerId, padding: usize) -> Result<(Index, CommandId), Error> {
         self.next_command += 1;
         let number = self.next_command;
-        let life = self.life_mut(id).ok_or(Error::ProposalDropped)?;
-        let index = life.node.propose(Bytes::new(), command(number, padding))?;
+        let process = self.process_mut(id).ok_or(Error::ProposalDropped)?;
+        let index = process
+            .node
+            .propose(Bytes::new(), command(number, padding))?;
         self.touch(id);
         Ok((index, number))
     }
@@ -200,53 +202,53 @@ impl Group {
         id: PeerId,
         change: ConfChangeV2,
     ) -> Result<Index, Error> {
-        let life = self.life_mut(id).ok_or(Error::ProposalDropped)?;
-        let index = life.node.propose_conf_change(Bytes::new(), change)?;
+        let process = self.process_mut(id).ok_or(Error::ProposalDropped)?;
+        let index = process.node.propose_conf_change(Bytes::new(), change)?;
         self.touch(id);
         Ok(index)
     }
 
-    /// Asks a server for a read point; the checkers compare its answer with what is
-    /// committed now.
+    /// Requests a read index from a server. The checkers compare the result with the current commit
+    /// index.
     pub fn read(&mut self, id: PeerId) {
         self.next_read += 1;
         let number = self.next_read;
         let floor = self.history.committed_index();
         let trusting = self.options.fault == Some(Fault::ReadWithoutQuorum);
-        let Some(life) = self.life_mut(id) else {
+        let Some(process) = self.process_mut(id) else {
             return;
         };
-        if trusting && life.view.role == Role::Leader {
-            let index = life.view.commit;
+        if trusting && process.view.role == Role::Leader {
+            let index = process.view.commit;
             return self.history.on_read(id, floor, index);
         }
-        if life
+        if process
             .node
             .read_index(Bytes::copy_from_slice(&number.to_be_bytes()))
             .is_ok()
         {
-            life.reads.insert(number, floor);
+            process.reads.insert(number, floor);
         }
         self.touch(id);
     }
 
-    /// Asks a leader to hand over.
+    /// Asks a leader to transfer its leadership.
     pub fn transfer(&mut self, id: PeerId, to: PeerId) {
-        if let Some(life) = self.life_mut(id) {
-            life.node.transfer_leader(to);
+        if let Some(process) = self.process_mut(id) {
+            process.node.transfer_leader(to);
             self.touch(id);
         }
     }
 
-    /// Runs for `span` of simulated time, or up to the first violation: what comes after it
-    /// proves nothing.
+    /// Runs for `span` of simulated time. Stops at the first violation, because later events are
+    /// meaningless.
     pub fn run(&mut self, span: Duration) {
         let end = self.now + span;
         while self.history.violations.is_empty() && self.step(end) {}
         self.now = end;
     }
 
-    /// Takes one event that lies before `end`. False if there is none.
+    /// Processes the next event. Returns false if none is due by `end`.
     pub fn step(&mut self, end: Duration) -> bool {
         self.pump_touched();
         let Some(entry) = self.events.first_entry() else {
@@ -269,8 +271,8 @@ impl Group {
         let server = &self.servers[&id];
         let stale = scheduled
             .incarnation
-            .is_some_and(|life| life != server.incarnation);
-        if server.life.is_none() || stale {
+            .is_some_and(|process| process != server.incarnation);
+        if server.process.is_none() || stale {
             if let Event::Deliver(message) = &scheduled.event {
                 self.on_undelivered(message);
             }
@@ -301,8 +303,7 @@ impl Group {
         }
     }
 
-    /// A paused server takes its events when it wakes up; the ticks that it missed are
-    /// dropped but one.
+    /// Defers an event until its paused server resumes. The missed ticks collapse into one.
     fn postpone(&mut self, scheduled: Scheduled) {
         let wake = self.servers[&scheduled.server].paused_until;
         self.event_number += 1;
@@ -323,8 +324,10 @@ impl Group {
             );
         }
         self.trace(|| render(&message));
-        let life = self.life_mut(id).expect("only a live server gets events");
-        if life.node.step(local, message).is_err() {
+        let process = self
+            .process_mut(id)
+            .expect("only a live server gets events");
+        if process.node.step(local, message).is_err() {
             self.refused += 1;
         }
         self.observe(id, false);
@@ -338,7 +341,7 @@ impl Group {
 
     fn report_failure(&mut self, message: &Message, after: Duration) {
         let snapshot = message.msg_type() == MessageType::MsgSnapshot;
-        // Whoever transports a snapshot always knows how that ended.
+        // The transport always reports the outcome of a snapshot.
         if !self.options.reports_failures && !snapshot {
             return;
         }
@@ -349,7 +352,7 @@ impl Group {
         self.schedule(after, caller, false, Event::Failed(called, snapshot));
     }
 
-    /// Hands a message to the network.
+    /// Passes a message to the network.
     pub fn send(&mut self, mut message: Message) {
         let from = message.from;
         self.history.on_send(&message, &self.disks[&from]);
@@ -387,50 +390,50 @@ impl Group {
         })
     }
 
-    /// Calls the replica of a live server and lets the checkers look at it.
+    /// Calls the replica of a running server, then reports its state to the checkers.
     pub fn with_node(&mut self, id: PeerId, call: impl FnOnce(&mut RawNode<Disk>)) {
-        if let Some(life) = self.life_mut(id) {
-            call(&mut life.node);
+        if let Some(process) = self.process_mut(id) {
+            call(&mut process.node);
             self.observe(id, false);
             self.touch(id);
         }
     }
 
-    /// Shows the checkers what a server has become. A follower's commit index may cover
-    /// entries that came in the same message and are on no disk yet, so it is looked at
-    /// only when its write is done (`written`).
+    /// Reports a server's current state to the checkers. A follower's commit index may cover
+    /// entries that arrived in the same message and are not on its disk yet, so it is reported only
+    /// after the write (`written`).
     pub fn observe(&mut self, id: PeerId, written: bool) {
         let server = self.servers.get_mut(&id).expect("the server exists");
-        let Some(life) = server.life.as_mut() else {
+        let Some(process) = server.process.as_mut() else {
             return;
         };
-        let (old, mut new) = (life.view, life.read_view());
+        let (old, mut new) = (process.view, process.read_view());
         if !written && new.role != Role::Leader {
             new.commit = old.commit;
         }
-        life.view = new;
+        process.view = new;
         if old != new {
             if self.traced {
                 eprintln!("{:9.3} {id}: {new:?}", self.now.as_secs_f64());
             }
             self.history
-                .on_view(id, old, new, &self.disks, &life.service.conf_state);
+                .on_view(id, old, new, &self.disks, &process.service.conf_state);
         }
     }
 
-    /// Tells what happens, for the search after the cause of a failure: RAFT_LAB_TRACE=1.
+    /// Prints an event if `RAFT_LAB_TRACE=1` is set, for debugging.
     pub fn trace(&self, what: impl FnOnce() -> String) {
         if self.traced {
             eprintln!("{:9.3} {}", self.now.as_secs_f64(), what());
         }
     }
 
-    /// Marks a server to be pumped before time goes on.
+    /// Marks a server to be pumped before time advances.
     pub fn touch(&mut self, id: PeerId) {
         self.touched.insert(id);
     }
 
-    /// A server that is down has nothing to be pumped.
+    /// Cancels the pending pump of a server that has crashed.
     pub fn untouch(&mut self, id: PeerId) {
         self.touched.remove(&id);
     }
@@ -441,7 +444,7 @@ impl Group {
         }
     }
 
-    /// Plans an event; `own` events die with the server's present life.
+    /// Schedules an event. If `own` is set, a crash of the server discards the event.
     pub fn schedule(&mut self, after: Duration, server: PeerId, own: bool, event: Event) {
         let incarnation = own.then(|| self.servers[&server].incarnation);
         self.event_number += 1;
@@ -459,20 +462,26 @@ impl Group {
     fn check_leases(&mut self) {
         let mut holders = Vec::new();
         for server in self.servers.values() {
-            let Some(life) = &server.life else { continue };
-            if life.view.role != Role::Leader {
+            let Some(process) = &server.process else {
+                continue;
+            };
+            if process.view.role != Role::Leader {
                 continue;
             }
             let local = server.clock.read(self.now);
-            if life.node.lease_until().is_some_and(|until| local < until) {
-                holders.push((server.id, life.service.applied.index));
+            if process
+                .node
+                .lease_until()
+                .is_some_and(|until| local < until)
+            {
+                holders.push((server.id, process.service.applied.index));
             }
         }
         self.history.on_leases(&holders);
     }
 }
 
-/// First index of a disk's log, for messages of failed tests.
+/// Returns the first and last index of a disk's log, for failure messages.
 pub fn log_range(disk: &Disk) -> (Index, Index) {
     (
         disk.first_index().unwrap_or(0),

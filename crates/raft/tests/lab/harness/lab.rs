@@ -1,9 +1,8 @@
-//! The course's vocabulary over a simulated group.
+//! The test API of MIT 6.824, on top of a simulated group.
 //!
-//! A row says what happens to which server and how many must agree; [`Lab::end`] lets the
-//! shared checkers decide. Each row begins with `begin`, and its figures are those of the
-//! documents: the seconds it runs at least, and where there is one, the limit of calls for
-//! a committed command.
+//! A scenario starts with `begin`, injects faults and states how many servers must agree.
+//! [`Lab::end`] then runs the shared checkers. Each scenario has a baseline from published runs of
+//! the original test: a minimum duration and, in some cases, a limit on RPCs per committed command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,29 +19,48 @@ use crate::final_checks::{
 };
 use crate::rules::Violation;
 
-/// The course's upper bound of an election, in which its rows measure their waits.
+/// The upper bound on an election in 6.824, which the scenarios use as their unit of waiting.
 pub const RAFT_ELECTION_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// Most bytes of log in 2D, as in the course.
+/// Maximum log size in the snapshot scenarios, as in 6.824.
 const LOG_BYTES_MAX: usize = 2_000;
-/// Most entries of log in 2D: one interval, one burst of up to 15, and empty entries.
+/// Maximum log length in the snapshot scenarios: one snapshot interval, a burst of up to 15
+/// commands, and empty entries.
 const LOG_ENTRIES_MAX: usize = 3 * SNAPSHOT_INTERVAL as usize;
-/// How long one command may take to be agreed on, and all servers to become equal. Three
-/// times the course's: an election asks twice here (pre-vote), and where two answers of
-/// three come up to two seconds late (Figure 8, unreliable) few elections succeed.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How often a waiting client looks.
+/// Timeout for agreeing on one command, and for all servers to converge. It is three times that of
+/// 6.824, because pre-vote doubles an election's round trips, and few elections succeed when two
+/// out of three responses are up to two seconds late (Figure 8, unreliable).
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Polling interval of a waiting client.
 const POLL: Duration = Duration::from_millis(20);
 
-/// What the documents say of a row.
+/// Published results of the original test, which a scenario must match.
 #[derive(Clone, Copy, Debug)]
-pub struct Figures {
-    /// Wall seconds, the larger where there are two.
+pub struct Baseline {
+    /// Minimum duration in seconds. If two were published, this is the longer one.
     pub seconds: f64,
-    /// Calls and commands of the row with the fewest calls for a command, where they bind.
+    /// Limit on RPCs per command, as the (calls, commands) of the most efficient published run.
     pub limit: Option<(u64, u64)>,
 }
 
-/// A command on its way: proposed anew until it is committed.
+impl Baseline {
+    /// Creates a baseline with only a minimum duration.
+    pub fn seconds(seconds: f64) -> Self {
+        Self {
+            seconds,
+            limit: None,
+        }
+    }
+
+    /// Creates a baseline that also allows at most `calls` RPCs per `commands` commands.
+    pub fn limited(seconds: f64, calls: u64, commands: u64) -> Self {
+        Self {
+            seconds,
+            limit: Some((calls, commands)),
+        }
+    }
+}
+
+/// A background command, which is proposed again until it commits.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pending {
     proposed: Option<(Index, CommandId)>,
@@ -50,67 +68,67 @@ struct Pending {
     retry_at: Duration,
 }
 
-/// A row at work.
+/// A running scenario.
 pub struct Lab {
-    /// The group.
+    /// The simulated group.
     pub group: Group,
     title: &'static str,
-    figures: Figures,
+    baseline: Baseline,
     connected: BTreeSet<PeerId>,
-    /// What some client was told to be committed.
+    /// The commands that were reported to a client as committed.
     acknowledged: BTreeMap<Index, CommandId>,
     background: Vec<Pending>,
 }
 
 impl Lab {
-    /// Starts `servers` servers for the row called `title`.
-    pub fn begin(title: &'static str, servers: u64, figures: Figures) -> Self {
+    /// Starts `servers` servers for the scenario called `title`. The title determines the seed.
+    pub fn begin(title: &'static str, servers: u64, baseline: Baseline) -> Self {
         let options = Options::new(servers, seed_for(title));
-        Self::with_options(title, options, figures)
+        Self::with_options(title, options, baseline)
     }
 
-    /// Starts servers whose services take snapshots, for a row of 2D.
-    pub fn begin_with_snapshots(title: &'static str, servers: u64, figures: Figures) -> Self {
+    /// Like `begin`, but the services take snapshots.
+    pub fn begin_with_snapshots(title: &'static str, servers: u64, baseline: Baseline) -> Self {
         let mut options = Options::new(servers, seed_for(title));
         options.snapshot_interval = Some(SNAPSHOT_INTERVAL);
-        Self::with_options(title, options, figures)
+        Self::with_options(title, options, baseline)
     }
 
-    fn with_options(title: &'static str, options: Options, figures: Figures) -> Self {
+    fn with_options(title: &'static str, options: Options, baseline: Baseline) -> Self {
         let group = Group::new(options);
         let connected = group.ids().into_iter().collect();
         Self {
             group,
             title,
-            figures,
+            baseline,
             connected,
             acknowledged: BTreeMap::new(),
             background: Vec::new(),
         }
     }
 
-    /// Number of servers.
+    /// Returns the number of servers.
     pub fn servers(&self) -> usize {
         self.group.servers.len()
     }
 
-    /// The server `steps` behind `id` in the ring of ids.
+    /// Returns the server `steps` after `id`, wrapping around.
     pub fn after(&self, id: PeerId, steps: u64) -> PeerId {
         (id - 1 + steps) % self.servers() as u64 + 1
     }
 
-    /// A random server.
+    /// Returns a random server.
     pub fn any(&mut self) -> PeerId {
         let servers = self.servers() as u64;
         self.group.rng.random_range(1..=servers)
     }
 
-    /// A random number below `end`.
+    /// Returns a random number below `end`.
     pub fn random(&mut self, end: u64) -> u64 {
         self.group.rng.random_range(0..end)
     }
 
-    /// Lets simulated time pass; the clients in the background go on.
+    /// Advances simulated time. Background clients keep running.
     pub fn sleep(&mut self, span: Duration) {
         let end = self.group.now + span;
         while self.group.now < end {
@@ -125,7 +143,7 @@ impl Lab {
         }
     }
 
-    /// As `sleep`, in milliseconds.
+    /// Like `sleep`, but in milliseconds.
     pub fn sleep_ms(&mut self, ms: u64) {
         self.sleep(Duration::from_millis(ms));
     }
@@ -161,19 +179,19 @@ impl Lab {
         leaders
     }
 
-    /// The term on which all connected servers agree.
+    /// Asserts that all connected servers have the same term, and returns it.
     pub fn check_terms(&self) -> Term {
         let terms: BTreeSet<Term> = self
             .connected
             .iter()
-            .filter_map(|id| self.group.life(*id))
-            .map(|life| life.view.term)
+            .filter_map(|id| self.group.process(*id))
+            .map(|process| process.view.term)
             .collect();
         assert_eq!(terms.len(), 1, "servers disagree on the term: {terms:?}");
         *terms.first().expect("one term")
     }
 
-    /// No connected server believes to lead.
+    /// Asserts that no connected server considers itself the leader.
     pub fn check_no_leader(&self) {
         let leaders = self.connected_leaders();
         assert!(leaders.is_empty(), "expected no leader, got {leaders:?}");
@@ -184,20 +202,22 @@ impl Lab {
         self.start_sized(id, 0)
     }
 
-    /// As `start`, with `padding` bytes in the command.
+    /// Like `start`, but adds `padding` bytes to the command.
     pub fn start_sized(&mut self, id: PeerId, padding: usize) -> Option<(Index, CommandId, Term)> {
         let (index, command) = self.group.propose(id, padding).ok()?;
-        let term = self.group.life(id)?.view.term;
+        let term = self.group.process(id)?.view.term;
         Some((index, command, term))
     }
 
-    /// How many live servers have applied a command at `index`, and which.
+    /// Returns how many running servers have applied a command at `index`, and that command.
     pub fn n_committed(&self, index: Index) -> (usize, Option<CommandId>) {
         let mut count = 0;
         let mut first = None;
         for server in self.group.servers.values() {
-            let Some(life) = &server.life else { continue };
-            let commands = &life.service.commands;
+            let Some(process) = &server.process else {
+                continue;
+            };
+            let commands = &process.service.commands;
             let Ok(at) = commands.binary_search_by_key(&index, |applied| applied.index) else {
                 continue;
             };
@@ -212,22 +232,22 @@ impl Lab {
         (count, first)
     }
 
-    /// Gets one command agreed on by at least `expected` servers and returns its index. With
-    /// `retry` it is proposed anew when a leader loses it.
+    /// Proposes a command, waits until at least `expected` servers have applied it, and returns its
+    /// index. With `retry`, it proposes again if a leader loses the command.
     pub fn one(&mut self, expected: usize, retry: bool) -> Index {
         self.one_sized(expected, retry, 0)
     }
 
-    /// As `one`, with `padding` bytes in the command.
+    /// Like `one`, but adds `padding` bytes to the command.
     pub fn one_sized(&mut self, expected: usize, retry: bool, padding: usize) -> Index {
-        let deadline = self.group.now + PATIENCE;
+        let deadline = self.group.now + AGREEMENT_TIMEOUT;
         while self.group.now < deadline {
             let Some((index, command)) = self.propose_anywhere(padding) else {
                 self.sleep_ms(50);
                 continue;
             };
-            let give_up = self.group.now + Duration::from_secs(2);
-            while self.group.now < give_up {
+            let attempt_deadline = self.group.now + Duration::from_secs(2);
+            while self.group.now < attempt_deadline {
                 let (count, found) = self.n_committed(index);
                 if count >= expected && found == Some(command) {
                     self.acknowledged.insert(index, command);
@@ -240,16 +260,16 @@ impl Lab {
                 "command {command} at {index} was not agreed on by {expected}"
             );
         }
-        panic!("no agreement of {expected} servers within {PATIENCE:?}");
+        panic!("no agreement of {expected} servers within {AGREEMENT_TIMEOUT:?}");
     }
 
     fn propose_anywhere(&mut self, padding: usize) -> Option<(Index, CommandId)> {
         let connected: Vec<PeerId> = self.connected.iter().copied().collect();
-        // The server with the highest term first: an old leader that is reconnected does
-        // not know yet that it was replaced, and would swallow the command.
+        // Try the server with the highest term first. A reconnected old leader does not know yet
+        // that it was replaced, and would accept the command and lose it.
         let mut order: Vec<(Term, PeerId)> = connected
             .into_iter()
-            .filter_map(|id| Some((self.group.life(id)?.view.term, id)))
+            .filter_map(|id| Some((self.group.process(id)?.view.term, id)))
             .collect();
         order.sort_unstable();
         order
@@ -258,8 +278,8 @@ impl Lab {
             .find_map(|(_, id)| self.group.propose(id, padding).ok())
     }
 
-    /// Waits until at least `expected` servers have applied `index`, and returns the command
-    /// there. None if some server has left `term`: the command may be lost.
+    /// Waits until at least `expected` servers have applied `index`, and returns the command there.
+    /// Returns `None` if a server has moved past `term`, because the command may be lost.
     pub fn wait(&mut self, index: Index, expected: usize, term: Option<Term>) -> Option<CommandId> {
         let mut pause = Duration::from_millis(10);
         for _ in 0..30 {
@@ -268,12 +288,12 @@ impl Lab {
             }
             self.sleep(pause);
             pause = (pause * 2).min(Duration::from_secs(1));
-            let mut lives = self
+            let mut processes = self
                 .group
                 .servers
                 .values()
-                .filter_map(|server| server.life.as_ref());
-            if term.is_some_and(|term| lives.any(|life| life.view.term > term)) {
+                .filter_map(|server| server.process.as_ref());
+            if term.is_some_and(|term| processes.any(|process| process.view.term > term)) {
                 return None;
             }
         }
@@ -287,20 +307,20 @@ impl Lab {
         Some(command)
     }
 
-    /// Notes that a client was told that `command` is committed at `index`.
+    /// Records that a client was told that `command` is committed at `index`.
     pub fn acknowledge(&mut self, index: Index, command: CommandId) {
         self.acknowledged.insert(index, command);
     }
 
-    /// A client in the background gets one command committed, however often it takes.
+    /// Starts a background client that retries one command until it commits.
     pub fn one_in_background(&mut self) {
         self.background.push(Pending::default());
         self.poll_background();
     }
 
-    /// Waits until all clients in the background are done.
+    /// Waits until all background clients are done.
     pub fn wait_for_background(&mut self) {
-        let deadline = self.group.now + PATIENCE;
+        let deadline = self.group.now + AGREEMENT_TIMEOUT;
         while !self.background.is_empty() {
             assert!(
                 self.group.now < deadline,
@@ -331,34 +351,40 @@ impl Lab {
         }
     }
 
-    /// Cuts a server off.
+    /// Disconnects a server from all others.
     pub fn disconnect(&mut self, id: PeerId) {
         self.connected.remove(&id);
         self.group.network.disconnected.insert(id);
     }
 
-    /// Connects a server again.
+    /// Reconnects a server.
     pub fn connect(&mut self, id: PeerId) {
         self.connected.insert(id);
         self.group.network.disconnected.remove(&id);
     }
 
-    /// True if the server is not cut off.
+    /// Returns whether the server is connected.
     pub fn is_connected(&self, id: PeerId) -> bool {
         self.connected.contains(&id)
     }
 
-    /// Crashes a server; it stays cut off until `connect`.
+    /// Crashes a server. It stays disconnected until `connect`.
     pub fn crash(&mut self, id: PeerId) {
         self.disconnect(id);
         self.group.crash(id);
     }
 
-    /// Starts a server from its disk, crashing it first if it is up; it stays cut off until
-    /// `connect` if it was.
+    /// Starts a server from its disk, crashing it first if it is up. A disconnected server stays
+    /// disconnected.
     pub fn restart(&mut self, id: PeerId) {
         self.group.crash(id);
         self.group.start(id);
+    }
+
+    /// Restarts a server and reconnects it.
+    pub fn restart_and_connect(&mut self, id: PeerId) {
+        self.restart(id);
+        self.connect(id);
     }
 
     /// Brings every server up and connects it.
@@ -371,10 +397,10 @@ impl Lab {
         }
     }
 
-    /// Ends the row: runs for the documents' seconds, lets the checkers decide, prints the
-    /// figures.
+    /// Ends the scenario: runs for the rest of the baseline duration, runs the checkers, and prints
+    /// statistics.
     pub fn end(mut self) {
-        let least = Duration::from_secs_f64(self.figures.seconds);
+        let least = Duration::from_secs_f64(self.baseline.seconds);
         let left = least.saturating_sub(self.group.now);
         self.sleep(left);
         self.check_agreement();
@@ -402,7 +428,7 @@ impl Lab {
             })
             .collect();
         println!("      {}", kinds.join(", "));
-        if let Some((calls, for_commands)) = self.figures.limit {
+        if let Some((calls, for_commands)) = self.baseline.limit {
             assert!(
                 counters.busy_calls * for_commands <= calls * commands,
                 "{} calls for {commands} commands are more than {calls} for {for_commands}",
@@ -411,9 +437,10 @@ impl Lab {
         }
     }
 
-    /// Acknowledged commands stand on all servers, which are equal, each command once.
+    /// Waits for the servers to converge, then checks that each has every acknowledged command
+    /// exactly once.
     fn check_agreement(&mut self) {
-        let deadline = self.group.now + PATIENCE;
+        let deadline = self.group.now + AGREEMENT_TIMEOUT;
         while !self.is_settled() {
             let ranges: Vec<_> = self.group.disks.values().map(log_range).collect();
             assert!(
@@ -434,25 +461,33 @@ impl Lab {
         }
     }
 
-    /// True when all servers are up and have applied all that the leader has.
+    /// Returns whether all servers are up and have applied the leader's whole log.
     fn is_settled(&self) -> bool {
-        let lives: Option<Vec<_>> = self
+        let processes: Option<Vec<_>> = self
             .group
             .servers
             .values()
-            .map(|server| server.life.as_ref())
+            .map(|server| server.process.as_ref())
             .collect();
-        let Some(lives) = lives else { return false };
-        let digests: BTreeSet<u64> = lives.iter().map(|life| life.service.digest).collect();
-        let leader = lives.iter().find(|life| life.view.role == Role::Leader);
-        // A group that never agreed on anything is equal, too.
+        let Some(processes) = processes else {
+            return false;
+        };
+        let digests: BTreeSet<u64> = processes
+            .iter()
+            .map(|process| process.service.digest)
+            .collect();
+        let leader = processes
+            .iter()
+            .find(|process| process.view.role == Role::Leader);
+        // Equal digests are not enough: they are also equal if nothing was ever committed.
         digests.len() == 1
-            && leader.is_none_or(|life| {
-                life.node.storage().current(|log| log.last_index()) == life.service.applied.index
+            && leader.is_none_or(|process| {
+                process.node.storage().current(|log| log.last_index())
+                    == process.service.applied.index
             })
     }
 
-    /// In 2D: neither bytes nor entries of any log are above the limit.
+    /// If snapshots are enabled, asserts that no log exceeds the limits on bytes and entries.
     pub fn check_limits(&self) {
         if self.group.options.snapshot_interval.is_none() {
             return;
@@ -480,7 +515,7 @@ impl Drop for Lab {
     }
 }
 
-/// The seed of a row: fixed by its title, or given by the environment.
+/// Returns a scenario's seed, which is `RAFT_LAB_SEED` if set, or else a hash of its title.
 fn seed_for(title: &str) -> u64 {
     let fixed = super::service::digest(0, title.as_bytes());
     std::env::var("RAFT_LAB_SEED")

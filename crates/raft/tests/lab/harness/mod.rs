@@ -1,18 +1,17 @@
-//! The harness of raft groups: servers, network, disks and time in one thread, from a seed.
+//! Simulates a Raft group's servers, network, disks and time on one thread, from a seed.
 //!
-//! [`group::Group`] is the simulation: it steps the replicas, carries out their Readys and
-//! tells the checkers of everything. [`lab::Lab`] puts the course's vocabulary over it
-//! (start, crash, disconnect, one leader, one command agreed), in which the rows of 2A to
-//! 2D are written.
+//! [`group::Group`] is the simulation: it steps the replicas, executes their Readys and reports
+//! every event to the checkers. [`lab::Lab`] wraps it in the test API of MIT 6.824 (start, crash,
+//! disconnect, wait for a leader, agree on a command), which the scenarios use.
 //!
-//! The same seed gives the same run: all randomness comes from one generator, all events
-//! are ordered by time and then by number.
+//! The same seed produces the same run: all randomness comes from one generator, and events are
+//! ordered by time and then by sequence number.
 
 pub mod disk;
 pub mod faults;
 pub mod group;
 pub mod lab;
-pub mod lives;
+pub mod lifecycle;
 pub mod network;
 pub mod options;
 pub mod pump;

@@ -1,9 +1,9 @@
-//! The simulated network: which message arrives when, and what was sent in all.
+//! The simulated network, which decides when messages arrive and counts them.
 //!
-//! The faults are those of the course's network: a server can be cut off, links can be cut
-//! one way, requests and answers are dropped (10 % each) and requests delayed by up to
-//! 26 ms in the unreliable mode, answers are held back for up to 2.2 s (long reordering),
-//! and the sender hears of a failed call only after up to 7 s (long delays).
+//! The faults are those of the 6.824 network. A server can be disconnected, and links can be cut in
+//! one direction. The unreliable mode drops 10 % of requests and responses, and delays requests by
+//! up to 26 ms. Long reordering delays responses by up to 2.2 s. With long delays, the sender
+//! learns of a failed call only after up to 7 s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,40 +13,40 @@ use rand_chacha::ChaCha8Rng;
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_raft::PeerId;
 
-/// Percent of requests, and of answers, that the unreliable network drops.
+/// Percentage of requests and responses that the unreliable network drops.
 const DROP_PERCENT: u32 = 10;
 /// Longest delay of a request on the unreliable network.
 const UNRELIABLE_DELAY_MS_MAX: u64 = 26;
 
-/// The faults that are switched on.
+/// The network faults that are enabled.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
-    /// Servers cut off from everybody.
+    /// Servers that are disconnected from all others.
     pub disconnected: BTreeSet<PeerId>,
     /// Links cut in one direction, (from, to).
     pub cut: BTreeSet<(PeerId, PeerId)>,
-    /// Drops 10 % of requests and answers, delays requests by 0 to 26 ms.
+    /// Drops 10 % of requests and responses, and delays requests by 0 to 26 ms.
     pub unreliable: bool,
-    /// Holds two answers of three back for 200 ms to 2.2 s.
+    /// Delays two out of three responses by 200 ms to 2.2 s.
     pub long_reordering: bool,
-    /// The sender of a lost request hears of it after up to 7 s instead of 100 ms.
+    /// Reports a lost request to its sender after up to 7 s instead of 100 ms.
     pub long_delays: bool,
     /// Percent of messages that arrive twice.
     pub duplicate_percent: u32,
-    /// Time of flight without any fault; a value above the minimum reorders messages.
+    /// Minimum and maximum latency without faults. A range reorders messages.
     pub latency_us: (u64, u64),
 }
 
 /// What happens to one message.
 #[derive(Debug, Default)]
 pub struct Fate {
-    /// After which delays it arrives: none, one or two.
+    /// The delay of each copy that arrives. There are zero, one or two copies.
     pub arrivals: Vec<Duration>,
-    /// If it is lost: when the caller (the requester) hears that the call failed.
+    /// If the message is lost, the delay until the requester learns that its call failed.
     pub failure: Option<Duration>,
 }
 
-/// True for a message that asks, false for one that answers.
+/// Returns true for a request and false for a response.
 pub fn is_request(kind: MessageType) -> bool {
     !matches!(
         kind,
@@ -59,18 +59,18 @@ pub fn is_request(kind: MessageType) -> bool {
 }
 
 impl Network {
-    /// True if nothing cuts the way from one server to another.
+    /// Returns whether messages can get from one server to another.
     pub fn is_open(&self, from: PeerId, to: PeerId) -> bool {
         !self.disconnected.contains(&from)
             && !self.disconnected.contains(&to)
             && !self.cut.contains(&(from, to))
     }
 
-    /// Decides what happens to a message on its way.
+    /// Decides whether and when a message arrives.
     pub fn fate(&self, message: &Message, rng: &mut ChaCha8Rng) -> Fate {
         if !self.is_open(message.from, message.to) {
-            let patience_ms = if self.long_delays { 7_000 } else { 100 };
-            let after = Duration::from_millis(rng.random_range(0..patience_ms));
+            let delay_ms_max = if self.long_delays { 7_000 } else { 100 };
+            let after = Duration::from_millis(rng.random_range(0..delay_ms_max));
             return Fate {
                 arrivals: Vec::new(),
                 failure: Some(after),
@@ -105,25 +105,25 @@ impl Network {
     }
 }
 
-/// What was sent since the start.
+/// Counts of the messages sent since the start.
 #[derive(Clone, Debug, Default)]
 pub struct Counters {
-    /// Request messages: appends, votes, pre-votes, snapshots, heartbeats, read index,
-    /// leader transfer. Answers do not count.
+    /// Number of requests: appends, votes, pre-votes, snapshots, heartbeats, read indexes and
+    /// leader transfers. Responses are not counted.
     pub calls: u64,
-    /// Those of `calls` that are there because of commands and real elections: without
-    /// pre-votes, without what a leader's empty entry costs, without idle heartbeats.
+    /// The `calls` that commands and real elections caused. Excludes pre-votes, heartbeats and
+    /// appends for a leader's empty entry.
     pub busy_calls: u64,
     /// `busy_calls` by message type.
     pub busy_by_kind: BTreeMap<i32, u64>,
-    /// Encoded bytes of all messages, answers included, as the course counts them.
+    /// Encoded bytes of all messages including responses, as 6.824 counts them.
     pub bytes: u64,
 }
 
-/// What the sender knows at the moment of sending, as far as counting needs it.
+/// The sender's state that is needed to classify a message.
 #[derive(Clone, Copy, Debug)]
 pub struct SendContext {
-    /// The entry at the message's commit index is a leader's empty entry.
+    /// Whether the entry at the message's commit index is a leader's empty entry.
     pub commit_is_no_op: bool,
 }
 
@@ -137,8 +137,8 @@ impl Counters {
         self.calls += 1;
         let idle = match message.msg_type() {
             MessageType::MsgRequestPreVote => true,
-            // It goes by the clock and would go just the same if nothing was proposed. No row
-            // reads; the rounds that reads ask for are no concern of the count.
+            // Heartbeats are sent on a timer, regardless of proposals. No scenario reads, so the
+            // extra rounds that reads trigger do not matter here.
             MessageType::MsgHeartbeat => true,
             MessageType::MsgAppend if message.entries.is_empty() => context.commit_is_no_op,
             MessageType::MsgAppend => message.entries.iter().all(|entry| entry.data.is_empty()),
@@ -151,7 +151,7 @@ impl Counters {
     }
 }
 
-/// One line that tells what a message says.
+/// Renders a message as one line.
 pub fn render(message: &Message) -> String {
     let entries: Vec<_> = message
         .entries

@@ -8,45 +8,45 @@ use super::faults::Fault;
 
 /// Time between two ticks on a server's own clock.
 pub const TICK: Duration = Duration::from_millis(50);
-/// Smallest election timeout: 8 ticks.
+/// Minimum election timeout: 8 ticks.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(400);
-/// Commands after which the service takes a snapshot in 2D, as in the course.
+/// Number of entries between snapshots in the snapshot scenarios, as in 6.824.
 pub const SNAPSHOT_INTERVAL: Index = 10;
 
-/// Settings of one simulated group; `new` gives the course's.
+/// Settings of one simulated group. `new` returns those of 6.824.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// From which all randomness of the run comes.
+    /// Seed for all randomness in the run.
     pub seed: u64,
-    /// The first members, all voters.
+    /// The initial members, all voters.
     pub voters: Vec<PeerId>,
-    /// The service takes a snapshot and drops the log at every multiple of this index.
+    /// The service takes a snapshot and compacts the log once per this many entries.
     pub snapshot_interval: Option<Index>,
-    /// Entries kept in the log behind a snapshot, for followers a little behind.
+    /// Number of entries retained before a snapshot, for slightly lagging followers.
     pub kept_entries: Index,
-    /// A snapshot is there on every n-th request for one; in between it is being made.
+    /// Only every n-th snapshot request succeeds. The others find it still being generated.
     pub snapshot_every: u64,
-    /// How long a write takes to be durable, in microseconds.
+    /// Range of the time that a sync takes, in microseconds.
     pub sync_us: (u64, u64),
-    /// How long the service takes to apply what it was given, in microseconds.
+    /// Range of the time that the service takes to apply entries, in microseconds.
     pub apply_us: (u64, u64),
-    /// How far clocks run from the right speed, in millionths, each way.
+    /// Maximum clock drift in either direction, in parts per million.
     pub drift_ppm: u64,
-    /// The caller hears of lost requests, as a broken connection would tell it.
+    /// Whether the sender is notified of lost requests, as by a broken connection.
     pub reports_failures: bool,
-    /// A crash may leave the service's state as far as it was applied, and not only the
-    /// last checkpoint.
+    /// Whether the service's latest applied state may survive a crash, instead of only its last
+    /// checkpoint.
     pub service_may_survive: bool,
-    /// Bytes of entries in one append; small ones exercise the in-flight window.
+    /// Maximum bytes of entries per append. Small values exercise the in-flight window.
     pub bytes_per_message: u64,
-    /// Appends on their way to one follower.
+    /// Maximum number of appends in flight to one follower.
     pub inflight_messages: usize,
-    /// What is broken on purpose.
+    /// The planted fault, if any.
     pub fault: Option<Fault>,
 }
 
 impl Options {
-    /// A healthy group of `servers` with ids from 1: 1 ms of flight, 1 ms a sync.
+    /// Returns a healthy group of `servers` with IDs from 1, 1 ms of latency and 1 ms per sync.
     pub fn new(servers: u64, seed: u64) -> Self {
         Self {
             seed,

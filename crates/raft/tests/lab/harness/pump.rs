@@ -1,12 +1,12 @@
-//! Carries out what a replica wants done.
+//! Executes a replica's Readys.
 //!
-//! Ready   Messages of the first kind leave at once; snapshot, entries and hard state are
-//!         one write; committed entries go to the service.
-//! Synced  The replica is told, messages of the second kind leave, a snapshot replaces the
-//!         service's state.
-//! Apply   Entry by entry, each shown to the checkers; conf changes go back to the replica;
-//!         at each multiple of the interval the service takes a checkpoint and the log
-//!         before it is dropped.
+//! * Ready: `messages` are sent immediately. The snapshot, entries and hard state form one write.
+//!   Committed entries go to the service.
+//! * Synced: the replica is notified, `persisted_messages` are sent, and a snapshot replaces the
+//!   service's state.
+//! * Apply: each entry is applied and reported to the checkers, and membership changes are passed
+//!   back to the replica. Once per snapshot interval, the service takes a checkpoint and the log is
+//!   compacted.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::server::Unsynced;
 use super::service::Service;
 
 impl Group {
-    /// Takes Readys from a server until there is none.
+    /// Processes all of a server's Readys.
     pub fn pump(&mut self, id: PeerId) {
         loop {
             let now = self.now;
@@ -34,13 +34,13 @@ impl Group {
                 return;
             };
             let local = server.clock.read(now);
-            let Some(life) = server.life.as_mut() else {
+            let Some(process) = server.process.as_mut() else {
                 return;
             };
-            if !life.node.has_ready() {
+            if !process.node.has_ready() {
                 break;
             }
-            let ready = life.node.ready(local);
+            let ready = process.node.ready(local);
             self.on_ready(id, ready);
         }
         self.observe(id, true);
@@ -63,13 +63,13 @@ impl Group {
         let sequence = disk.write(batch);
         let entries = disk.current(|image| image.entries.len());
         self.log_entries_max = self.log_entries_max.max(entries);
-        let life = self.life_mut(id).expect("a pumped server is up");
+        let process = self.process_mut(id).expect("a pumped server is up");
         if install.is_some() {
-            // The snapshot holds what still waits; a checkpoint of the service's old state
-            // must not be written over it.
-            life.to_apply.clear();
+            // The snapshot covers the pending entries. Applying them could overwrite it with a
+            // checkpoint of the service's older state.
+            process.to_apply.clear();
         }
-        life.node.advance_append_async(ready);
+        process.node.advance_append_async(ready);
         let waits = Unsynced {
             sequence,
             ready: number,
@@ -78,22 +78,22 @@ impl Group {
         };
         self.wait_for_sync(id, waits, has_write);
         if !committed.is_empty() {
-            self.plan_apply(id, committed);
+            self.schedule_apply(id, committed);
         }
     }
 
-    /// The write of a Ready, shown to the checkers.
+    /// Builds the write batch for a Ready, and reports it to the checkers.
     fn write_of(&mut self, id: PeerId, ready: &Ready) -> Batch {
         let install = ready.snapshot.as_ref().map(checkpoint_of);
-        let life = self.servers[&id]
-            .life
+        let process = self.servers[&id]
+            .process
             .as_ref()
             .expect("a pumped server is up");
-        let status = life.view;
+        let status = process.view;
         let leading = (status.role == Role::Leader).then_some(status.term);
         let disk = &self.disks[&id];
         match &install {
-            // The log before the snapshot goes, so that entries follow it directly.
+            // The snapshot discards the old log, so the entries follow it directly.
             Some(checkpoint) if !ready.entries.is_empty() => {
                 let base = super::disk::Image {
                     truncated: checkpoint.at,
@@ -118,9 +118,9 @@ impl Group {
             }
         }
         let sequence = waits.sequence;
-        let life = self.life_mut(id).expect("a pumped server is up");
-        let idle = life.unsynced.is_empty();
-        life.unsynced.push_back(waits);
+        let process = self.process_mut(id).expect("a pumped server is up");
+        let idle = process.unsynced.is_empty();
+        process.unsynced.push_back(waits);
         if idle && !has_write {
             return self.on_synced(id, sequence);
         }
@@ -129,24 +129,24 @@ impl Group {
         self.schedule(after, id, true, Event::Synced(sequence));
     }
 
-    /// The disk has synced everything up to `sequence`.
+    /// Handles the completed sync of all writes up to `sequence`.
     pub fn on_synced(&mut self, id: PeerId, sequence: u64) {
         self.disks[&id].sync_through(sequence);
         loop {
-            let Some(life) = self.life_mut(id) else {
+            let Some(process) = self.process_mut(id) else {
                 return;
             };
-            if life
+            if process
                 .unsynced
                 .front()
                 .is_none_or(|waits| waits.sequence > sequence)
             {
                 break;
             }
-            let Some(waits) = life.unsynced.pop_front() else {
+            let Some(waits) = process.unsynced.pop_front() else {
                 break;
             };
-            life.node.on_persist_ready(waits.ready);
+            process.node.on_persist_ready(waits.ready);
             self.observe(id, false);
             for message in waits.messages {
                 self.send(message);
@@ -160,17 +160,18 @@ impl Group {
 
     fn install(&mut self, id: PeerId, checkpoint: &Checkpoint) {
         let service = Service::restore(checkpoint);
-        let life = self
+        let process = self
             .servers
             .get_mut(&id)
-            .and_then(|server| server.life.as_mut());
-        let life = life.expect("a synced server is up");
+            .and_then(|server| server.process.as_mut());
+        let process = process.expect("a synced server is up");
         self.history
-            .on_install(id, life.service.applied.index, &service);
-        life.service = service;
-        life.to_apply
+            .on_install(id, process.service.applied.index, &service);
+        process.service = service;
+        process
+            .to_apply
             .retain(|entry| entry.index > checkpoint.at.index);
-        life.node.advance_apply_to(checkpoint.at.index);
+        process.node.advance_apply_to(checkpoint.at.index);
     }
 
     fn on_read_state(&mut self, id: PeerId, read: &ReadState) {
@@ -178,40 +179,39 @@ impl Group {
             return;
         }
         let number = (&read.request_context[..8]).get_u64();
-        let life = self.life_mut(id).expect("a pumped server is up");
-        if let Some(floor) = life.reads.remove(&number) {
+        let process = self.process_mut(id).expect("a pumped server is up");
+        if let Some(floor) = process.reads.remove(&number) {
             self.history.on_read(id, floor, read.index);
         }
     }
 
-    fn plan_apply(&mut self, id: PeerId, committed: Vec<Entry>) {
+    fn schedule_apply(&mut self, id: PeerId, committed: Vec<Entry>) {
         let (low, high) = self.options.apply_us;
-        let life = self.life_mut(id).expect("a pumped server is up");
-        life.to_apply.extend(committed);
+        let process = self.process_mut(id).expect("a pumped server is up");
+        process.to_apply.extend(committed);
         if high == 0 {
             return self.on_apply(id);
         }
-        if !std::mem::replace(&mut life.apply_scheduled, true) {
+        if !std::mem::replace(&mut process.apply_scheduled, true) {
             let after = Duration::from_micros(self.rng.random_range(low..=high));
             self.schedule(after, id, true, Event::Apply);
         }
     }
 
-    /// Applies everything that waits.
+    /// Applies all pending entries.
     pub fn on_apply(&mut self, id: PeerId) {
-        // Entries reach the checkers in the order given; a commit index that moved in this
-        // Ready must be known to them first.
+        // The checkers must see this Ready's new commit index before they see its entries applied.
         self.observe(id, true);
-        while let Some(life) = self.life_mut(id) {
-            life.apply_scheduled = false;
-            let Some(entry) = life.to_apply.pop_front() else {
+        while let Some(process) = self.process_mut(id) {
+            process.apply_scheduled = false;
+            let Some(entry) = process.to_apply.pop_front() else {
                 break;
             };
             self.apply_entry(id, &entry);
         }
-        if let Some(life) = self.life_mut(id) {
-            let applied = life.service.applied.index;
-            life.node.advance_apply_to(applied);
+        if let Some(process) = self.process_mut(id) {
+            let applied = process.service.applied.index;
+            process.node.advance_apply_to(applied);
         }
         self.touch(id);
     }
@@ -232,13 +232,16 @@ impl Group {
 
     fn apply_to_service(&mut self, id: PeerId, entry: &Entry) {
         let server = self.servers.get_mut(&id).expect("the server exists");
-        let life = server.life.as_mut().expect("a server that applies is up");
-        let before = life.service.applied.index;
+        let process = server
+            .process
+            .as_mut()
+            .expect("a server that applies is up");
+        let before = process.service.applied.index;
         let is_command = entry.entry_type() == EntryType::EntryNormal;
-        life.service.apply(entry, is_command);
+        process.service.apply(entry, is_command);
         self.history
-            .on_apply(id, entry, before, &life.service, &server.disk);
-        if life.view.role == Role::Leader {
+            .on_apply(id, entry, before, &process.service, &server.disk);
+        if process.view.role == Role::Leader {
             self.history.acknowledged = self.history.acknowledged.max(entry.index);
         }
         if !is_command {
@@ -249,18 +252,18 @@ impl Group {
 
     fn change_members(&mut self, id: PeerId, entry: &Entry) {
         let change = change_of(entry);
-        let life = self.life_mut(id).expect("a server that applies is up");
-        let changed = life.node.apply_conf_change(&change);
+        let process = self.process_mut(id).expect("a server that applies is up");
+        let changed = process.node.apply_conf_change(&change);
         if let Ok(conf_state) = &changed {
-            life.service.conf_state = conf_state.clone();
+            process.service.conf_state = conf_state.clone();
         }
         self.trace(|| format!("{id} applies {}: {change:?} -> {changed:?}", entry.index));
         self.history.on_conf_change(id, entry.index, changed.ok());
         self.observe(id, true);
     }
 
-    /// Takes a checkpoint at each multiple of the interval and drops the log before it. A
-    /// changed membership is saved at once, too: a new member needs a snapshot that names it.
+    /// Takes a checkpoint and compacts the log once per snapshot interval. A membership change also
+    /// triggers a checkpoint, because a new member needs a snapshot that includes it.
     fn maybe_compact(&mut self, id: PeerId, entry: &Entry) {
         let Some(interval) = self.options.snapshot_interval else {
             return;
@@ -272,13 +275,13 @@ impl Group {
         }
         let kept = self.options.kept_entries;
         let server = self.servers.get_mut(&id).expect("the server exists");
-        let Some(life) = server.life.as_mut() else {
+        let Some(process) = server.process.as_mut() else {
             return;
         };
-        // A log that is cut above what the replica knows to be applied would look to it as
-        // if a snapshot had come in.
-        life.node.advance_apply_to(entry.index);
-        let checkpoint = Rc::new(life.service.checkpoint());
+        // Report the applied index first. To the replica, a log that is compacted past its applied
+        // index would look like a newly installed snapshot.
+        process.node.advance_apply_to(entry.index);
+        let checkpoint = Rc::new(process.service.checkpoint());
         let truncated = server.disk.current(|log| {
             let to: Index = entry.index.saturating_sub(kept);
             match log.term(to) {
@@ -291,7 +294,7 @@ impl Group {
             compact,
             ..Batch::default()
         });
-        if life.unsynced.is_empty() {
+        if process.unsynced.is_empty() {
             server.disk.sync_through(sequence);
         }
     }
@@ -309,7 +312,7 @@ fn checkpoint_of(snapshot: &Snapshot) -> Rc<Checkpoint> {
     })
 }
 
-/// The membership change in an entry, in its second form.
+/// Decodes the membership change in an entry as a `ConfChangeV2`.
 fn change_of(entry: &Entry) -> ConfChangeV2 {
     if entry.entry_type() == EntryType::EntryConfChangeV2 {
         return ConfChangeV2::decode(entry.data.clone()).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! One server of the lab: a replica with its disk, its clock and its service.
+//! One simulated server: a replica with its disk, clock and service.
 //!
-//! A server that is down is a disk and a clock; what it held in memory is its [`Life`],
-//! which a crash ends.
+//! A server that is down has only a disk and a clock. Its in-memory state is a [`Process`], which a
+//! crash destroys.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -14,77 +14,77 @@ use super::disk::{Checkpoint, Disk};
 use super::service::Service;
 use crate::rules::View;
 
-/// A clock that runs fast or slow and was set at another moment than the others'.
+/// A server's clock, with its own offset and drift.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// What it shows at simulated time 0.
+    /// The clock's reading at simulated time 0.
     pub offset: Duration,
-    /// Its speed in millionths: 1,050,000 gains 5 %.
+    /// The clock's rate in parts per million. 1,050,000 is 5 % fast.
     pub rate_ppm: u64,
 }
 
 impl Clock {
-    /// What it shows at simulated time `now`.
+    /// Returns the clock's reading at simulated time `now`.
     pub fn read(&self, now: Duration) -> Duration {
         let shown = now.as_nanos() as u64 / 1_000 * self.rate_ppm / 1_000_000;
         self.offset + Duration::from_micros(shown)
     }
 
-    /// How much simulated time passes while it shows `span`.
+    /// Returns how much simulated time passes while this clock advances by `span`.
     pub fn simulated(&self, span: Duration) -> Duration {
         Duration::from_micros(span.as_micros() as u64 * 1_000_000 / self.rate_ppm)
     }
 }
 
-/// What waits for a write to be synced.
+/// Work that is waiting for a write to be synced.
 #[derive(Debug)]
 pub struct Unsynced {
     /// Sequence number of the write on the disk.
     pub sequence: u64,
     /// Number of the Ready.
     pub ready: u64,
-    /// To be sent then.
+    /// Messages to send after the sync.
     pub messages: Vec<Message>,
-    /// To be taken over by the service then.
+    /// A snapshot for the service to install after the sync.
     pub install: Option<Rc<Checkpoint>>,
 }
 
 /// What a server holds in memory while it is up.
-pub struct Life {
-    /// The replica.
+pub struct Process {
+    /// The Raft core.
     pub node: RawNode<Disk>,
-    /// The service.
+    /// The replicated state machine.
     pub service: Service,
     /// Readys whose write is not synced, oldest first.
     pub unsynced: VecDeque<Unsynced>,
     /// Committed entries that the service has not applied yet.
     pub to_apply: VecDeque<Entry>,
-    /// An apply event is on its way.
+    /// Whether an apply event is scheduled.
     pub apply_scheduled: bool,
-    /// What the checkers saw last.
+    /// The state that was last reported to the checkers.
     pub view: View,
-    /// The floor of each read that waits: the index committed anywhere when it was asked.
+    /// For each pending read, the group's highest committed index when it was requested.
     pub reads: BTreeMap<u64, Index>,
 }
 
 /// One server, up or down.
 pub struct Server {
-    /// Its id in the group.
+    /// The server's peer ID.
     pub id: PeerId,
-    /// Its disk; outlives it.
+    /// The disk, which survives crashes.
     pub disk: Disk,
-    /// Its clock; runs on while it is down.
+    /// The clock, which keeps running while the server is down.
     pub clock: Clock,
-    /// How often it was started. Events of an earlier life are void.
+    /// Number of times that the server was started. Events for earlier incarnations are discarded.
     pub incarnation: u64,
-    /// Nothing is done before this simulated time: the process stands still.
+    /// Simulated time until which the process is paused.
     pub paused_until: Duration,
-    /// What it holds in memory; None while it is down.
-    pub life: Option<Life>,
+    /// The in-memory state, or `None` while the server is down.
+    pub process: Option<Process>,
 }
 
-impl Life {
-    /// The core's role, term and commit index.
+impl Process {
+    /// Returns the core's role, term and commit index.
     pub fn read_view(&self) -> View {
         let hard_state = self.node.hard_state();
         View {

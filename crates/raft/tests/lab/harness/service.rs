@@ -1,7 +1,7 @@
-//! The replicated service of the lab: it remembers which command was applied where.
+//! The replicated state machine, which records the index at which each command was applied.
 //!
-//! Its state is the list of commands with the index of each, and a digest over everything
-//! applied. Equal digests mean equal histories, so replicas are compared by one number.
+//! Its state is the list of commands with their indexes, and a digest of all applied entries. Equal
+//! digests mean equal histories, so replicas can be compared by one number.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use strata_proto::eraftpb::{ConfState, Entry};
@@ -9,15 +9,15 @@ use strata_raft::{EntryId, Index};
 
 use super::disk::Checkpoint;
 
-/// Number that names one proposed command; no two proposals share one.
+/// Unique ID of a proposed command.
 pub type CommandId = u64;
 
-/// A command in its place in the log.
+/// A command and its log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// Where it stands.
+    /// The index of the command's entry.
     pub index: Index,
-    /// Which command it is.
+    /// The command's ID.
     pub command: CommandId,
 }
 
@@ -28,13 +28,13 @@ pub struct Service {
     pub applied: EntryId,
     /// All commands applied, in order.
     pub commands: Vec<Applied>,
-    /// Digest over all applied entries, empty ones and conf changes included.
+    /// Digest of all applied entries, including empty entries and membership changes.
     pub digest: u64,
     /// Membership after the last entry applied.
     pub conf_state: ConfState,
 }
 
-/// The payload of command `id`: its number and `padding` further bytes.
+/// Returns the payload of command `id`: the ID followed by `padding` bytes.
 pub fn command(id: CommandId, padding: usize) -> Bytes {
     let mut data = BytesMut::with_capacity(8 + padding);
     data.put_u64(id);
@@ -42,7 +42,7 @@ pub fn command(id: CommandId, padding: usize) -> Bytes {
     data.freeze()
 }
 
-/// The number of the command in an entry; None in an empty entry.
+/// Returns the ID of the command in an entry, or `None` for an empty entry.
 pub fn command_id(entry: &Entry) -> Option<CommandId> {
     (entry.data.len() >= 8).then(|| (&entry.data[..8]).get_u64())
 }
@@ -55,17 +55,17 @@ pub fn digest(seed: u64, data: &[u8]) -> u64 {
         })
 }
 
-/// Digest of what one entry says.
+/// Returns a digest of an entry's type, term, index and data.
 pub fn entry_digest(entry: &Entry) -> u64 {
     let kind = digest(entry.entry_type as u64, &entry.term.to_be_bytes());
     let place = digest(kind, &entry.index.to_be_bytes());
-    // The number at the front of a command tells commands apart; padding is constant.
+    // A prefix is enough: a command starts with its ID, and its padding is constant.
     digest(place, &entry.data[..entry.data.len().min(64)])
 }
 
 impl Service {
-    /// Takes the effect of one entry into the state. Whether its index fits is the
-    /// checkers' business, so that a planted fault can break it.
+    /// Applies one entry. Only the checkers validate its index, so that a planted fault can apply
+    /// entries out of order.
     pub fn apply(&mut self, entry: &Entry, is_command: bool) {
         self.applied = EntryId {
             term: entry.term,
@@ -80,7 +80,7 @@ impl Service {
         }
     }
 
-    /// The state as a checkpoint.
+    /// Encodes the state as a checkpoint.
     pub fn checkpoint(&self) -> Checkpoint {
         let mut data = BytesMut::with_capacity(16 + 16 * self.commands.len());
         data.put_u64(self.digest);
@@ -95,7 +95,7 @@ impl Service {
         }
     }
 
-    /// The state that `checkpoint` holds. An empty checkpoint is the empty state.
+    /// Decodes the state from `checkpoint`. An empty checkpoint yields the empty state.
     pub fn restore(checkpoint: &Checkpoint) -> Self {
         let mut data = checkpoint.data.clone();
         let digest = if data.is_empty() { 0 } else { data.get_u64() };

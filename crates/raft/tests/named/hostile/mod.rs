@@ -1,9 +1,8 @@
-//! Malformed messages: whatever arrives, a node does not panic, takes nothing back, and goes
-//! on working.
+//! Tests that no malformed message makes a node panic, roll back its state or stop working.
 //!
-//! The messages are made of values at the edges of what is valid. They are fed to a node in
-//! each role; by tables here, at random in `random`. A peer that lies well can of course ruin the group; what must not be is a node
-//! that falls over by a message, or whose own state contradicts itself.
+//! The messages consist of boundary values and are sent to a node in each role, from tables here
+//! and at random in `random`. A peer that lies convincingly can of course corrupt the group, but a
+//! message must never crash a node or make its own state inconsistent.
 
 mod random;
 
@@ -12,13 +11,13 @@ use strata_proto::eraftpb::{
 };
 use strata_raft::{Config, Error, Index, PeerId, Role, Term};
 
-use crate::snapshot::{carry, snapshot};
+use crate::snapshot::{snapshot, snapshot_message};
 use crate::support::disk::Disk;
 use crate::support::node::{
     Node, append, append_response, change, changes, config, disk_at, message, vote_response,
 };
 
-/// Node 1 of {1, 2, 3} in each role and state that treats messages differently.
+/// Returns node 1 of {1, 2, 3} in each role and state that handles messages differently.
 fn nodes() -> Vec<(&'static str, Node)> {
     let with_log = || {
         let mut node = Node::at(1, &[1, 2, 3], 3, 0, &[1, 2, 3, 3], 2);
@@ -41,9 +40,9 @@ fn nodes() -> Vec<(&'static str, Node)> {
     let mut settled = with_log();
     settled.lead();
     settled.acknowledge_all();
-    let mut handing_over = with_log();
-    handing_over.lead();
-    handing_over.raw.transfer_leader(2);
+    let mut transferring = with_log();
+    transferring.lead();
+    transferring.raw.transfer_leader(2);
     let mut compacted = with_log();
     compacted.compact_at_applied();
     compacted.lead();
@@ -69,7 +68,7 @@ fn nodes() -> Vec<(&'static str, Node)> {
         ("candidate", candidate),
         ("leader", leader),
         ("settled leader", settled),
-        ("leader handing over", handing_over),
+        ("transferring leader", transferring),
         ("leader with a compacted log", compacted),
         ("leader of a joint membership", joint),
         ("removed node", removed),
@@ -77,8 +76,8 @@ fn nodes() -> Vec<(&'static str, Node)> {
     ]
 }
 
-/// Steps `message` and checks what must hold whatever it was.
-fn survive(node: &mut Node, message: &Message) -> Result<(), Error> {
+/// Steps `message` and checks the invariants that must hold for any message.
+fn step_and_check(node: &mut Node, message: &Message) -> Result<(), Error> {
     let before = node.status();
     let result = node.try_step(message.clone());
     let after = node.status();
@@ -128,7 +127,7 @@ fn survive(node: &mut Node, message: &Message) -> Result<(), Error> {
     result
 }
 
-/// Time passes, messages go out, proposals are answered: the node works.
+/// Checks that the node survives ticks, a proposal, a read, a transfer and a restart.
 fn still_works(node: &mut Node) {
     node.ticks(40);
     if node.role() == Role::Leader {
@@ -157,8 +156,8 @@ fn local_messages_are_refused() {
             let role = node.role();
             for from in [1, 2, 9] {
                 let local = message(kind, from, 1, node.term());
-                let refused = survive(&mut node, &local);
-                assert!(refused.is_err(), "{name} took {kind:?} of {from}");
+                let refused = step_and_check(&mut node, &local);
+                assert!(refused.is_err(), "{name} accepted {kind:?} of {from}");
             }
             assert_eq!(node.role(), role, "{name} {kind:?}");
         }
@@ -166,7 +165,7 @@ fn local_messages_are_refused() {
 }
 
 #[test]
-fn answers_of_strangers_are_refused() {
+fn responses_from_non_members_are_refused() {
     use MessageType::{
         MsgAppendResponse, MsgHeartbeatResponse, MsgRequestPreVoteResponse, MsgRequestVoteResponse,
     };
@@ -185,8 +184,8 @@ fn answers_of_strangers_are_refused() {
                     ..message(kind, from, 1, term + 5)
                 };
                 assert!(
-                    survive(&mut node, &stranger).is_err(),
-                    "{name} took {kind:?} of {from}"
+                    step_and_check(&mut node, &stranger).is_err(),
+                    "{name} accepted {kind:?} of {from}"
                 );
             }
             assert_eq!((node.role(), node.term()), (role, term), "{name} {kind:?}");
@@ -205,15 +204,15 @@ fn unknown_types_and_wrong_addresses_are_refused() {
                 ..message(MessageType::MsgAppend, 2, 1, term)
             };
             assert!(
-                survive(&mut node, &unknown).is_err(),
-                "{name} took type {msg_type}"
+                step_and_check(&mut node, &unknown).is_err(),
+                "{name} accepted type {msg_type}"
             );
         }
         for (from, to) in [(1, 1), (0, 1), (2, 7)] {
-            let astray = message(MessageType::MsgHeartbeat, from, to, term);
+            let misaddressed = message(MessageType::MsgHeartbeat, from, to, term);
             assert!(
-                survive(&mut node, &astray).is_err(),
-                "{name} took {from}>{to}"
+                step_and_check(&mut node, &misaddressed).is_err(),
+                "{name} accepted {from}>{to}"
             );
         }
         assert_eq!(node.status(), before, "{name}");
@@ -223,7 +222,7 @@ fn unknown_types_and_wrong_addresses_are_refused() {
 #[test]
 fn appends_out_of_range_do_no_harm() {
     let max = u64::MAX;
-    let places = [
+    let positions = [
         (0, 0),
         (0, max),
         (max, 0),
@@ -244,12 +243,13 @@ fn appends_out_of_range_do_no_harm() {
         &[(2, 3), (3, 2)],
         &[(4, 3), (6, 3)],
     ];
-    for before in places {
+    for before in positions {
         for entries in lists {
             for commit in [0, 5, max] {
                 for (_, mut node) in nodes() {
                     for term in [0, node.term(), node.term() + 1, max] {
-                        let _ = survive(&mut node, &append(2, 1, term, before, entries, commit));
+                        let _ =
+                            step_and_check(&mut node, &append(2, 1, term, before, entries, commit));
                     }
                 }
             }
@@ -258,11 +258,11 @@ fn appends_out_of_range_do_no_harm() {
 }
 
 #[test]
-fn commit_beyond_what_the_append_vouches_for_is_not_taken() {
+fn commit_index_is_capped_at_the_last_matched_entry() {
     let mut node = Node::at(1, &[1, 2, 3], 3, 0, &[1, 2, 3, 3], 1);
     node.step(append(2, 1, 3, (2, 2), &[], u64::MAX));
     assert_eq!(node.commit(), 2);
-    let refused = survive(
+    let refused = step_and_check(
         &mut node,
         &Message {
             commit: u64::MAX,
@@ -271,7 +271,7 @@ fn commit_beyond_what_the_append_vouches_for_is_not_taken() {
     );
     assert!(
         refused.is_err(),
-        "a heartbeat that knows entries that are not there"
+        "a heartbeat committed entries beyond the log"
     );
     assert_eq!(node.commit(), 2);
 }
@@ -282,18 +282,18 @@ fn committed_entries_are_never_replaced() {
     node.settle();
     for before in [(0, 0), (1, 1), (2, 2)] {
         let conflicting: Vec<(Index, Term)> = (before.0 + 1..=4).map(|index| (index, 5)).collect();
-        let _ = survive(&mut node, &append(2, 1, 5, before, &conflicting, 4));
+        let _ = step_and_check(&mut node, &append(2, 1, 5, before, &conflicting, 4));
         assert_eq!(
             node.log()[..3],
             [(1, 1), (2, 2), (3, 3)],
-            "append behind {before:?}"
+            "append after {before:?}"
         );
     }
 }
 
 #[test]
-fn snapshots_without_a_valid_place_are_refused() {
-    let place = |index, term, conf_state| Snapshot {
+fn snapshots_with_invalid_metadata_are_refused() {
+    let snapshot_at = |index, term, conf_state| Snapshot {
         metadata: Some(SnapshotMetadata {
             conf_state,
             index,
@@ -317,22 +317,22 @@ fn snapshots_without_a_valid_place_are_refused() {
     };
     let bad = [
         Snapshot::default(),
-        place(0, 0, voters(&[1, 2, 3])),
-        place(0, 5, voters(&[1, 2, 3])),
-        place(50, 0, voters(&[1, 2, 3])),
-        place(50, u64::MAX, voters(&[1, 2, 3])),
-        place(u64::MAX, 5, voters(&[1, 2, 3])),
-        place(u64::MAX - 1, 5, voters(&[1, 2, 3])),
-        place(50, 5, None),
-        place(50, 5, voters(&[])),
-        place(50, 5, voters(&[0, 1])),
-        place(50, 5, Some(contradiction)),
-        place(50, 5, Some(joint_from_nothing)),
+        snapshot_at(0, 0, voters(&[1, 2, 3])),
+        snapshot_at(0, 5, voters(&[1, 2, 3])),
+        snapshot_at(50, 0, voters(&[1, 2, 3])),
+        snapshot_at(50, u64::MAX, voters(&[1, 2, 3])),
+        snapshot_at(u64::MAX, 5, voters(&[1, 2, 3])),
+        snapshot_at(u64::MAX - 1, 5, voters(&[1, 2, 3])),
+        snapshot_at(50, 5, None),
+        snapshot_at(50, 5, voters(&[])),
+        snapshot_at(50, 5, voters(&[0, 1])),
+        snapshot_at(50, 5, Some(contradiction)),
+        snapshot_at(50, 5, Some(joint_from_nothing)),
     ];
     for snapshot in bad {
         for (name, mut node) in nodes() {
             let before = (node.first_index(), node.last_index(), node.voters());
-            let _ = survive(&mut node, &carry(2, 1, 5, snapshot.clone()));
+            let _ = step_and_check(&mut node, &snapshot_message(2, 1, 5, snapshot.clone()));
             assert!(node.installed.is_empty(), "{name} installed {snapshot:?}");
             let after = (node.first_index(), node.last_index(), node.voters());
             assert_eq!(after, before, "{name} {snapshot:?}");
@@ -342,14 +342,14 @@ fn snapshots_without_a_valid_place_are_refused() {
     for (name, mut node) in nodes() {
         let none = message(MessageType::MsgSnapshot, 2, 1, 9);
         assert!(
-            survive(&mut node, &none).is_err(),
-            "{name} took a message without a snapshot"
+            step_and_check(&mut node, &none).is_err(),
+            "{name} accepted a message without a snapshot"
         );
     }
 }
 
 #[test]
-fn answers_out_of_range_do_no_harm() {
+fn responses_out_of_range_do_no_harm() {
     let max = u64::MAX;
     for index in [0, 1, 4, 6, 100, max - 1, max] {
         for hint in [0, 1, 7, max] {
@@ -363,9 +363,9 @@ fn answers_out_of_range_do_no_harm() {
                             commit: max,
                             ..append_response(from, 1, node.term(), index)
                         };
-                        let _ = survive(&mut node, &response);
+                        let _ = step_and_check(&mut node, &response);
                         let msg_type = MessageType::MsgHeartbeatResponse.into();
-                        let _ = survive(
+                        let _ = step_and_check(
                             &mut node,
                             &Message {
                                 msg_type,
@@ -387,8 +387,8 @@ fn highest_term_stops_elections_without_panic() {
                 msg_type: kind,
                 ..append(2, 1, u64::MAX, (0, 0), &[], 0)
             };
-            let _ = survive(&mut node, &highest);
-            let _ = survive(&mut node, &vote_response(3, 1, u64::MAX, false));
+            let _ = step_and_check(&mut node, &highest);
+            let _ = step_and_check(&mut node, &vote_response(3, 1, u64::MAX, false));
             still_works(&mut node);
         }
     }

@@ -1,6 +1,6 @@
-//! Random messages, made of values at the edges, against a node in each role.
+//! Sends random messages with boundary values to a node in each role.
 //!
-//! The generator has a fixed seed; a failing list of messages is shrunk to its smallest form.
+//! The generator has a fixed seed. A failing list of messages is shrunk to a minimal one.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config as Cases, RngSeed, TestRunner, contextualize_config};
@@ -8,7 +8,7 @@ use strata_proto::eraftpb::{
     ConfChangeType, ConfState, Entry, Message, Snapshot, SnapshotMetadata,
 };
 
-use super::{nodes, still_works, survive};
+use super::{nodes, step_and_check, still_works};
 use crate::support::node::change;
 
 fn edge() -> impl Strategy<Value = u64> {
@@ -40,13 +40,13 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     })
 }
 
-/// Entries that follow one another, as the gate demands, half of the time.
+/// Generates entries. Half of the lists are consecutive, as message validation requires.
 fn any_entries() -> impl Strategy<Value = Vec<Entry>> {
     let list = proptest::collection::vec(any_entry(), 0..4);
     (list, any::<bool>(), edge(), edge()).prop_map(|(mut list, joined, first, term)| {
         if joined {
-            for (place, entry) in list.iter_mut().enumerate() {
-                entry.index = first.saturating_add(place as u64);
+            for (offset, entry) in list.iter_mut().enumerate() {
+                entry.index = first.saturating_add(offset as u64);
                 entry.term = term;
             }
         }
@@ -80,7 +80,7 @@ fn any_snapshot() -> impl Strategy<Value = Option<Snapshot>> {
 }
 
 fn any_message() -> impl Strategy<Value = Message> {
-    let places = (edge(), edge(), edge(), edge(), edge(), edge());
+    let positions = (edge(), edge(), edge(), edge(), edge(), edge());
     let rest = (
         -1..21i32,
         0u64..6,
@@ -89,12 +89,12 @@ fn any_message() -> impl Strategy<Value = Message> {
         any::<bool>(),
         any::<bool>(),
     );
-    (places, rest).prop_map(
+    (positions, rest).prop_map(
         |(
             (term, log_term, index, commit, reject_hint, other),
             (msg_type, from, entries, snapshot, reject, transfer),
         )| {
-            // Terms of the node's neighbourhood most of the time: others are soon refused.
+            // Usually pick a term close to the node's, because other terms are refused early.
             let term = if other < 4 { term.min(6) } else { term };
             Message {
                 msg_type,
@@ -119,7 +119,7 @@ fn any_message() -> impl Strategy<Value = Message> {
     )
 }
 
-/// Runs random messages against the node of this name; the failing list is shrunk.
+/// Sends random messages to the node with this name. A failing list is shrunk.
 fn random_messages_against(name: &str) {
     let cases = Cases {
         cases: 300,
@@ -134,7 +134,7 @@ fn random_messages_against(name: &str) {
         let found = nodes().into_iter().find(|(n, _)| *n == name);
         let (_, mut node) = found.expect("a node of this name");
         for (count, message) in messages.iter().enumerate() {
-            let _ = survive(&mut node, message);
+            let _ = step_and_check(&mut node, message);
             if count % 8 == 7 {
                 node.tick();
             }
@@ -148,7 +148,7 @@ fn random_messages_against(name: &str) {
 }
 
 #[test]
-fn random_messages_against_followers() {
+fn followers_survive_random_messages() {
     for name in [
         "fresh follower",
         "follower with a log",
@@ -161,18 +161,18 @@ fn random_messages_against_followers() {
 }
 
 #[test]
-fn random_messages_against_candidates() {
+fn candidates_survive_random_messages() {
     for name in ["pre-candidate", "candidate"] {
         random_messages_against(name);
     }
 }
 
 #[test]
-fn random_messages_against_leaders() {
+fn leaders_survive_random_messages() {
     for name in [
         "leader",
         "settled leader",
-        "leader handing over",
+        "transferring leader",
         "leader with a compacted log",
         "leader of a joint membership",
     ] {

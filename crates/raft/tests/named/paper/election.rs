@@ -8,7 +8,7 @@ use strata_raft::{Config, Index, PeerId, Role, Term};
 use crate::support::disk::Disk;
 use crate::support::node::{ELECTION_TICKS, Node, append, config, message, vote_response};
 
-/// Section 5.1: whoever sees a higher term takes it over and becomes a follower.
+/// Section 5.1: a node that sees a higher term adopts it and becomes a follower.
 fn updates_term_from_message(role: Role) {
     let mut node = Node::of(1, &[1, 2, 3]);
     match role {
@@ -36,7 +36,7 @@ fn leader_update_term_from_message() {
     updates_term_from_message(Role::Leader);
 }
 
-/// Section 5.1: a message with an old term is not acted on.
+/// Section 5.1: a message with a stale term has no effect.
 #[test]
 fn message_of_old_term_is_rejected() {
     let mut node = Node::at(1, &[1, 2, 3], 2, 0, &[], 0);
@@ -47,7 +47,7 @@ fn message_of_old_term_is_rejected() {
     );
 }
 
-/// Section 5.2.
+/// Section 5.2: a node starts as a follower.
 #[test]
 fn start_as_follower() {
     let node = Node::of(1, &[1, 2, 3]);
@@ -59,7 +59,7 @@ fn start_as_follower() {
 
 /// Section 5.2: heartbeats go to all followers, at the heartbeat interval, without entries.
 #[test]
-fn leader_bcast_beat() {
+fn leader_bcast_beat_reaches_all_followers() {
     let interval = 3;
     let config = Config {
         heartbeat_ticks: interval,
@@ -84,7 +84,7 @@ fn leader_bcast_beat() {
     assert_eq!(sent, [(beat, 2, 1, 0), (beat, 3, 1, 0)]);
 }
 
-/// Section 5.2: without word from a leader, raise the term, vote for oneself, ask all others.
+/// Section 5.2: without a leader, a node increments its term, votes for itself and requests votes.
 fn starts_election(role: Role) {
     let mut node = Node::at(1, &[1, 2, 3], 1, 0, &[], 0);
     if role == Role::Candidate {
@@ -123,7 +123,7 @@ fn candidate_start_new_election() {
     starts_election(Role::Candidate);
 }
 
-/// Section 5.2: a majority of the whole group wins, a majority of refusals loses.
+/// Section 5.2: a candidate wins with a majority of votes, and loses with a majority of rejections.
 #[test]
 fn leader_election_in_one_round() {
     use Role::{Candidate, Follower, Leader};
@@ -166,9 +166,9 @@ fn leader_election_in_one_round() {
     }
 }
 
-/// Section 5.2: at most one vote a term, first come first served.
+/// Section 5.2: a node votes at most once per term, on a first-come-first-served basis.
 #[test]
-fn follower_vote() {
+fn follower_votes_once_per_term() {
     let cases = [
         (0, 1, false),
         (0, 2, false),
@@ -192,7 +192,7 @@ fn follower_vote() {
 
 /// Section 5.2: a candidate yields to the leader of its term or of a higher one.
 #[test]
-fn candidate_fallback() {
+fn candidate_fallback_to_follower_on_append() {
     for term in [1, 2] {
         let mut node = Node::of(1, &[1, 2, 3]);
         node.campaign();
@@ -205,7 +205,7 @@ fn candidate_fallback() {
     }
 }
 
-/// Ticks until `node` campaigns in a new term.
+/// Ticks `node` until it campaigns in a new term, and returns the number of ticks.
 fn ticks_until_campaign(node: &mut Node) -> usize {
     let before = node.term();
     for ticks in 1..=4 * ELECTION_TICKS {
@@ -224,7 +224,7 @@ fn hear_from_leader(node: &mut Node) {
     node.sent();
 }
 
-/// Section 5.2: timeouts are drawn anew each time from a fixed range.
+/// Section 5.2: each election timeout is chosen at random from a fixed range.
 fn election_timeout_is_randomized(role: Role) {
     let mut seen = BTreeSet::new();
     let mut node = Node::at(1, &[1, 2, 3], 1, 0, &[], 0);
@@ -252,7 +252,7 @@ fn candidate_election_timeout_randomized() {
     election_timeout_is_randomized(Role::Candidate);
 }
 
-/// Section 5.2: timeouts differ enough that mostly one node alone stands first.
+/// Section 5.2: timeouts differ enough that usually only one node campaigns first.
 fn timeouts_rarely_conflict(role: Role) {
     let voters = [1, 2, 3, 4, 5];
     let mut nodes: Vec<Node> = voters.iter().map(|&id| Node::of(id, &voters)).collect();
@@ -270,15 +270,15 @@ fn timeouts_rarely_conflict(role: Role) {
             }
             node.sent();
         }
-        let mut standing = 0;
-        while standing == 0 {
+        let mut campaigning = 0;
+        while campaigning == 0 {
             for node in &mut nodes {
                 let before = node.term();
                 node.tick();
-                standing += usize::from(node.term() > before);
+                campaigning += usize::from(node.term() > before);
             }
         }
-        conflicts += usize::from(standing > 1);
+        conflicts += usize::from(campaigning > 1);
     }
     let share = conflicts as f64 / rounds as f64;
     assert!(
@@ -288,18 +288,18 @@ fn timeouts_rarely_conflict(role: Role) {
 }
 
 #[test]
-fn followers_election_timeout_nonconflict() {
+fn followers_election_timeouts_are_mostly_nonconflicting() {
     timeouts_rarely_conflict(Role::Follower);
 }
 
 #[test]
-fn candidates_election_timeout_nonconflict() {
+fn candidates_election_timeouts_are_mostly_nonconflicting() {
     timeouts_rarely_conflict(Role::Candidate);
 }
 
-/// Section 5.4.1: a vote request tells how far the candidate's log reaches.
+/// Section 5.4.1: a vote request carries the index and term of the candidate's last entry.
 #[test]
-fn vote_request() {
+fn vote_request_carries_the_last_log_position() {
     let cases: [(&[(Index, Term)], Term); 2] = [(&[(1, 1)], 2), (&[(1, 1), (2, 2)], 3)];
     for (ids, term) in cases {
         let mut node = Node::of(1, &[1, 2, 3]);
@@ -317,10 +317,11 @@ fn vote_request() {
 
 /// Section 5.4.1: no vote for a candidate whose log is behind the voter's.
 #[test]
-fn voter() {
-    // The voter's log, then the candidate's last term and index, and whether it is refused.
+fn voter_rejects_a_candidate_with_an_older_log() {
+    // Each case is the voter's log, the candidate's last term and index, and whether it is
+    // rejected.
     let cases: [(&[Term], Term, Index, bool); 9] = [
-        // The same last term: the longer log is ahead.
+        // With the same last term, the longer log wins.
         (&[1], 1, 1, false),
         (&[1], 1, 2, false),
         (&[1, 1], 1, 1, true),
@@ -334,7 +335,7 @@ fn voter() {
         (&[2, 1], 1, 1, true),
     ];
     for (terms, log_term, index, refused) in cases {
-        // Terms never fall along a log: 2, 1 of the course's table stands for 1, 2 here.
+        // Terms never decrease in a log, so the original test's log 2, 1 becomes 1, 2 here.
         let mut terms = terms.to_vec();
         terms.sort_unstable();
         let mut node = Node::at(1, &[1, 2], 2, 0, &terms, 0);

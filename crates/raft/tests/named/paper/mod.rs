@@ -1,7 +1,7 @@
 //! The rules of section 5 of the Raft paper, one test each.
 //!
-//! `election`     5.1, 5.2 and 5.4.1: terms, elections, votes.
-//! `replication`  5.3 and 5.4.2: the log, and what is committed.
+//! * `election`: terms, elections and votes (5.1, 5.2 and 5.4.1).
+//! * `replication`: log replication and commitment (5.3 and 5.4.2).
 
 mod election;
 mod replication;

@@ -1,4 +1,4 @@
-//! Sections 5.3 and 5.4.2: the log, and what is committed.
+//! Sections 5.3 and 5.4.2: log replication and commitment.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use strata_raft::{Index, PeerId, Role, Term};
 use crate::network::Network;
 use crate::support::node::{Node, append, append_response, entries_of, vote_response};
 
-/// A leader of term 1 among `voters` whose first entry is committed and known to be.
+/// Returns the leader of `voters` in term 1, with its first entry committed.
 fn settled_leader(voters: &[PeerId]) -> Node {
     let mut node = Node::of(1, voters);
     node.lead();
@@ -21,7 +21,7 @@ fn data(entry: &Entry) -> (Index, Term, &[u8]) {
     (entry.index, entry.term, &entry.data)
 }
 
-/// Section 5.3: the leader appends a command to its log and sends it to all in parallel.
+/// Section 5.3: the leader appends a command to its log and sends it to all followers in parallel.
 #[test]
 fn leader_start_replication() {
     let mut node = settled_leader(&[1, 2, 3]);
@@ -43,7 +43,7 @@ fn leader_start_replication() {
     assert_eq!(node.log(), [(1, 1), (2, 1)]);
 }
 
-/// Section 5.3: once safely replicated, an entry is applied, and followers learn of it.
+/// Section 5.3: a safely replicated entry is applied, and followers learn that it is committed.
 #[test]
 fn leader_commit_entry() {
     let mut node = settled_leader(&[1, 2, 3]);
@@ -56,18 +56,18 @@ fn leader_commit_entry() {
         node.applied.last().map(data),
         Some((2, 1, &b"some data"[..]))
     );
-    let told: BTreeSet<_> = node
+    let notified: BTreeSet<_> = node
         .sent()
         .iter()
         .map(|m| (m.to, m.msg_type(), m.commit))
         .collect();
     let append = MessageType::MsgAppend;
-    assert_eq!(told, BTreeSet::from([(2, append, 2), (3, append, 2)]));
+    assert_eq!(notified, BTreeSet::from([(2, append, 2), (3, append, 2)]));
 }
 
-/// Section 5.3: committed means: on a majority.
+/// Section 5.3: an entry is committed once a majority has it.
 #[test]
-fn leader_acknowledge_commit() {
+fn leader_commits_once_a_majority_acknowledges() {
     let cases: [(u64, &[PeerId], bool); 9] = [
         (1, &[], true),
         (3, &[], false),
@@ -121,7 +121,7 @@ fn leader_commit_preceding_entries() {
     }
 }
 
-/// Section 5.3: a follower applies what it learns to be committed, in order.
+/// Section 5.3: a follower applies committed entries in order.
 #[test]
 fn follower_commit_entry() {
     let cases: [(&[&'static str], Index); 4] = [
@@ -152,10 +152,11 @@ fn follower_commit_entry() {
     }
 }
 
-/// Section 5.3: the entry before the new ones must be there; a refusal names a place to go on.
+/// Section 5.3: a follower rejects an append if it lacks the previous entry, and returns a hint.
 #[test]
-fn follower_check_msg_append() {
-    // Entry before, then the answer: index, refused, hint and its term. Log 1@1 2@2.
+fn follower_checks_msg_append_against_its_log() {
+    // Each case is the previous entry and the response: index, reject, hint, hint term. The log is
+    // 1@1 2@2.
     let cases = [
         ((0, 0), (1, false, 0, 0)),
         ((1, 1), (1, false, 0, 0)),
@@ -167,13 +168,13 @@ fn follower_check_msg_append() {
         let mut node = Node::at(1, &[1, 2, 3], 2, 0, &[1, 2], 1);
         node.step(append(2, 1, before.1.max(2), before, &[], 0));
         let sent = node.sent();
-        assert_eq!(sent.len(), 1, "behind {before:?}");
+        assert_eq!(sent.len(), 1, "after {before:?}");
         let response = &sent[0];
         assert_eq!(response.msg_type(), MessageType::MsgAppendResponse);
         assert_eq!(
             (response.index, response.reject),
             (index, refused),
-            "behind {before:?}"
+            "after {before:?}"
         );
         if refused {
             assert_eq!(
@@ -185,11 +186,13 @@ fn follower_check_msg_append() {
     }
 }
 
-/// Section 5.3: conflicting entries and all behind them go, new ones are appended.
+/// Section 5.3: a follower deletes a conflicting entry and all later ones, then appends the new
+/// entries.
 #[test]
 fn follower_append_entries() {
     type Ids = &'static [(Index, Term)];
-    // Entry before, entries sent, log afterwards, entries written for it. Log 1@1 2@2.
+    // Each case is the previous entry, the entries sent, the resulting log and the entries written.
+    // The initial log is 1@1 2@2.
     let cases: [((Index, Term), Ids, Ids, Ids); 4] = [
         ((2, 2), &[(3, 3)], &[(1, 1), (2, 2), (3, 3)], &[(3, 3)]),
         (
@@ -208,15 +211,15 @@ fn follower_append_entries() {
             .step(now, append(2, 1, 4, before, sent, 0))
             .unwrap();
         let ready = node.raw.ready(now);
-        assert_eq!(ready.entries, entries_of(written), "behind {before:?}");
+        assert_eq!(ready.entries, entries_of(written), "after {before:?}");
         node.disk.append(&ready.entries);
         node.raw.advance(ready);
         node.settle();
-        assert_eq!(node.log(), log, "behind {before:?}");
+        assert_eq!(node.log(), log, "after {before:?}");
     }
 }
 
-/// Section 5.3, figure 7: the leader brings every log to be like its own.
+/// Section 5.3, figure 7: the leader makes every follower's log match its own.
 #[test]
 fn leader_sync_follower_log() {
     let leader_terms: &[Term] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -230,7 +233,7 @@ fn leader_sync_follower_log() {
     ];
     for terms in followers {
         let voters = [1, 2, 3];
-        // Node 3 votes but its log stays away: node 2 alone shows what the leader does.
+        // Node 3 only supplies a vote, so that node 2 alone shows how the leader repairs a log.
         let mut net = Network::with(vec![
             Some(Node::at(1, &voters, 8, 0, leader_terms, 10)),
             Some(Node::at(2, &voters, 7, 0, terms, 0)),
@@ -245,7 +248,7 @@ fn leader_sync_follower_log() {
     }
 }
 
-/// Section 5.4.2: entries of earlier terms are never committed by counting copies.
+/// Section 5.4.2: entries of earlier terms are never committed by counting replicas.
 #[test]
 fn leader_only_commits_log_from_current_term() {
     for (acknowledged, commit) in [(1, 0), (2, 0), (3, 3)] {

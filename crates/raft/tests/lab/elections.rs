@@ -1,18 +1,11 @@
-//! 6.824 lab 2A: elections.
+//! Leader election. Ported from MIT 6.824, lab 2A.
 
-use crate::harness::lab::{Figures, Lab, RAFT_ELECTION_TIMEOUT};
+use crate::harness::lab::{Baseline, Lab, RAFT_ELECTION_TIMEOUT};
 
-fn figures(seconds: f64) -> Figures {
-    Figures {
-        seconds,
-        limit: None,
-    }
-}
-
-/// A leader comes up and, without failures, stays.
+/// A leader is elected, and stays the leader as long as nothing fails.
 #[test]
 fn initial_election() {
-    let mut lab = Lab::begin("(2A): initial election", 3, figures(3.5));
+    let mut lab = Lab::begin("(2A): initial election", 3, Baseline::seconds(3.5));
     let leader = lab.check_one_leader();
     lab.sleep_ms(50);
     let term = lab.check_terms();
@@ -31,16 +24,21 @@ fn initial_election() {
     lab.end();
 }
 
-/// Another leader after the first is cut off; none without a quorum; one when it is back.
+/// A disconnected leader is replaced. There is no leader without a quorum, and one is elected when
+/// the quorum returns.
 #[test]
 fn election_after_network_failure() {
-    let mut lab = Lab::begin("(2A): election after network failure", 3, figures(5.6));
+    let mut lab = Lab::begin(
+        "(2A): election after network failure",
+        3,
+        Baseline::seconds(5.6),
+    );
     let first = lab.check_one_leader();
     lab.disconnect(first);
     let second = lab.check_one_leader();
     assert_ne!(first, second);
 
-    // The old leader's return disturbs nobody.
+    // The old leader's return does not disrupt the new leader.
     lab.connect(first);
     assert_eq!(lab.check_one_leader(), second);
 
@@ -57,16 +55,16 @@ fn election_after_network_failure() {
     lab.end();
 }
 
-/// Three random servers of seven come and go ten times; the rest always has a leader.
+/// Three random servers out of seven are disconnected, ten times. The rest always elect a leader.
 #[test]
 fn multiple_elections() {
-    let mut lab = Lab::begin("(2A): multiple elections", 7, figures(7.4));
+    let mut lab = Lab::begin("(2A): multiple elections", 7, Baseline::seconds(7.4));
     lab.check_one_leader();
     for _ in 0..10 {
-        let away = [lab.any(), lab.any(), lab.any()];
-        away.iter().for_each(|id| lab.disconnect(*id));
+        let disconnected = [lab.any(), lab.any(), lab.any()];
+        disconnected.iter().for_each(|id| lab.disconnect(*id));
         lab.check_one_leader();
-        away.iter().for_each(|id| lab.connect(*id));
+        disconnected.iter().for_each(|id| lab.connect(*id));
     }
     lab.check_one_leader();
     lab.end();

@@ -1,4 +1,4 @@
-//! What is written together, in which order, and what happens where the socket is full or gone.
+//! Tests of write coalescing and ordering, and of full and failed sockets.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,10 +24,10 @@ async fn pair() -> (BufferedSocket, TcpStream) {
     (BufferedSocket::new(near), far.unwrap().0)
 }
 
-/// Bytes that tell their place.
+/// Returns bytes whose values depend on their offset, so that reordering is detected.
 fn bytes(from: usize, count: usize) -> Vec<u8> {
     (from..from + count)
-        .map(|place| (place % 251) as u8)
+        .map(|offset| (offset % 251) as u8)
         .collect()
 }
 
@@ -35,7 +35,7 @@ fn buffered(socket: &BufferedSocket) -> usize {
     socket.shared.lock().buffer.len()
 }
 
-/// Counts how often it was woken.
+/// A waker that counts its wake-ups.
 #[derive(Default)]
 struct Woken(AtomicUsize);
 
@@ -46,7 +46,7 @@ impl Wake for Woken {
 }
 
 #[tokio::test]
-async fn what_ready_tasks_write_before_the_second_poll_goes_out_with_the_first() {
+async fn writes_of_two_consecutive_polls_are_coalesced() {
     let (socket, mut far) = pair().await;
     let mut writer = socket.clone();
     let mut from = 0;
@@ -64,7 +64,11 @@ async fn what_ready_tasks_write_before_the_second_poll_goes_out_with_the_first()
     for round in 1..=3 {
         assert!(driven.as_mut().poll(&mut context).is_pending());
         assert_eq!(buffered(&socket), 100, "written before others could run");
-        assert_eq!(woken.0.load(Ordering::Relaxed), round, "nobody is to poll");
+        assert_eq!(
+            woken.0.load(Ordering::Relaxed),
+            round,
+            "the task was not woken"
+        );
         assert!(driven.as_mut().poll(&mut context).is_pending());
         assert_eq!(buffered(&socket), 0, "written late");
         let mut got = vec![0; 1000];
@@ -98,11 +102,11 @@ async fn small_and_large_writes_keep_their_order() {
     let mut got = Vec::new();
     let (_, read) = tokio::join!(socket.drive(writing), far.read_to_end(&mut got));
     assert_eq!(read.unwrap(), total);
-    assert!(got == bytes(0, total), "bytes changed places");
+    assert!(got == bytes(0, total), "bytes were reordered");
 }
 
 #[tokio::test]
-async fn what_is_left_is_written_though_the_connection_is_not_woken() {
+async fn buffer_is_written_even_if_the_connection_is_idle() {
     let (socket, mut far) = pair().await;
     let mut writer = socket.clone();
     let connection = pin!(async move {
@@ -119,7 +123,7 @@ async fn what_is_left_is_written_though_the_connection_is_not_woken() {
 }
 
 #[tokio::test]
-async fn a_writer_waits_for_a_reader_that_is_slow() {
+async fn slow_reader_blocks_the_writer() {
     const TOTAL: usize = 32 << 20;
     const PIECE: usize = 1000;
     let (socket, mut far) = pair().await;
@@ -141,7 +145,7 @@ async fn a_writer_waits_for_a_reader_that_is_slow() {
             socket.drive(writing).await;
         }
     });
-    // Nobody reads: it comes to a stand.
+    // Nothing reads yet, so wait until the writer blocks.
     let mut before = usize::MAX;
     while before != *written.lock() {
         before = *written.lock();
@@ -149,7 +153,7 @@ async fn a_writer_waits_for_a_reader_that_is_slow() {
             tokio::task::yield_now().await;
         }
     }
-    assert!(before < TOTAL, "all was taken with nobody to read it");
+    assert!(before < TOTAL, "the writer did not block without a reader");
     let mut got = Vec::new();
     far.read_to_end(&mut got).await.unwrap();
     assert!(got == bytes(0, TOTAL), "{} of {TOTAL} bytes", got.len());
@@ -157,9 +161,9 @@ async fn a_writer_waits_for_a_reader_that_is_slow() {
 }
 
 #[tokio::test]
-async fn a_failure_of_the_last_write_is_told_to_the_connection() {
+async fn deferred_write_error_is_returned_to_the_connection() {
     let (socket, far) = pair().await;
-    // Unread bytes at its end make the peer answer with a reset.
+    // Closing a socket with unread data makes the peer respond with a reset.
     let mut writer = socket.clone();
     let connection = pin!(async move {
         loop {
@@ -182,7 +186,7 @@ async fn a_failure_of_the_last_write_is_told_to_the_connection() {
 async fn a_failed_write_wakes_the_connection_once() {
     let (socket, _far) = pair().await;
     let mut writer = socket.clone();
-    // From here on the socket takes no writes, while it may still be read.
+    // After the shutdown, writes fail, but the socket can still be read.
     poll_fn(|context| Pin::new(&mut socket.shared.lock().socket).poll_shutdown(context))
         .await
         .unwrap();
@@ -209,12 +213,12 @@ async fn a_failed_write_wakes_the_connection_once() {
     }
     match driven.as_mut().poll(&mut context) {
         Poll::Ready(error) => assert_eq!(error.kind(), io::ErrorKind::BrokenPipe),
-        Poll::Pending => panic!("the connection was not told"),
+        Poll::Pending => panic!("the connection got no error"),
     }
 }
 
 #[tokio::test]
-async fn others_run_between_two_reads() {
+async fn connection_yields_between_large_reads() {
     let (socket, mut far) = pair().await;
     let sent = bytes(0, READ_BYTES_MAX * 3);
     far.write_all(&sent).await.unwrap();

@@ -1,26 +1,12 @@
-//! 6.824 lab 2B: replication, and what it may cost.
+//! Agreement on commands, and its cost in RPCs and bytes. Ported from MIT 6.824, labs 2B and 2C.
 
-use crate::harness::lab::{Figures, Lab, RAFT_ELECTION_TIMEOUT};
+use crate::harness::lab::{Baseline, Lab, RAFT_ELECTION_TIMEOUT};
 use strata_raft::{Index, PeerId};
 
-fn figures(seconds: f64) -> Figures {
-    Figures {
-        seconds,
-        limit: None,
-    }
-}
-
-fn limited(seconds: f64, calls: u64, commands: u64) -> Figures {
-    Figures {
-        seconds,
-        limit: Some((calls, commands)),
-    }
-}
-
-/// Commands are agreed on one after the other, at consecutive places.
+/// Successive commands are committed at consecutive indexes.
 #[test]
 fn basic_agreement() {
-    let mut lab = Lab::begin("(2B): basic agreement", 3, figures(1.2));
+    let mut lab = Lab::begin("(2B): basic agreement", 3, Baseline::seconds(1.2));
     let first = lab.one(3, true);
     for step in 1..3 {
         let (count, _) = lab.n_committed(first + step);
@@ -32,8 +18,8 @@ fn basic_agreement() {
 
 /// A command is sent to each peer once, whatever its size.
 #[test]
-fn rpc_byte_count() {
-    let mut lab = Lab::begin("(2B): RPC byte count", 3, limited(2.9, 46, 11));
+fn rpc_byte_count_shows_each_command_is_sent_once() {
+    let mut lab = Lab::begin("(2B): RPC byte count", 3, Baseline::limited(2.9, 46, 11));
     let first = lab.one(3, true);
     let before = lab.group.counters.bytes;
     for step in 1..=10 {
@@ -42,68 +28,72 @@ fn rpc_byte_count() {
     let sent = lab.group.counters.bytes - before;
     let expected = 3 * 10 * 5_000;
     assert!(sent <= expected + 50_000, "{sent} bytes for {expected}");
-    // Two followers cannot have got their copies for less.
+    // Both followers need a copy, so fewer bytes would mean that the counter is broken.
     assert!(sent >= 2 * 10 * 5_000, "{sent} bytes were counted");
     lab.end();
 }
 
-/// A follower that was away catches up.
+/// A disconnected follower catches up after it reconnects.
 #[test]
 fn agreement_after_follower_reconnects() {
     let title = "(2B): agreement after follower reconnects";
-    let mut lab = Lab::begin(title, 3, figures(4.9));
+    let mut lab = Lab::begin(title, 3, Baseline::seconds(4.9));
     lab.one(3, true);
     let leader = lab.check_one_leader();
-    let away = lab.after(leader, 1);
-    lab.disconnect(away);
+    let disconnected = lab.after(leader, 1);
+    lab.disconnect(disconnected);
     lab.one(2, false);
     lab.one(2, false);
     lab.sleep(RAFT_ELECTION_TIMEOUT);
     lab.one(2, false);
     lab.one(2, false);
 
-    lab.connect(away);
+    lab.connect(disconnected);
     lab.one(3, true);
     lab.sleep(RAFT_ELECTION_TIMEOUT);
     lab.one(3, true);
     lab.end();
 }
 
-/// Two servers of five commit nothing.
+/// Two servers out of five cannot commit anything.
 #[test]
 fn no_agreement_if_too_many_followers_disconnect() {
     let title = "(2B): no agreement if too many followers disconnect";
-    let mut lab = Lab::begin(title, 5, figures(3.9));
+    let mut lab = Lab::begin(title, 5, Baseline::seconds(3.9));
     let first = lab.one(5, true);
     let leader = lab.check_one_leader();
-    let away: Vec<PeerId> = (1..=3).map(|step| lab.after(leader, step)).collect();
-    away.iter().for_each(|id| lab.disconnect(*id));
-    let (index, lost, _) = lab.start(leader).expect("the leader takes commands");
+    let disconnected: Vec<PeerId> = (1..=3).map(|step| lab.after(leader, step)).collect();
+    disconnected.iter().for_each(|id| lab.disconnect(*id));
+    let (index, lost, _) = lab.start(leader).expect("the leader accepts commands");
     assert_eq!(index, first + 1);
     lab.sleep(2 * RAFT_ELECTION_TIMEOUT);
     assert_eq!(lab.n_committed(index).0, 0, "committed without a majority");
 
-    away.iter().for_each(|id| lab.connect(*id));
+    disconnected.iter().for_each(|id| lab.connect(*id));
     let leader = lab.check_one_leader();
-    let (index, ..) = lab.start(leader).expect("the new leader takes commands");
-    // One more than in the course: the new leader's empty entry.
+    let (index, ..) = lab.start(leader).expect("the new leader accepts commands");
+    // The bound is one higher than in 6.824, because of the new leader's empty entry.
     assert!(
         (first + 1..=first + 3).contains(&index),
         "unexpected index {index}"
     );
     lab.one(5, true);
-    let place = lab.group.history.place_of(lost);
+    let applied_at = lab.group.history.index_of(lost);
     assert!(
-        place.is_none_or(|place| place == first + 1),
-        "{lost} at {place:?}"
+        applied_at.is_none_or(|applied_at| applied_at == first + 1),
+        "{lost} at {applied_at:?}"
     );
     lab.end();
 }
 
-/// Commands that come at once all get their places.
+/// Concurrent commands are all committed, at consecutive indexes.
 #[test]
-fn concurrent_starts() {
-    let mut lab = Lab::begin("(2B): concurrent Start()s", 3, limited(1.4, 25, 6));
+fn concurrent_starts_all_commit() {
+    let mut lab = Lab::begin(
+        "(2B): concurrent Start()s",
+        3,
+        Baseline::limited(1.4, 25, 6),
+    );
     for attempt in 0..5 {
         if attempt > 0 {
             lab.sleep_ms(3_000);
@@ -116,8 +106,8 @@ fn concurrent_starts() {
         if started.len() < 5 || started.iter().any(|(_, _, at)| *at != term) {
             continue;
         }
-        let places: Vec<Index> = started.iter().map(|(index, ..)| *index).collect();
-        assert_eq!(places, (first + 1..first + 6).collect::<Vec<_>>());
+        let indexes: Vec<Index> = started.iter().map(|(index, ..)| *index).collect();
+        assert_eq!(indexes, (first + 1..first + 6).collect::<Vec<_>>());
         let agreed = started
             .iter()
             .all(|(index, command, _)| lab.wait(*index, 3, Some(term)) == Some(*command));
@@ -128,19 +118,35 @@ fn concurrent_starts() {
     panic!("the term changed too often");
 }
 
-/// What a leader took while it was cut off is gone, what its successors committed stays.
+/// Batches of five commands are committed over a network that drops and delays messages.
+#[test]
+fn unreliable_agreement() {
+    let mut lab = Lab::begin("(2C): unreliable agreement", 5, Baseline::seconds(3.5));
+    lab.group.network.unreliable = true;
+    for _ in 1..50 {
+        (0..4).for_each(|_| lab.one_in_background());
+        lab.one(1, true);
+    }
+    lab.group.network.unreliable = false;
+    lab.wait_for_background();
+    lab.one(5, true);
+    assert!(lab.group.history.commands() >= 246);
+    lab.end();
+}
+
+/// An isolated leader's proposals are discarded, and its successors' commits survive.
 #[test]
 fn rejoin_of_partitioned_leader() {
-    let mut lab = Lab::begin("(2B): rejoin of partitioned leader", 3, figures(6.8));
+    let mut lab = Lab::begin(
+        "(2B): rejoin of partitioned leader",
+        3,
+        Baseline::seconds(6.8),
+    );
     lab.one(3, true);
     let first = lab.check_one_leader();
     lab.disconnect(first);
     let lost: Vec<_> = (0..3).filter_map(|_| lab.start(first)).collect();
-    assert_eq!(
-        lost.len(),
-        3,
-        "a leader that knows no better takes commands"
-    );
+    assert_eq!(lost.len(), 3, "an isolated leader accepts commands");
     lab.one(2, true);
     let second = lab.check_one_leader();
     lab.disconnect(second);
@@ -150,7 +156,7 @@ fn rejoin_of_partitioned_leader() {
     lab.one(3, true);
     for (_, command, _) in lost {
         assert_eq!(
-            lab.group.history.place_of(command),
+            lab.group.history.index_of(command),
             None,
             "{command} was never agreed on"
         );
@@ -158,14 +164,14 @@ fn rejoin_of_partitioned_leader() {
     lab.end();
 }
 
-/// Two followers with 50 wrong entries each are brought in line within the time of a test.
+/// Two followers with 50 conflicting entries each are repaired in a few RPCs.
 #[test]
-fn leader_backs_up_quickly() {
+fn leader_backs_up_quickly_over_conflicting_logs() {
     let title = "(2B): leader backs up quickly over incorrect follower logs";
-    let mut lab = Lab::begin(title, 5, figures(25.5));
+    let mut lab = Lab::begin(title, 5, Baseline::seconds(25.5));
     lab.one(5, true);
 
-    // The leader and one follower, alone, take commands that are never committed.
+    // The leader and one follower, in a minority, accept commands that are never committed.
     let first = lab.check_one_leader();
     let rest: Vec<PeerId> = (2..=4).map(|step| lab.after(first, step)).collect();
     rest.iter().for_each(|id| lab.disconnect(*id));
@@ -174,11 +180,11 @@ fn leader_backs_up_quickly() {
     let pair = [first, lab.after(first, 1)];
     pair.iter().for_each(|id| lab.disconnect(*id));
 
-    // The other three commit.
+    // The other three servers commit 50 commands.
     rest.iter().for_each(|id| lab.connect(*id));
     (0..50).for_each(|_| _ = lab.one(3, true));
 
-    // Of these, the leader and one follower take more that are never committed.
+    // Two of those three, including their leader, accept more commands that are never committed.
     let second = lab.check_one_leader();
     let other = *rest
         .iter()
@@ -189,7 +195,8 @@ fn leader_backs_up_quickly() {
     lab.sleep(RAFT_ELECTION_TIMEOUT / 2);
     (1..=5).for_each(|id| lab.disconnect(id));
 
-    // The first pair and the third of the majority go on; only the third can win.
+    // Connect the first pair and the third server of the majority, which alone can win the
+    // election.
     pair.iter().for_each(|id| lab.connect(*id));
     lab.connect(other);
     back_up(&mut lab, 3);
@@ -199,8 +206,8 @@ fn leader_backs_up_quickly() {
     lab.end();
 }
 
-/// Gets one command agreed on by `expected` servers, of which two have 50 wrong entries. Going
-/// back entry by entry takes 100 calls.
+/// Commits one command on `expected` servers, two of which have 50 conflicting entries, and checks
+/// the RPC count. Backtracking one entry at a time would take 100 calls.
 fn back_up(lab: &mut Lab, expected: usize) {
     let before = lab.group.counters.busy_calls;
     lab.one(expected, true);
@@ -215,14 +222,18 @@ fn back_up(lab: &mut Lab, expected: usize) {
 fn start_fifty(lab: &mut Lab, leader: PeerId) {
     for _ in 0..50 {
         lab.start(leader)
-            .expect("a leader that knows no better takes commands");
+            .expect("an isolated leader accepts commands");
     }
 }
 
-/// Elections, commands and idleness cost few calls.
+/// An election, a batch of commands and an idle second each take few RPCs.
 #[test]
-fn rpc_counts() {
-    let mut lab = Lab::begin("(2B): RPC counts aren't too high", 3, limited(2.5, 59, 12));
+fn rpc_counts_stay_low() {
+    let mut lab = Lab::begin(
+        "(2B): RPC counts aren't too high",
+        3,
+        Baseline::limited(2.5, 59, 12),
+    );
     lab.check_one_leader();
     let election = lab.group.counters.calls;
     assert!(
@@ -242,8 +253,8 @@ fn rpc_counts() {
         if started.len() < 12 || started.iter().any(|(_, _, at)| *at != term) {
             continue;
         }
-        let places: Vec<Index> = started.iter().map(|(index, ..)| *index).collect();
-        assert_eq!(places, (first..first + 12).collect::<Vec<_>>());
+        let indexes: Vec<Index> = started.iter().map(|(index, ..)| *index).collect();
+        assert_eq!(indexes, (first..first + 12).collect::<Vec<_>>());
         let agreed = started
             .iter()
             .all(|(index, command, _)| lab.wait(*index, 3, Some(term)) == Some(*command));

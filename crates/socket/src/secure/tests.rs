@@ -1,5 +1,5 @@
-//! Whom either side trusts, what happens where the other speaks no TLS, and that bytes arrive whole
-//! and in order whoever waits for whom.
+//! Tests of certificate verification, the plaintext fallback, and complete and ordered delivery
+//! under backpressure.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,30 +14,33 @@ use crate::{
     BufferedSocket, CertificateFiles, Credentials, CredentialsError, Security, Socket, dial,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const VALID: i32 = 4000;
 
-/// One side whose certificate `authority` signed, and that trusts `trusted`.
+/// Returns TLS settings with a certificate that `authority` signed, and that trust `trusted`.
 fn side_of(authority: &Authority, trusted: &Authority, host: &str, last_year: i32) -> Security {
     let dir = TempDir::new().unwrap();
     let signed = authority.sign("test", &[host], last_year).unwrap();
     Security::read(signed.write(trusted, dir.path()).unwrap()).unwrap()
 }
 
-/// One side with a certificate for `host` that `authority` signed.
+/// Returns TLS settings with a certificate for `host` that `authority` signed.
 fn side(authority: &Authority, host: &str, last_year: i32) -> Security {
     side_of(authority, authority, host, last_year)
 }
 
-/// What both sides make of a connection between them.
-async fn meet(server: &Security, client: &Security) -> (io::Result<Socket>, io::Result<Socket>) {
+/// Connects `client` to `server`, and returns the server's and the client's result.
+async fn connect_pair(
+    server: &Security,
+    client: &Security,
+) -> (io::Result<Socket>, io::Result<Socket>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accept = async {
         let (socket, _) = listener.accept().await?;
         server.accept(socket).await
     };
-    tokio::join!(accept, dial(&address, PATIENCE, Some(client)))
+    tokio::join!(accept, dial(&address, TIMEOUT, Some(client)))
 }
 
 async fn pair() -> (Socket, Socket) {
@@ -46,17 +49,17 @@ async fn pair() -> (Socket, Socket) {
         side(&authority, "127.0.0.1", VALID),
         side(&authority, "client", VALID),
     );
-    let (near, far) = meet(&server, &client).await;
+    let (near, far) = connect_pair(&server, &client).await;
     (near.unwrap(), far.unwrap())
 }
 
-/// Bytes that tell their place.
+/// Returns bytes whose values depend on their offset, so that reordering is detected.
 fn bytes(count: usize) -> Vec<u8> {
-    (0..count).map(|place| (place % 251) as u8).collect()
+    (0..count).map(|offset| (offset % 251) as u8).collect()
 }
 
 #[tokio::test]
-async fn both_sides_see_a_certificate_and_the_first_byte_stays() {
+async fn both_sides_see_a_certificate_and_peeking_consumes_nothing() {
     let (server, mut client) = pair().await;
     assert!(server.has_certificate() && client.has_certificate());
     client.write_all(b"hello").await.unwrap();
@@ -71,7 +74,7 @@ async fn both_sides_see_a_certificate_and_the_first_byte_stays() {
 }
 
 #[tokio::test]
-async fn bad_input_certificate_of_another_name_year_or_authority() {
+async fn bad_input_misnamed_expired_or_untrusted_certificate_is_refused() {
     let authority = Authority::new("test").unwrap();
     let good = side(&authority, "127.0.0.1", VALID);
     let stranger = side(&Authority::new("stranger").unwrap(), "127.0.0.1", VALID);
@@ -79,7 +82,7 @@ async fn bad_input_certificate_of_another_name_year_or_authority() {
     let other = side(&authority, "node.example", VALID);
 
     let refused = async |server, client| {
-        let (server, client) = meet(server, client).await;
+        let (server, client) = connect_pair(server, client).await;
         (server, client.map(drop).unwrap_err().to_string())
     };
     let (_, why) = refused(&other, &good).await;
@@ -88,31 +91,31 @@ async fn bad_input_certificate_of_another_name_year_or_authority() {
     assert!(why.contains("expired"), "{why}");
     let (server, why) = refused(&stranger, &good).await;
     assert!(why.contains("trusted CA"), "{why}");
-    // The other side is told why.
+    // The server receives an alert with the cause.
     let why = server.map(drop).unwrap_err().to_string();
     assert!(why.contains("alert"), "{why}");
 
-    // A client finds out with its first read: it has said all that it had to say by then.
+    // A rejected client may only find out on its first read, after its part of the handshake.
     let unknown = Authority::new("unknown").unwrap();
     let unknown = side_of(&unknown, &authority, "client", VALID);
     for client in [&expired, &unknown] {
-        let (server, connected) = meet(&good, client).await;
+        let (server, connected) = connect_pair(&good, client).await;
         let why = server.map(drop).unwrap_err().to_string();
         assert!(
             why.contains("expired") || why.contains("trusted CA"),
             "{why}"
         );
-        let told = match connected {
+        let reported = match connected {
             Ok(socket) => socket.first_byte().await.unwrap_err(),
             Err(error) => error,
         };
-        assert!(told.to_string().contains("alert"), "{told}");
+        assert!(reported.to_string().contains("alert"), "{reported}");
     }
-    assert!(meet(&good, &good).await.0.is_ok());
+    assert!(connect_pair(&good, &good).await.0.is_ok());
 }
 
 #[tokio::test]
-async fn a_client_without_a_certificate_is_told_apart() {
+async fn client_without_a_certificate_is_accepted_but_unauthenticated() {
     let authority = Authority::new("test").unwrap();
     let server = side(&authority, "127.0.0.1", VALID);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -144,7 +147,7 @@ impl rustls::client::ResolvesClientCert for NoCertificate {
 }
 
 #[tokio::test]
-async fn who_speaks_no_tls_is_connected_to_without_where_that_will_do() {
+async fn dial_falls_back_to_plaintext_only_if_allowed() {
     let mut side = side(&Authority::new("test").unwrap(), "127.0.0.1", VALID);
     for response in [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], b""] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -162,9 +165,9 @@ async fn who_speaks_no_tls_is_connected_to_without_where_that_will_do() {
             }
         });
         side.allow_plaintext = false;
-        assert!(dial(&address, PATIENCE, Some(&side)).await.is_err());
+        assert!(dial(&address, TIMEOUT, Some(&side)).await.is_err());
         side.allow_plaintext = true;
-        let mut socket = dial(&address, PATIENCE, Some(&side)).await.unwrap();
+        let mut socket = dial(&address, TIMEOUT, Some(&side)).await.unwrap();
         assert!(matches!(socket, Socket::Plain(_)));
         socket.write_all(b"p").await.unwrap();
         plain.await.unwrap();
@@ -172,14 +175,14 @@ async fn who_speaks_no_tls_is_connected_to_without_where_that_will_do() {
 }
 
 #[tokio::test]
-async fn bytes_arrive_whole_though_both_sides_write_before_they_read() {
+async fn data_arrives_intact_when_both_sides_write_concurrently() {
     const TOTAL: usize = 8 << 20;
     let (server, client) = pair().await;
     let sent = bytes(TOTAL);
     let run = async |socket: Socket| {
         let socket = BufferedSocket::new(socket);
         let (mut from, mut to) = (socket.clone(), socket.clone());
-        // Small writes gather, large ones go past the buffer.
+        // Small writes are buffered, and large ones bypass the buffer.
         let write = async {
             for piece in sent.chunks(100_000) {
                 let (small, large) = piece.split_at(1000);
@@ -201,7 +204,7 @@ async fn bytes_arrive_whole_though_both_sides_write_before_they_read() {
 }
 
 #[tokio::test]
-async fn a_writer_that_does_not_wait_is_told_when_there_is_no_room() {
+async fn try_write_fails_when_the_socket_is_full() {
     let (server, mut client) = pair().await;
     let (_from, to) = server.into_split();
     let piece = bytes(10_000);
@@ -222,11 +225,11 @@ async fn a_writer_that_does_not_wait_is_told_when_there_is_no_room() {
     };
     tokio::join!(read, flush);
     let sent: Vec<u8> = piece.iter().copied().cycle().take(written).collect();
-    assert!(got == sent, "bytes changed places");
+    assert!(got == sent, "bytes were reordered");
 }
 
 #[tokio::test]
-async fn bad_input_bytes_that_are_no_record_end_the_connection() {
+async fn bad_input_corrupt_tls_record_ends_the_connection() {
     let (server, client) = pair().await;
     let Socket::Secure(client) = client else {
         panic!("no TLS")
@@ -239,7 +242,7 @@ async fn bad_input_bytes_that_are_no_record_end_the_connection() {
 }
 
 #[tokio::test]
-async fn changed_files_are_used_once_they_fit_together() {
+async fn changed_files_are_used_once_certificate_and_key_match() {
     let (first, second) = (
         Authority::new("test").unwrap(),
         Authority::new("test").unwrap(),
@@ -247,9 +250,9 @@ async fn changed_files_are_used_once_they_fit_together() {
     let dir = TempDir::new().unwrap();
     let sign = |authority: &Authority| authority.sign("test", &["127.0.0.1"], VALID).unwrap();
     let files = sign(&first).write(&first, dir.path()).unwrap();
-    let news = Arc::new(Mutex::new(Vec::new()));
-    let told = news.clone();
-    let credentials = Credentials::read(files.clone(), move |change| told.lock().push(change));
+    let reloads = Arc::new(Mutex::new(Vec::new()));
+    let reported = reloads.clone();
+    let credentials = Credentials::read(files.clone(), move |change| reported.lock().push(change));
     let server = Security {
         credentials: credentials.unwrap(),
         allow_plaintext: false,
@@ -258,57 +261,57 @@ async fn changed_files_are_used_once_they_fit_together() {
         side(&first, "127.0.0.1", VALID),
         side(&second, "127.0.0.1", VALID),
     );
-    assert!(meet(&server, &old).await.1.is_ok());
+    assert!(connect_pair(&server, &old).await.1.is_ok());
 
     let signed = sign(&second);
     std::fs::write(&files.ca, &second.pem).unwrap();
     std::fs::write(&files.certificate, &signed.certificate).unwrap();
     tokio::time::sleep(Duration::from_millis(1100)).await;
     assert!(
-        meet(&server, &old).await.1.is_ok(),
-        "the key is missing yet"
+        connect_pair(&server, &old).await.1.is_ok(),
+        "the new key is not written yet"
     );
     assert!(matches!(
-        news.lock()[..],
+        reloads.lock()[..],
         [Err(CredentialsError::Unusable { .. })]
     ));
     std::fs::write(&files.key, &signed.key).unwrap();
     tokio::time::sleep(Duration::from_millis(1100)).await;
-    assert!(meet(&server, &new).await.1.is_ok());
-    assert!(meet(&server, &old).await.1.is_err());
-    assert_eq!(news.lock()[1..], [Ok(())]);
+    assert!(connect_pair(&server, &new).await.1.is_ok());
+    assert!(connect_pair(&server, &old).await.1.is_err());
+    assert_eq!(reloads.lock()[1..], [Ok(())]);
 
-    // Whole, and nobody would accept them: expired, and of another authority.
+    // Complete renewals that no peer would accept: one is expired, and one is from another CA.
     let expired = second.sign("test", &["127.0.0.1"], 2020).unwrap();
     for (at, signed) in [(2, expired), (3, sign(&first))] {
         signed.write(&second, dir.path()).unwrap();
         tokio::time::sleep(Duration::from_millis(1100)).await;
-        assert!(meet(&server, &new).await.1.is_ok(), "{at}");
+        assert!(connect_pair(&server, &new).await.1.is_ok(), "{at}");
         assert!(matches!(
-            news.lock()[at..],
+            reloads.lock()[at..],
             [Err(CredentialsError::Unusable { .. })]
         ));
     }
 }
 
-/// Its authority is known to the servers alone.
+/// Only the servers trust the client's CA, which must not block the renewal.
 #[tokio::test]
-async fn a_client_of_another_authority_renews_its_certificate() {
+async fn client_with_a_separate_ca_renews_its_certificate() {
     let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(name).unwrap());
     let dir = TempDir::new().unwrap();
     let sign = || clients.sign("client", &["127.0.0.1"], VALID).unwrap();
     let files = sign().write(&servers, dir.path()).unwrap();
-    let news = Arc::new(Mutex::new(Vec::new()));
-    let told = news.clone();
-    let credentials = Credentials::read(files, move |change| told.lock().push(change)).unwrap();
+    let reloads = Arc::new(Mutex::new(Vec::new()));
+    let reported = reloads.clone();
+    let credentials = Credentials::read(files, move |change| reported.lock().push(change)).unwrap();
     sign().write(&servers, dir.path()).unwrap();
     tokio::time::sleep(Duration::from_millis(1100)).await;
     credentials.current();
-    assert_eq!(news.lock()[..], [Ok(())]);
+    assert_eq!(reloads.lock()[..], [Ok(())]);
 }
 
 #[test]
-fn bad_input_certificate_files_are_refused_with_their_name() {
+fn bad_input_certificate_file_is_named_in_the_error() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::new("test").unwrap();
     let signed = authority.sign("test", &["a"], VALID).unwrap();

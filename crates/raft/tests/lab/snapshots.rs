@@ -1,18 +1,11 @@
-//! 6.824 lab 2D: the service takes a snapshot at every tenth entry and the log before it
-//! goes, on every server.
+//! Snapshots and log compaction. Ported from MIT 6.824, lab 2D. Every server takes a snapshot and
+//! compacts its log once per ten entries.
 //!
-//! These rows are bound: not more calls for a committed command than the better of the
-//! documents' two columns.
+//! These scenarios may not use more RPCs per committed command than the better of the two published
+//! runs.
 
-use crate::harness::lab::{Figures, Lab};
+use crate::harness::lab::{Baseline, Lab};
 use crate::harness::options::SNAPSHOT_INTERVAL;
-
-fn figures(seconds: f64, calls: u64, commands: u64) -> Figures {
-    Figures {
-        seconds,
-        limit: Some((calls, commands)),
-    }
-}
 
 /// What happens to the server that falls behind.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,10 +15,15 @@ enum Victim {
     Crashes,
 }
 
-/// Thirty rounds: a server goes away (a leader in each third round), about an interval of
-/// commands comes at once, the server returns and must have everything.
-fn snap_common(title: &'static str, victim_does: Victim, reliable: bool, figures: Figures) {
-    let mut lab = Lab::begin_with_snapshots(title, 3, figures);
+/// Runs thirty rounds. In each, one server fails (the leader in every third round), the others
+/// commit about one snapshot interval of commands, and the server returns and must catch up.
+fn run_snapshot_rounds(
+    title: &'static str,
+    victim_does: Victim,
+    reliable: bool,
+    baseline: Baseline,
+) {
+    let mut lab = Lab::begin_with_snapshots(title, 3, baseline);
     lab.group.network.unreliable = !reliable;
     lab.one(3, true);
     let mut leader = lab.check_one_leader();
@@ -61,57 +59,67 @@ fn snap_common(title: &'static str, victim_does: Victim, reliable: bool, figures
     lab.end();
 }
 
-/// Nobody falls behind.
+/// The logs are compacted, but no server falls behind.
 #[test]
-fn snapshots_basic() {
-    let figures = figures(11.6, 176, 192);
-    snap_common("(2D): snapshots basic", Victim::Stays, true, figures);
+fn basic_snapshots_keep_the_log_small() {
+    let baseline = Baseline::limited(11.6, 176, 192);
+    run_snapshot_rounds("(2D): snapshots basic", Victim::Stays, true, baseline);
 }
 
-/// The server that was cut off gets a snapshot where the log does not reach back.
+/// A disconnected server receives a snapshot if the entries that it needs are compacted.
 #[test]
 fn install_snapshots_disconnect() {
-    let figures = figures(64.2, 878, 336);
-    snap_common(
+    let baseline = Baseline::limited(64.2, 878, 336);
+    run_snapshot_rounds(
         "(2D): install snapshots (disconnect)",
         Victim::Disconnects,
         true,
-        figures,
+        baseline,
     );
 }
 
-/// The same over a network that drops and delays.
+/// Disconnected servers catch up by snapshot over a network that drops and delays messages.
 #[test]
 fn install_snapshots_disconnect_unreliable() {
     let title = "(2D): install snapshots (disconnect+unreliable)";
-    snap_common(title, Victim::Disconnects, false, figures(81.1, 1_059, 341));
-}
-
-/// The server starts again from its own snapshot and log.
-#[test]
-fn install_snapshots_crash() {
-    let figures = figures(53.5, 601, 339);
-    snap_common(
-        "(2D): install snapshots (crash)",
-        Victim::Crashes,
-        true,
-        figures,
+    run_snapshot_rounds(
+        title,
+        Victim::Disconnects,
+        false,
+        Baseline::limited(81.1, 1_059, 341),
     );
 }
 
-/// The same over a network that drops and delays.
+/// A crashed server restarts from its own snapshot and log, and catches up.
+#[test]
+fn install_snapshots_crash() {
+    let baseline = Baseline::limited(53.5, 601, 339);
+    run_snapshot_rounds(
+        "(2D): install snapshots (crash)",
+        Victim::Crashes,
+        true,
+        baseline,
+    );
+}
+
+/// Crashed servers catch up by snapshot over a network that drops and delays messages.
 #[test]
 fn install_snapshots_unreliable_crash() {
     let title = "(2D): install snapshots (unreliable+crash)";
-    snap_common(title, Victim::Crashes, false, figures(63.5, 687, 336));
+    run_snapshot_rounds(
+        title,
+        Victim::Crashes,
+        false,
+        Baseline::limited(63.5, 687, 336),
+    );
 }
 
-/// All servers crash at once and go on where they were, five times.
+/// All servers crash at once and resume where they stopped, five times.
 #[test]
 fn crash_and_restart_all_servers() {
     let title = "(2D): crash and restart all servers";
-    // 255 calls for 59 commands are fewer for a command than 268 for 58.
-    let mut lab = Lab::begin_with_snapshots(title, 3, figures(19.5, 255, 59));
+    // Of the two published runs, 255 calls for 59 commands is stricter than 268 for 58.
+    let mut lab = Lab::begin_with_snapshots(title, 3, Baseline::limited(19.5, 255, 59));
     lab.one(3, true);
     for _ in 0..5 {
         let count = SNAPSHOT_INTERVAL / 2 + lab.random(SNAPSHOT_INTERVAL);

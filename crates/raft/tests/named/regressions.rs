@@ -1,4 +1,4 @@
-//! Faults that the source documents report of other implementations, and their kin.
+//! Regression tests for bugs reported in other Raft implementations, and for similar cases.
 
 use strata_proto::eraftpb::{ConfState, Message, MessageType, Snapshot};
 use strata_raft::{
@@ -6,11 +6,12 @@ use strata_raft::{
 };
 
 use crate::network::Network;
-use crate::snapshot::{carry, snapshot};
+use crate::snapshot::{snapshot, snapshot_message};
 use crate::support::disk::Disk;
 use crate::support::node::{Node, START, append, append_response, change, config, message};
 
-/// `nodes = []` after a restart: the membership must come from the snapshot.
+/// The membership must be restored from the snapshot. The reported bug was `nodes = []` after a
+/// restart.
 #[test]
 fn conf_state_restored_from_snapshot() {
     let mut node = Node::of(4, &[]);
@@ -21,11 +22,11 @@ fn conf_state_restored_from_snapshot() {
         ..ConfState::default()
     };
     received.metadata.as_mut().unwrap().conf_state = Some(wanted.clone());
-    node.step(carry(1, 4, 3, received));
+    node.step(snapshot_message(1, 4, 3, received));
     assert_eq!(node.status().conf_state, wanted);
     node.restart();
     assert_eq!(node.status().conf_state, wanted);
-    // It acts on it: it stands for election and needs two votes of three.
+    // The node uses the restored membership: it campaigns and wins with two votes out of three.
     node.campaign();
     assert_eq!(node.role(), Role::Candidate);
     node.sent();
@@ -45,16 +46,16 @@ fn conf_state_restored_from_snapshot() {
     );
 }
 
-/// What a former term knew of the followers is void.
+/// A new leader discards the follower progress from its earlier term.
 #[test]
-fn new_leader_resets_next() {
+fn new_leader_resets_next_index() {
     let mut net = Network::of(3);
     net.campaign(1);
     for _ in 0..5 {
         net.propose(1, "some data");
     }
     assert_eq!(net.nodes[&1].progress(2).matched, 6);
-    // Node 3 leads for a term in which node 2 is away and node 1 loses nothing.
+    // Node 3 leads for a term. Then node 1 is elected again, while node 2 is isolated.
     net.campaign(3);
     net.propose(3, "some data");
     net.isolate(2);
@@ -79,7 +80,7 @@ fn new_leader_resets_next() {
     }
 }
 
-/// A leader whose follower 2 of two needs the snapshot at `index` 5.
+/// Returns a leader whose log is compacted up to index 5, so that follower 2 needs a snapshot.
 fn leader_with_compacted_log() -> Node {
     let mut node = Node::at(1, &[1, 2, 3], 1, 0, &[1, 1, 1, 1, 1], 5);
     node.settle();
@@ -90,7 +91,7 @@ fn leader_with_compacted_log() -> Node {
     node
 }
 
-fn refusal(node: &Node) -> Message {
+fn rejection(node: &Node) -> Message {
     Message {
         index: node.progress(2).next - 1,
         reject: true,
@@ -99,21 +100,21 @@ fn refusal(node: &Node) -> Message {
 }
 
 #[test]
-fn snapshot_temporarily_unavailable_is_no_panic_and_asked_again() {
+fn temporarily_unavailable_snapshot_is_requested_again() {
     let mut node = leader_with_compacted_log();
     node.disk.set_snapshot_unavailable(true);
-    node.step(refusal(&node));
+    node.step(rejection(&node));
     assert!(node.disk.snapshot_requests() > 0);
     assert!(node.sent_of(MessageType::MsgSnapshot).is_empty());
     assert_eq!(node.role(), Role::Leader);
-    // The others are served meanwhile.
+    // The other follower still receives appends.
     node.propose("some data").unwrap();
     assert!(
         node.sent_of(MessageType::MsgAppend)
             .iter()
             .any(|m| m.to == 3)
     );
-    // Each heartbeat's answer asks again; a refused round must not block the follower.
+    // The next heartbeat response triggers a retry. The failed attempt must not block the follower.
     node.disk.set_snapshot_unavailable(false);
     node.tick();
     node.step(message(
@@ -130,22 +131,22 @@ fn snapshot_temporarily_unavailable_is_no_panic_and_asked_again() {
 #[test]
 fn probe_below_first_index_leads_to_snapshot_without_panic() {
     let mut node = leader_with_compacted_log();
-    // Hints below, at and around the truncation point.
+    // Hints below the truncation point.
     for hint in [0, 1, 4] {
         let mut node = leader_with_compacted_log();
         node.step(Message {
             reject_hint: hint,
             log_term: 1,
-            ..refusal(&node)
+            ..rejection(&node)
         });
         let kinds: Vec<_> = node.sent().iter().map(|m| m.msg_type()).collect();
         assert_eq!(kinds, [MessageType::MsgSnapshot], "hint {hint}");
     }
-    // At the truncation point the log still answers with the term it remembers.
+    // The term at the truncation point is still known.
     node.step(Message {
         reject_hint: 5,
         log_term: 1,
-        ..refusal(&node)
+        ..rejection(&node)
     });
     let sent = node.sent();
     let shown: Vec<_> = sent
@@ -161,9 +162,9 @@ fn probe_below_first_index_leads_to_snapshot_without_panic() {
 }
 
 #[test]
-fn follower_asked_below_its_truncation_point_answers_its_commit() {
+fn append_below_the_truncation_point_returns_the_commit_index() {
     let mut node = Node::of(2, &[1, 2]);
-    node.step(carry(1, 2, 2, snapshot(11, 1, &[1, 2])));
+    node.step(snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])));
     node.sent();
     for index in 0..=10 {
         node.step(append(
@@ -175,11 +176,11 @@ fn follower_asked_below_its_truncation_point_answers_its_commit() {
             11,
         ));
         let sent = node.sent();
-        assert_eq!(sent.len(), 1, "append behind {index}");
+        assert_eq!(sent.len(), 1, "append after {index}");
         assert_eq!(
             (sent[0].index, sent[0].reject),
             (11, false),
-            "append behind {index}"
+            "append after {index}"
         );
     }
     assert_eq!((node.last_index(), node.commit()), (11, 11));
@@ -190,7 +191,7 @@ fn follower_asked_below_its_truncation_point_answers_its_commit() {
 #[test]
 fn restarted_node_has_no_pending_snapshot() {
     let mut node = Node::of(2, &[1, 2]);
-    node.step(carry(1, 2, 2, snapshot(11, 1, &[1, 2])));
+    node.step(snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])));
     assert_eq!(node.installed.len(), 1);
     node.restart();
     assert!(
@@ -198,16 +199,20 @@ fn restarted_node_has_no_pending_snapshot() {
         "there is nothing to do after a restart"
     );
     node.step(append(1, 2, 2, (11, 1), &[(12, 2)], 12));
-    assert_eq!(node.installed.len(), 1, "the old snapshot came up again");
+    assert_eq!(
+        node.installed.len(),
+        1,
+        "the old snapshot was installed again"
+    );
     assert_eq!((node.last_index(), node.commit()), (12, 12));
 }
 
 #[test]
-fn pending_snapshot_shows_once() {
+fn pending_snapshot_appears_in_only_one_ready() {
     let mut node = Node::of(2, &[1, 2]);
     let now = node.now;
     node.raw
-        .step(now, carry(1, 2, 2, snapshot(11, 1, &[1, 2])))
+        .step(now, snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])))
         .unwrap();
     assert!(node.raw.has_ready());
     let ready = node.raw.ready(now);
@@ -221,7 +226,7 @@ fn pending_snapshot_shows_once() {
         node.disk.set_hard_state(hard_state);
     }
     node.raw.advance_append_async(ready);
-    // Not synced yet, and not shown again.
+    // The snapshot is not synced yet, but later Readys do not repeat it.
     while node.raw.has_ready() {
         let ready = node.raw.ready(now);
         assert_eq!(ready.snapshot, None);
@@ -240,12 +245,12 @@ fn pending_snapshot_shows_once() {
     assert_eq!(node.status().applied, 11);
 }
 
-/// No entry of the old log survives beside a newer snapshot.
+/// A newer snapshot discards every entry of the old log.
 #[test]
 fn old_entries_dropped_by_newer_snapshot() {
     let mut node = Node::at(2, &[1, 2], 1, 0, &[1, 1, 1], 1);
-    node.step(carry(1, 2, 4, snapshot(2, 3, &[1, 2])));
-    // Entry 2 was of term 1, the snapshot's is of term 3: the tail belonged to another log.
+    node.step(snapshot_message(1, 2, 4, snapshot(2, 3, &[1, 2])));
+    // Local entry 2 had term 1 and the snapshot has term 3, so the later entries had diverged.
     assert_eq!((node.last_index(), node.log()), (2, vec![]));
     assert_eq!(node.disk.term(2), Ok(3));
     assert_eq!(
@@ -258,17 +263,17 @@ fn old_entries_dropped_by_newer_snapshot() {
 fn empty_snapshot_is_not_dereferenced() {
     for empty in [None, Some(Snapshot::default())] {
         let mut node = Node::at(2, &[1, 2], 1, 0, &[1], 0);
-        let hollow = Message {
+        let empty_message = Message {
             snapshot: empty.map(Box::new),
             ..message(MessageType::MsgSnapshot, 1, 2, 2)
         };
-        let _ = node.try_step(hollow);
+        let _ = node.try_step(empty_message);
         assert_eq!((node.installed.len(), node.log()), (0, vec![(1, 1)]));
     }
 }
 
-/// The start refuses a state in which `lastIndex < appliedIndex`, or a commit beyond the log,
-/// with an error that can be reported.
+/// Starting with `lastIndex < appliedIndex`, or with a commit index beyond the log, returns an
+/// error instead of panicking.
 #[test]
 fn start_from_inconsistent_state_is_an_error() {
     let beyond = Node::at(1, &[1], 1, 0, &[1, 1], 2).disk;
@@ -286,13 +291,13 @@ fn start_from_inconsistent_state_is_an_error() {
 #[test]
 fn failed_snapshot_goes_back_to_probing() {
     let mut node = leader_with_compacted_log();
-    node.step(refusal(&node));
+    node.step(rejection(&node));
     assert_eq!(node.progress(2).state, ProgressState::Snapshot);
     node.sent();
     node.raw.report_snapshot(2, SnapshotStatus::Failure);
     let progress = node.progress(2);
     assert_eq!((progress.state, progress.next), (ProgressState::Probe, 1));
-    // It is sent again, after a sign of life and not at once.
+    // The snapshot is sent again, but only after a heartbeat response.
     node.settle();
     node.tick();
     node.step(message(
@@ -305,19 +310,19 @@ fn failed_snapshot_goes_back_to_probing() {
 }
 
 #[test]
-fn finished_snapshot_goes_on_behind_it() {
+fn replication_resumes_after_a_finished_snapshot() {
     let mut node = leader_with_compacted_log();
-    node.step(refusal(&node));
+    node.step(rejection(&node));
     node.sent();
     node.raw.report_snapshot(2, SnapshotStatus::Finish);
     assert_eq!(node.progress(2).next, 6);
-    // Its answer proves more than the report of its sending.
+    // Only the follower's response, not the driver's report, advances the match index.
     node.step(append_response(2, 1, node.term(), 5));
     assert_eq!(node.progress(2).state, ProgressState::Replicate);
     assert_eq!(node.progress(2).matched, 5);
 }
 
-/// A peer that is removed and added again has an empty log; its old answers mean nothing.
+/// A peer that is removed and added again has an empty log, so its old progress is invalid.
 #[test]
 fn peer_added_again_starts_with_unknown_progress() {
     let mut node = Node::of(1, &[1, 2, 3]);
@@ -329,7 +334,7 @@ fn peer_added_again_starts_with_unknown_progress() {
     assert_eq!(node.progress(3).matched, 0);
 }
 
-/// A log that is compacted up to its very end still knows where it ends.
+/// A fully compacted log still knows its last index and term.
 #[test]
 fn log_compacted_to_its_end_remembers_index_and_term() {
     let mut node = Node::at(1, &[1, 2], 3, 0, &[1, 3], 2);
@@ -342,9 +347,9 @@ fn log_compacted_to_its_end_remembers_index_and_term() {
     assert_eq!((request.index, request.log_term), (2, 3));
 }
 
-/// Nothing is applied, on a leader, before its own disk has it (a crash would lose it).
+/// A leader applies no entry before its own disk has synced it, because a crash could lose it.
 #[test]
-fn leader_applies_nothing_that_is_not_synced_here() {
+fn leader_applies_only_locally_synced_entries() {
     let disk = Disk::with_voters(&[1, 2, 3]);
     let mut node = Node::new(config(1), disk.clone());
     node.lead();
@@ -355,14 +360,18 @@ fn leader_applies_nothing_that_is_not_synced_here() {
         node.raw.propose(Default::default(), data.into()).unwrap();
         let ready = node.raw.ready(now);
         numbers.push(ready.number);
-        assert_eq!(ready.messages.len(), 2, "appends leave before the own sync");
+        assert_eq!(
+            ready.messages.len(),
+            2,
+            "appends are sent before the local sync"
+        );
         disk.append(&ready.entries);
         node.raw.advance_append_async(ready);
     }
     for from in [2, 3] {
         node.raw.step(now, append_response(from, 1, 1, 3)).unwrap();
     }
-    let hand_out = |node: &mut Node| {
+    let take_committed = |node: &mut Node| {
         let mut indexes = Vec::new();
         while node.raw.has_ready() {
             let ready = node.raw.ready(now);
@@ -371,10 +380,17 @@ fn leader_applies_nothing_that_is_not_synced_here() {
         }
         indexes
     };
-    assert!(hand_out(&mut node).is_empty(), "nothing is synced here");
+    assert!(
+        take_committed(&mut node).is_empty(),
+        "nothing is synced here"
+    );
     assert_eq!(node.commit(), 3, "the followers alone commit both");
     node.raw.on_persist_ready(numbers[0]);
-    assert_eq!(hand_out(&mut node), [2], "only the first is synced here");
+    assert_eq!(
+        take_committed(&mut node),
+        [2],
+        "only the first is synced here"
+    );
     node.raw.on_persist_ready(numbers[1]);
-    assert_eq!(hand_out(&mut node), [3]);
+    assert_eq!(take_committed(&mut node), [3]);
 }

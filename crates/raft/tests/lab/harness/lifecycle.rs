@@ -1,9 +1,9 @@
 //! Starts and crashes of servers.
 //!
-//! Start   The service is restored from its checkpoint and the replica begins with what the
-//!         disk holds; commit is raised to what the service has applied.
-//! Crash   Memory is gone; of the unsynced writes a random prefix survives, and the service
-//!         falls back to its checkpoint unless its state happens to have been saved.
+//! * Start: the service is restored from its checkpoint, and the replica from the disk. The commit
+//!   index is raised to the service's applied index.
+//! * Crash: memory is lost, and a random prefix of the unsynced writes survives. The service
+//!   reverts to its checkpoint, unless its latest state happened to be saved.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::disk::{BOOTSTRAP, Image};
 use super::faults::Fault;
 use super::group::{Event, Group};
 use super::options::{ELECTION_TIMEOUT, TICK};
-use super::server::Life;
+use super::server::Process;
 use super::service::Service;
 use crate::rules::{Rule, View};
 
@@ -24,7 +24,7 @@ impl Group {
         self.trace(|| format!("{id} starts"));
         let now = self.now;
         let server = self.servers.get_mut(&id).expect("the server exists");
-        assert!(server.life.is_none(), "server {id} is up already");
+        assert!(server.process.is_none(), "server {id} is up already");
         server.incarnation += 1;
         let disk = server.disk.clone();
         let service = disk.current(|image| Service::restore(&image.checkpoint));
@@ -50,7 +50,7 @@ impl Group {
                 return self.history.violate(Rule::Restart, detail);
             }
         };
-        let mut life = Life {
+        let mut process = Process {
             node,
             service,
             unsynced: Default::default(),
@@ -59,8 +59,8 @@ impl Group {
             view: View::default(),
             reads: BTreeMap::new(),
         };
-        life.view = life.read_view();
-        server.life = Some(life);
+        process.view = process.read_view();
+        server.process = Some(process);
         let first_tick = clock
             .simulated(TICK)
             .mul_f64(self.rng.random_range(0.01..1.0));
@@ -68,12 +68,12 @@ impl Group {
         self.touch(id);
     }
 
-    /// Stops a server at once. Of its unsynced writes a random prefix survives.
+    /// Stops a server immediately. A random prefix of its unsynced writes survives.
     pub fn crash(&mut self, id: PeerId) {
         let Some(server) = self.servers.get_mut(&id) else {
             return;
         };
-        let Some(life) = server.life.take() else {
+        let Some(process) = server.process.take() else {
             return;
         };
         let kept = self.rng.random_range(0..=server.disk.unsynced_batches());
@@ -84,8 +84,8 @@ impl Group {
         let survives = self.options.service_may_survive && self.rng.random_bool(0.5);
         let fault = self.options.fault;
         server.disk.tamper(|image| {
-            if survives && life.service.applied.index > image.checkpoint.at.index {
-                image.checkpoint = std::rc::Rc::new(life.service.checkpoint());
+            if survives && process.service.applied.index > image.checkpoint.at.index {
+                image.checkpoint = std::rc::Rc::new(process.service.checkpoint());
             }
             break_image(fault, image);
         });
@@ -93,7 +93,7 @@ impl Group {
     }
 }
 
-/// Applies a planted fault to what a crash has left.
+/// Applies a planted fault to the disk image after a crash.
 fn break_image(fault: Option<Fault>, image: &mut Image) {
     match fault {
         Some(Fault::ForgetVote) => image.hard_state.vote = 0,

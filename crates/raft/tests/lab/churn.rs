@@ -1,0 +1,180 @@
+//! Safety while servers crash and disconnect repeatedly, including Figure 8 of the Raft paper.
+//! Ported from MIT 6.824, lab 2C.
+
+use std::time::Duration;
+
+use strata_raft::{Index, PeerId};
+
+use crate::harness::lab::{Baseline, Lab, RAFT_ELECTION_TIMEOUT};
+use crate::harness::service::CommandId;
+
+/// Figure 8 of the paper, repeated a thousand times: a leader crashes right after it accepts a
+/// command, usually before the command commits.
+#[test]
+fn figure_8_leader_crashes_lose_no_commits() {
+    let mut lab = Lab::begin("(2C): Figure 8", 5, Baseline::seconds(29.5));
+    lab.one(1, true);
+    for _ in 0..1_000 {
+        let leader = start_anywhere(&mut lab);
+        figure_8_pause(&mut lab);
+        if let Some(leader) = leader {
+            lab.crash(leader);
+        }
+        let up = (1..=5).filter(|id| lab.group.is_up(*id)).count();
+        let revived = lab.any();
+        if up < 3 && !lab.group.is_up(revived) {
+            lab.restart_and_connect(revived);
+        }
+    }
+    lab.heal();
+    lab.one(5, true);
+    lab.end();
+}
+
+/// Proposes a command on every server, and returns the last connected server that accepted it.
+fn start_anywhere(lab: &mut Lab) -> Option<PeerId> {
+    let mut leader = None;
+    for id in 1..=5 {
+        if lab.start(id).is_some() && lab.is_connected(id) {
+            leader = Some(id);
+        }
+    }
+    leader
+}
+
+/// Sleeps for up to 12 ms or, one time in ten, for up to half an election timeout.
+fn figure_8_pause(lab: &mut Lab) {
+    let longest = if lab.random(10) == 0 { 500 } else { 13 };
+    let pause = lab.random(longest);
+    lab.sleep_ms(pause);
+}
+
+/// Figure 8 with disconnected leaders, over a network that drops, delays and reorders messages.
+#[test]
+fn figure_8_on_an_unreliable_network_loses_no_commits() {
+    let mut lab = Lab::begin("(2C): Figure 8 (unreliable)", 5, Baseline::seconds(44.5));
+    lab.group.network.unreliable = true;
+    lab.one(1, true);
+    for round in 0..1_000 {
+        if round == 200 {
+            lab.group.network.long_reordering = true;
+        }
+        let leader = start_anywhere(&mut lab);
+        figure_8_pause(&mut lab);
+        if let (Some(leader), true) = (leader, lab.random(2) == 0) {
+            lab.disconnect(leader);
+        }
+        let up = (1..=5).filter(|id| lab.is_connected(*id)).count();
+        let back = lab.any();
+        if up < 3 {
+            lab.connect(back);
+        }
+    }
+    lab.heal();
+    lab.one(5, true);
+    lab.end();
+}
+
+/// Three clients write while servers crash, restart and disconnect.
+#[test]
+fn acknowledged_commands_survive_churn() {
+    run_churn("(2C): churn", false);
+}
+
+/// Servers crash, restart and disconnect, and the network also drops and delays messages.
+#[test]
+fn acknowledged_commands_survive_churn_on_an_unreliable_network() {
+    run_churn("(2C): unreliable churn", true);
+}
+
+/// A client that proposes its command on all servers, waits briefly for it to commit, and continues
+/// with the next.
+struct ChurnClient {
+    number: u64,
+    waits_for: Option<(Index, CommandId)>,
+    delays: std::slice::Iter<'static, u64>,
+    next_at: Duration,
+}
+
+/// Delays between a client's polls, in milliseconds. After the last one, it abandons the command.
+const POLL_DELAYS_MS: [u64; 5] = [10, 20, 50, 100, 200];
+
+impl ChurnClient {
+    fn new(number: u64) -> Self {
+        Self {
+            number,
+            waits_for: None,
+            delays: [].iter(),
+            next_at: Duration::ZERO,
+        }
+    }
+
+    /// Takes the client's next step, if it is due. Returns the command if the client saw it commit.
+    fn poll(&mut self, lab: &mut Lab) -> Option<(Index, CommandId)> {
+        let now = lab.group.now;
+        if now < self.next_at {
+            return None;
+        }
+        let Some((index, command)) = self.waits_for else {
+            let taken: Vec<_> = (1..=5).filter_map(|id| lab.start(id)).collect();
+            self.waits_for = taken.last().map(|(index, command, _)| (*index, *command));
+            self.delays = POLL_DELAYS_MS.iter();
+            let idle = 79 + self.number * 17;
+            let pause = if self.waits_for.is_some() { 0 } else { idle };
+            self.next_at = now + Duration::from_millis(pause);
+            return None;
+        };
+        let (count, found) = lab.n_committed(index);
+        if count > 0 {
+            self.waits_for = None;
+            return (found == Some(command)).then_some((index, command));
+        }
+        match self.delays.next() {
+            Some(pause) => self.next_at = now + Duration::from_millis(*pause),
+            None => self.waits_for = None,
+        }
+        None
+    }
+}
+
+fn sleep_with_clients(lab: &mut Lab, clients: &mut [ChurnClient], span: Duration) {
+    let end = lab.group.now + span;
+    while lab.group.now < end {
+        for client in clients.iter_mut() {
+            if let Some((index, command)) = client.poll(lab) {
+                lab.acknowledge(index, command);
+            }
+        }
+        lab.sleep_ms(1);
+    }
+}
+
+fn run_churn(title: &'static str, unreliable: bool) {
+    let mut lab = Lab::begin(title, 5, Baseline::seconds(16.3));
+    lab.group.network.unreliable = unreliable;
+    let mut clients: Vec<_> = (0..3).map(ChurnClient::new).collect();
+    for _ in 0..20 {
+        if lab.random(1_000) < 200 {
+            let id = lab.any();
+            lab.disconnect(id);
+        }
+        if lab.random(1_000) < 500 {
+            let id = lab.any();
+            if !lab.group.is_up(id) {
+                lab.group.start(id);
+            }
+            lab.connect(id);
+        }
+        if lab.random(1_000) < 200 {
+            let id = lab.any();
+            lab.crash(id);
+        }
+        sleep_with_clients(&mut lab, &mut clients, RAFT_ELECTION_TIMEOUT * 7 / 10);
+    }
+    sleep_with_clients(&mut lab, &mut clients, RAFT_ELECTION_TIMEOUT);
+    lab.group.network.unreliable = false;
+    lab.heal();
+    sleep_with_clients(&mut lab, &mut clients, RAFT_ELECTION_TIMEOUT);
+    lab.one(5, true);
+    lab.end();
+}
