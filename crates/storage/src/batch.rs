@@ -1,17 +1,17 @@
-//! A write batch: changes of one engine that take effect in one step.
+//! A write batch: changes to one engine that take effect atomically.
 //!
-//! The batch is a plain list, so that it can be built by the stepped core, compared in tests, read
-//! through before it is written (apply sees what earlier commands of the same batch wrote), and
-//! written to any engine. Changes act in the order they were added.
+//! The batch is a plain list, so it can be built by the stepped core, compared in tests, written to
+//! any engine, and read before it is written (a command sees the writes of earlier commands in the
+//! same batch). Changes take effect in the order they were added.
 
 use bytes::Bytes;
 
 use crate::engine::Cf;
 
-/// Bytes that a change is counted with beside its keys and values.
+/// Bytes counted for each change in addition to its keys and value.
 const CHANGE_OVERHEAD_BYTES: usize = 16;
 
-/// One change of a batch.
+/// One change in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Writes a value.
@@ -36,13 +36,13 @@ pub enum Change {
         cf: Cf,
         /// First key removed.
         start: Bytes,
-        /// First key behind the range. Invariant: `start < end`.
+        /// Exclusive end of the range. Invariant: `start < end`.
         end: Bytes,
     },
 }
 
 impl Change {
-    /// The column family that is changed.
+    /// Returns the column family that is changed.
     #[must_use]
     pub fn cf(&self) -> Cf {
         match self {
@@ -64,12 +64,12 @@ impl Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     changes: Vec<Change>,
-    /// Sum over `changes`.
+    /// Approximate total size of `changes`.
     bytes: usize,
 }
 
 impl WriteBatch {
-    /// An empty batch.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -100,21 +100,21 @@ impl WriteBatch {
         }
     }
 
-    /// Adds the changes of `other` behind the own ones.
+    /// Appends the changes of `other` to this batch.
     pub fn append(&mut self, other: WriteBatch) {
         self.bytes += other.bytes;
         self.changes.extend(other.changes);
     }
 
-    /// Frees the value of a put that a later change of the batch overwrites: a deletion of the key
-    /// takes its place.
+    /// Frees the value of a put that a later change in the batch overwrites, by replacing the put
+    /// with a delete of the same key.
     ///
     /// # Panics
-    /// If no put stands at `place`.
-    pub fn supersede(&mut self, place: usize) {
-        let change = &mut self.changes[place];
+    /// If the change at `position` is not a put.
+    pub fn supersede(&mut self, position: usize) {
+        let change = &mut self.changes[position];
         let Change::Put { cf, key, value } = change else {
-            panic!("change {place} of a batch is superseded but is not a put: {change:?}");
+            panic!("change {position} of a batch is superseded but is not a put: {change:?}");
         };
         self.bytes -= value.len();
         *change = Change::Delete {
@@ -123,31 +123,31 @@ impl WriteBatch {
         };
     }
 
-    /// The changes in their order.
+    /// Returns the changes in order.
     #[must_use]
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// Number of changes.
+    /// Returns the number of changes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.changes.len()
     }
 
-    /// True without changes.
+    /// Returns whether the batch has no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 
-    /// Keys and values in bytes, with a small constant for each change.
+    /// Returns the size of all keys and values, plus a small overhead for each change.
     #[must_use]
     pub fn approximate_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Removes all changes and keeps the room for them.
+    /// Removes all changes but keeps the allocated capacity.
     pub fn clear(&mut self) {
         self.changes.clear();
         self.bytes = 0;
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn superseded_put_is_a_removal_in_its_place() {
+    fn superseded_put_is_replaced_by_a_delete() {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, "za", "long before");
         batch.put(Cf::Raw, "za", "now");

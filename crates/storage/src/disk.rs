@@ -1,8 +1,8 @@
-//! The engines of a node on disk: the kv engine is RocksDB, the raft engine a log of its own or
-//! RocksDB.
+//! A node's on-disk engines. The data engine is RocksDB, and the Raft engine is either StrataKV's
+//! own log or RocksDB.
 //!
-//! Both share one type, because [`Engines`](crate::Engines) holds two engines of one type. Each
-//! call is forwarded; there is no other logic here.
+//! They share one type because [`Engines`](crate::Engines) holds two engines of the same type. This
+//! module only forwards calls.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,42 +22,42 @@ use crate::rocks::{
 };
 use crate::snapshot::{DiskFiles, SnapshotEngine, SnapshotError};
 
-/// A node's engine on disk. Clones are handles of the same engine.
+/// An on-disk engine. Clones are handles to the same engine.
 #[derive(Clone, Debug)]
 pub enum DiskEngine {
     /// Data and apply state.
     Kv(RocksEngine),
-    /// Logs and hard states, in a log of its own.
+    /// Logs and hard states, in StrataKV's own log files.
     Raft(RaftLogEngine),
     /// Logs and hard states, in RocksDB.
     RaftDb(RaftDbEngine),
 }
 
-/// The state of a [`DiskEngine`] at one moment.
+/// A point-in-time view of a [`DiskEngine`].
 #[derive(Clone, Debug)]
 pub enum DiskSnapshot {
-    /// Of an engine in RocksDB.
+    /// A snapshot of a RocksDB engine.
     Rocks(RocksSnapshot),
-    /// Of a raft engine with a log of its own.
+    /// A snapshot of the `log` Raft engine.
     Raft(RaftLogSnapshot),
 }
 
-/// An engine of a process that has stopped, opened without writing.
+/// An engine of a stopped node, opened read-only.
 #[derive(Debug)]
 pub enum DiskReader {
-    /// In RocksDB.
+    /// A RocksDB engine.
     Rocks(RocksReader),
-    /// A raft engine with a log of its own.
+    /// The `log` Raft engine.
     Raft(RaftLogEngine),
 }
 
 impl DiskEngine {
-    /// Opens the engine in `dir`, or makes it there. Most callers open a whole
-    /// [`DataDir`](crate::DataDir) instead.
+    /// Opens or creates the engine in `dir`. Most callers open a whole [`DataDir`](crate::DataDir)
+    /// instead.
     ///
     /// # Errors
-    /// If the settings, the logs or RocksDB refuse; nothing is changed then by the first
-    /// two.
+    /// If the options are invalid, the logs are corrupt or RocksDB fails. In the first two cases
+    /// nothing is modified.
     pub fn open(kind: EngineKind, dir: &Path, options: &EngineOptions) -> Result<Self, OpenError> {
         let with = OpenWith {
             cache: &options.new_cache(),
@@ -89,7 +89,7 @@ impl DiskEngine {
         }
     }
 
-    /// The kv engine, for what only it can do.
+    /// Returns the data engine for operations that only it supports, or `None` for a Raft engine.
     #[must_use]
     pub fn as_kv(&self) -> Option<&RocksEngine> {
         match self {
@@ -100,10 +100,10 @@ impl DiskEngine {
 }
 
 impl DiskReader {
-    /// Opens the engine in `dir`. The caller holds the lock of the data folder.
+    /// Opens the engine in `dir`. The caller holds the lock of the data directory.
     ///
     /// # Errors
-    /// If the settings, the logs or RocksDB refuse.
+    /// If the options are invalid, the logs are corrupt or RocksDB fails.
     pub(crate) fn open(
         kind: EngineKind,
         dir: &Path,
@@ -125,8 +125,8 @@ impl DiskReader {
     }
 }
 
-/// Answers a call by that of whichever engine it is.
-macro_rules! either {
+/// Forwards a call to the underlying engine.
+macro_rules! dispatch {
     ($self:ident, $engine:ident => $call:expr) => {
         match $self {
             Self::Kv($engine) => $call,
@@ -136,8 +136,8 @@ macro_rules! either {
     };
 }
 
-/// Answers a read by that of whichever engine or snapshot it is.
-macro_rules! either_view {
+/// Forwards a read to the underlying engine or snapshot.
+macro_rules! dispatch_view {
     ($self:ident, $engine:ident => $call:expr, $($view:ident),+) => {
         match $self {
             $(Self::$view($engine) => $call,)+
@@ -145,16 +145,16 @@ macro_rules! either_view {
     };
 }
 
-/// Reads go to whichever engine it is.
+/// Implements `ReadView` by forwarding to the listed variants.
 macro_rules! read_view {
     ($type:ty: $($view:ident),+) => {
         impl ReadView for $type {
             fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-                either_view!(self, engine => engine.get(cf, key), $($view),+)
+                dispatch_view!(self, engine => engine.get(cf, key), $($view),+)
             }
 
             fn get_cached(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-                either_view!(self, engine => engine.get_cached(cf, key), $($view),+)
+                dispatch_view!(self, engine => engine.get_cached(cf, key), $($view),+)
             }
 
             fn scan(
@@ -165,7 +165,7 @@ macro_rules! read_view {
                 direction: Direction,
                 visit: Visitor<'_>,
             ) -> Result<(), EngineError> {
-                either_view!(self, engine => engine.scan(cf, start, end, direction, visit), $($view),+)
+                dispatch_view!(self, engine => engine.scan(cf, start, end, direction, visit), $($view),+)
             }
 
             fn scan_cached(
@@ -176,7 +176,7 @@ macro_rules! read_view {
                 direction: Direction,
                 visit: Visitor<'_>,
             ) -> Result<(), EngineError> {
-                either_view!(self, engine => engine.scan_cached(cf, start, end, direction, visit), $($view),+)
+                dispatch_view!(self, engine => engine.scan_cached(cf, start, end, direction, visit), $($view),+)
             }
 
             fn seek_each(
@@ -186,7 +186,7 @@ macro_rules! read_view {
                 end: &[u8],
                 visit: crate::Seeker<'_>,
             ) -> Result<(), EngineError> {
-                either_view!(self, engine => engine.seek_each(cf, start, end, visit), $($view),+)
+                dispatch_view!(self, engine => engine.seek_each(cf, start, end, visit), $($view),+)
             }
 
             fn scan_once(
@@ -196,7 +196,7 @@ macro_rules! read_view {
                 end: Option<&[u8]>,
                 visit: Visitor<'_>,
             ) -> Result<(), EngineError> {
-                either_view!(self, engine => engine.scan_once(cf, start, end, visit), $($view),+)
+                dispatch_view!(self, engine => engine.scan_once(cf, start, end, visit), $($view),+)
             }
         }
     };
@@ -210,43 +210,43 @@ impl Engine for DiskEngine {
     type Snapshot = DiskSnapshot;
 
     fn kind(&self) -> EngineKind {
-        either!(self, engine => engine.kind())
+        dispatch!(self, engine => engine.kind())
     }
 
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
-        either!(self, engine => engine.write(batch, durability))
+        dispatch!(self, engine => engine.write(batch, durability))
     }
 
     fn write_at_once(&self, batch: &WriteBatch) -> Result<bool, EngineError> {
-        either!(self, engine => engine.write_at_once(batch))
+        dispatch!(self, engine => engine.write_at_once(batch))
     }
 
     fn make_durable(&self) -> Result<(), EngineError> {
-        either!(self, engine => engine.make_durable())
+        dispatch!(self, engine => engine.make_durable())
     }
 
     fn is_durable_by_flush(&self) -> bool {
-        either!(self, engine => engine.is_durable_by_flush())
+        dispatch!(self, engine => engine.is_durable_by_flush())
     }
 
     fn get_durable(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        either!(self, engine => engine.get_durable(cf, key))
+        dispatch!(self, engine => engine.get_durable(cf, key))
     }
 
     fn held_bytes(&self) -> u64 {
-        either!(self, engine => engine.held_bytes())
+        dispatch!(self, engine => engine.held_bytes())
     }
 
     fn reclaim(&self) -> Result<bool, EngineError> {
-        either!(self, engine => engine.reclaim())
+        dispatch!(self, engine => engine.reclaim())
     }
 
     fn end_background_work(&self) {
-        either!(self, engine => engine.end_background_work());
+        dispatch!(self, engine => engine.end_background_work());
     }
 
     fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
-        either!(self, engine => engine.approximate_bytes(cf, start, end))
+        dispatch!(self, engine => engine.approximate_bytes(cf, start, end))
     }
 
     fn nearest_key(
@@ -256,11 +256,11 @@ impl Engine for DiskEngine {
         direction: Direction,
         deleted_max: u64,
     ) -> Result<Option<Bytes>, EngineError> {
-        either!(self, engine => engine.nearest_key(cf, range, direction, deleted_max))
+        dispatch!(self, engine => engine.nearest_key(cf, range, direction, deleted_max))
     }
 
     fn pressure(&self) -> EnginePressure {
-        either!(self, engine => engine.pressure())
+        dispatch!(self, engine => engine.pressure())
     }
 
     fn snapshot(&self) -> DiskSnapshot {
@@ -272,7 +272,7 @@ impl Engine for DiskEngine {
     }
 
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
-        either!(self, engine => engine.compact_deleted(free_bytes))
+        dispatch!(self, engine => engine.compact_deleted(free_bytes))
     }
 
     fn find_garbage(
@@ -280,15 +280,15 @@ impl Engine for DiskEngine {
         now_ms: u64,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<Vec<ExpiredRange>, EngineError> {
-        either!(self, engine => engine.find_garbage(now_ms, proceed))
+        dispatch!(self, engine => engine.find_garbage(now_ms, proceed))
     }
 
     fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
-        either!(self, engine => engine.compact_garbage(proceed))
+        dispatch!(self, engine => engine.compact_garbage(proceed))
     }
 
     fn publish_expiry_clocks(&self, clocks: Arc<ExpiryLookup>) {
-        either!(self, engine => engine.publish_expiry_clocks(clocks));
+        dispatch!(self, engine => engine.publish_expiry_clocks(clocks));
     }
 }
 

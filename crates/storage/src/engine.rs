@@ -1,22 +1,22 @@
-//! The interface of an engine: an ordered key-value store with column families.
+//! The engine interface: an ordered key-value store with column families.
 //!
-//! A node has two engines. The *raft* engine holds the logs and hard states of all its
-//! regions. Votes and entries are synced before they are answered, as both must survive a power
-//! cut; commit indexes alone, and deletions of compacted entries, need no sync. The *kv* engine
-//! holds data and apply state. Most of its writes are not synced: the logs replay what it loses.
+//! A node has two engines. The *Raft engine* holds the logs and hard states of all its regions.
+//! Votes and entries must survive a power cut, so they are synced before they are acknowledged.
+//! Commit index updates and deletions of compacted entries need no sync. The *data engine* (`kv`)
+//! holds data and apply states. Most of its writes are not synced, because lost writes are replayed
+//! from the logs.
 //!
-//! Data passes in as a [`WriteBatch`], which takes effect whole or not at all, and comes
-//! out through a [`ReadView`]: the engine itself (the newest state) or a snapshot of it.
+//! Data is written as an atomic [`WriteBatch`], and read through a [`ReadView`]: either the engine
+//! itself (the latest state) or a snapshot of it.
 //!
 //! Invariants
-//! * All batches of one engine form one sequence: what a crash leaves is a prefix
-//!   of the batches in the order they were written. A synced write therefore makes every
-//!   earlier write of the same engine durable too.
-//! * After the first failed write or sync an engine refuses every further write; it is
-//!   never retried (rule `failed-write-ends-the-process`). Ending the process is the caller's.
+//! * An engine's batches are totally ordered, and a crash preserves a prefix of them. A synced
+//!   write therefore also makes all earlier writes to the same engine durable.
+//! * After a write or sync fails, the engine refuses all further writes and never retries (rule
+//!   `failed-write-ends-the-process`). The caller must terminate the process.
 //!
-//! Elsewhere: the raft engine on disk (`raft_log`), RocksDB (`rocks`), both behind one type
-//! (`disk`), the in-memory engine of the simulator (`mem`).
+//! Implementations: `raft_log` (the `log` Raft engine), `rocks` (RocksDB), `disk` (one type for
+//! both) and `mem` (the simulator's in-memory engine).
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -30,14 +30,14 @@ use crate::expiry::{ExpiredRange, ExpiryLookup};
 /// One of a node's two engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EngineKind {
-    /// Data and apply state, in the folder `kv`.
+    /// Data and apply state, in the directory `kv`.
     Kv,
-    /// Logs and hard states, in the folder `raft`.
+    /// Logs and hard states, in the directory `raft`.
     Raft,
 }
 
 impl EngineKind {
-    /// The column families of this engine, in a fixed order.
+    /// Returns this engine's column families, in a fixed order.
     #[must_use]
     pub fn column_families(self) -> &'static [Cf] {
         match self {
@@ -66,33 +66,33 @@ impl fmt::Display for EngineKind {
     }
 }
 
-/// A column family: an ordered map of its own within an engine.
+/// A column family: a separate ordered map within an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cf {
-    /// kv engine: state records of regions and of the store, and the system region's data.
+    /// Data engine: region and store state records, and the system region's data.
     Raft,
-    /// kv engine: raw keys of API v1.
+    /// Data engine: raw keys of API v1.
     Raw,
-    /// kv engine: raw keys of API v2.
+    /// Data engine: raw keys of API v2.
     Raw2,
-    /// kv engine: long values of API v1 transactions.
+    /// Data engine: long values of API v1 transactions.
     Default,
-    /// kv engine: locks of API v1 transactions.
+    /// Data engine: locks of API v1 transactions.
     Lock,
-    /// kv engine: commit and rollback records of API v1 transactions.
+    /// Data engine: commit and rollback records of API v1 transactions.
     Write,
-    /// kv engine: long values of API v2 transactions.
+    /// Data engine: long values of API v2 transactions.
     Default2,
-    /// kv engine: locks of API v2 transactions.
+    /// Data engine: locks of API v2 transactions.
     Lock2,
-    /// kv engine: commit and rollback records of API v2 transactions.
+    /// Data engine: commit and rollback records of API v2 transactions.
     Write2,
-    /// raft engine: its only column family, logs and hard states.
+    /// The Raft engine's only column family: logs and hard states.
     RaftLog,
 }
 
 impl Cf {
-    /// The column families that regions divide among them by key.
+    /// The column families that are partitioned into regions by key.
     pub const DATA: [Cf; 8] = [
         Cf::Default,
         Cf::Lock,
@@ -104,7 +104,7 @@ impl Cf {
         Cf::Write2,
     ];
 
-    /// Its name; that under which RocksDB knows those of the kv engine.
+    /// Returns the name of the column family, as used in RocksDB.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -120,7 +120,7 @@ impl Cf {
         }
     }
 
-    /// The engine that holds it.
+    /// Returns the engine that contains this column family.
     #[must_use]
     pub fn engine(self) -> EngineKind {
         match self {
@@ -129,18 +129,18 @@ impl Cf {
         }
     }
 
-    /// False for the column families of logs and state records.
+    /// Returns false for the column families of logs and state records.
     pub(crate) fn holds_user_data(self) -> bool {
         !matches!(self, Self::Raft | Self::RaftLog)
     }
 
-    /// True if RocksDB gets this column family only with its first key: earlier releases cannot open a
-    /// database that has it.
+    /// Returns whether the column family is created in RocksDB only when its first key is written.
+    /// Earlier releases cannot open a database that contains it.
     pub(crate) fn is_created_on_demand(self) -> bool {
         matches!(self, Self::Default2 | Self::Lock2 | Self::Write2)
     }
 
-    /// Place in [`EngineKind::column_families`] of its engine.
+    /// Returns this column family's index in [`EngineKind::column_families`].
     pub(crate) fn position(self) -> usize {
         match self {
             Self::Default | Self::RaftLog => 0,
@@ -162,12 +162,12 @@ impl fmt::Display for Cf {
     }
 }
 
-/// What a write promises when it returns.
+/// The guarantee that a write provides when it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// It survives the end of the process, but maybe not a power cut.
+    /// The write survives a process crash, but may be lost in a power cut.
     Unsynced,
-    /// It and all earlier writes of the engine survive a power cut.
+    /// The write and all earlier writes to the engine survive a power cut.
     Synced,
 }
 
@@ -180,51 +180,51 @@ pub enum Direction {
     Backward,
 }
 
-/// Why an engine could not do what it was asked.
+/// Why an engine operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
-    /// A write or a sync failed. The state on disk is unknown: the process must end
-    /// (rule `failed-write-ends-the-process`). The engine refuses all further writes.
+    /// A write or sync failed. The state on disk is unknown, so the process must exit (rule
+    /// `failed-write-ends-the-process`). The engine refuses all further writes.
     #[error("{engine} engine: write failed, the process must exit: {detail}")]
     WriteFailed {
         /// The engine.
         engine: EngineKind,
-        /// What the layer below reported.
+        /// The underlying error message.
         detail: String,
     },
-    /// A write was refused because an earlier one failed; it was not tried.
+    /// A write was refused without being attempted, because an earlier write failed.
     #[error("{engine} engine: refused after an earlier failed write: {first}")]
     Poisoned {
         /// The engine.
         engine: EngineKind,
-        /// The failure that came first.
+        /// The original failure.
         first: String,
     },
-    /// A read failed. Nothing was changed; what was read before stays true.
+    /// A read failed. Nothing was changed, and earlier reads remain valid.
     #[error("{engine} engine: read failed: {detail}")]
     ReadFailed {
         /// The engine.
         engine: EngineKind,
-        /// What the layer below reported.
+        /// The underlying error message.
         detail: String,
     },
-    /// Data on disk do not match their checksum.
+    /// Data on disk does not match its checksum.
     #[error("{engine} engine: corrupt data: {detail}")]
     Corruption {
         /// The engine.
         engine: EngineKind,
-        /// What the layer below reported.
+        /// The underlying error message.
         detail: String,
     },
-    /// The engine has no such column family; a mistake of the caller, nothing was done.
+    /// The engine has no such column family. This is a bug in the caller; nothing was changed.
     #[error("{engine} engine: has no column family {cf}")]
     ForeignColumnFamily {
         /// The engine.
         engine: EngineKind,
-        /// The column family asked for.
+        /// The requested column family.
         cf: Cf,
     },
-    /// A search for a key has given up: it met more deleted ones than it may skip.
+    /// A search for a key was abandoned because it would have to skip too many tombstones.
     #[error("{engine} engine: too many deleted keys precede the next key")]
     TooManyDeleted {
         /// The engine.
@@ -242,8 +242,8 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// True if the process must not go on with this engine: the state on disk may
-    /// differ from what was promised, or is damaged.
+    /// Returns whether the process must stop using this engine, because the data on disk is corrupt
+    /// or may differ from what was acknowledged.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
@@ -260,32 +260,31 @@ impl EngineError {
 /// Called with each key and value of a scan; `Break` ends the scan.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// Called with a key and its value; returns the key to seek next, or `None` to end.
+/// Called with a key and its value. Returns the key to seek to next, or `None` to stop.
 pub type Seeker<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Option<Vec<u8>>;
 
-/// Something that can be read: an engine or a snapshot of one.
+/// Read access to an engine or one of its snapshots.
 pub trait ReadView {
-    /// The value under `key`, owned by the caller; `None` if there is none.
+    /// Returns the value of `key`, or `None` if the key does not exist.
     ///
     /// # Errors
     /// `ForeignColumnFamily`, `ReadFailed`, `Corruption`.
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// As [`ReadView::get`], but a kv engine does not read from disk for it.
+    /// Like [`ReadView::get`], but a data engine does not read from disk.
     ///
     /// # Errors
-    /// As `get`; `NotCached`.
+    /// The errors of `get`, and `NotCached`.
     fn get_cached(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.get(cf, key)
     }
 
-    /// Visits the keys in `[start, end)`, or from `start` on where `end` is `None`, in
-    /// the order of `direction`. An empty or inverted range visits nothing.
-    /// A scan of the engine itself sees one consistent state, as of its begin.
+    /// Visits the keys in `[start, end)` in the given direction. If `end` is `None`, the range is
+    /// unbounded. An empty or inverted range visits nothing. A scan of the engine itself sees a
+    /// consistent state, as of the start of the scan.
     ///
     /// # Errors
-    /// `ForeignColumnFamily`, `ReadFailed`, `Corruption`; keys visited before the error
-    /// were true.
+    /// `ForeignColumnFamily`, `ReadFailed`, `Corruption`. Keys visited before the error are valid.
     fn scan(
         &self,
         cf: Cf,
@@ -295,10 +294,11 @@ pub trait ReadView {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError>;
 
-    /// As [`ReadView::scan`], but a snapshot of a kv engine neither reads from disk nor skips many deleted keys.
+    /// Like [`ReadView::scan`], but a data engine snapshot neither reads from disk nor skips many
+    /// tombstones.
     ///
     /// # Errors
-    /// As `scan`; `NotCached`, possibly after some keys were visited.
+    /// The errors of `scan`, and `NotCached`, possibly after some keys were visited.
     fn scan_cached(
         &self,
         cf: Cf,
@@ -310,11 +310,11 @@ pub trait ReadView {
         self.scan(cf, start, end, direction, visit)
     }
 
-    /// A forward scan of a range that is read once, as a whole: what it reads takes no place
-    /// in the engine's cache, so that it neither grows nor loses what others read often.
+    /// Scans a range forward without filling the block cache, so that a one-off bulk read neither
+    /// grows the cache nor evicts frequently read data.
     ///
     /// # Errors
-    /// As [`ReadView::scan`].
+    /// The errors of [`ReadView::scan`].
     fn scan_once(
         &self,
         cf: Cf,
@@ -325,11 +325,12 @@ pub trait ReadView {
         self.scan(cf, start, end, Direction::Forward, visit)
     }
 
-    /// Visits the first key of `[start, end)`, and then the first one at or after each key that `visit` returns.
-    /// It is cheaper than a scan for each, but may end early at deleted keys: continue with [`ReadView::scan`].
+    /// Visits the first key in `[start, end)`, and then the first key at or after each key that
+    /// `visit` returns. This is cheaper than one scan per seek, but may stop early at tombstones.
+    /// The caller must then continue with [`ReadView::scan`].
     ///
     /// # Errors
-    /// As `scan`.
+    /// The errors of `scan`.
     fn seek_each(
         &self,
         cf: Cf,
@@ -374,7 +375,7 @@ impl<V: ReadView + ?Sized> ReadView for Cached<'_, V> {
     }
 }
 
-/// The first key that a scan finds.
+/// Returns the first key that a scan visits.
 pub(crate) fn first_of(
     scan: impl FnOnce(Visitor<'_>) -> Result<(), EngineError>,
 ) -> Result<Option<Bytes>, EngineError> {
@@ -386,63 +387,62 @@ pub(crate) fn first_of(
     Ok(found)
 }
 
-/// An ordered key-value store. Clones are handles of the same store.
+/// An ordered key-value store. Clones are handles to the same store.
 pub trait Engine: ReadView + Clone + Send + Sync + 'static {
-    /// A consistent state of all column families at one moment. Clones share it; while
-    /// one is open it holds disk space (and the compaction filter) back.
+    /// A consistent point-in-time view of all column families, shared by its clones. An open
+    /// snapshot pins disk space and delays the compaction filter.
     type Snapshot: ReadView + Clone + Send + Sync + 'static;
 
-    /// Which of a node's engines this is.
+    /// Returns whether this is the data engine or the Raft engine.
     fn kind(&self) -> EngineKind;
 
-    /// Writes the whole batch or nothing. An empty batch with [`Durability::Synced`] is
-    /// a [`Engine::make_durable`]. While a batch deletes a range, no other thread may write to that
-    /// range: the engine may look up its keys first.
+    /// Writes the batch atomically. An empty batch with [`Durability::Synced`] is equivalent to
+    /// [`Engine::make_durable`]. While a batch deletes a range, no other thread may write to that
+    /// range, because the engine may look up the keys in it first.
     ///
     /// # Errors
-    /// `WriteFailed` and `Poisoned` are fatal; `ForeignColumnFamily` leaves everything as
-    /// it was.
+    /// `WriteFailed` and `Poisoned` are fatal. After `ForeignColumnFamily`, nothing has changed.
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError>;
 
-    /// Writes the whole batch unsynced if that would not block: the engine does not throttle
-    /// writes, no other writer waits for the disk, and the batch needs no read. Otherwise it writes
-    /// nothing. Returns whether it was written. It may still block behind a writer that begins to
-    /// wait for the disk at this very moment.
+    /// Writes the batch unsynced if that would not block, and returns whether it was written. This
+    /// requires that writes are not throttled, no other writer is waiting for the disk, and the
+    /// batch needs no read. The call can still block if another writer starts waiting for the disk
+    /// at the same moment.
     ///
     /// # Errors
-    /// As [`Engine::write`].
+    /// The errors of [`Engine::write`].
     fn write_at_once(&self, batch: &WriteBatch) -> Result<bool, EngineError> {
         self.write(batch, Durability::Unsynced).map(|()| true)
     }
 
-    /// Returns when everything written so far survives a power cut.
+    /// Blocks until all previous writes are durable.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned`, both fatal.
     fn make_durable(&self) -> Result<(), EngineError>;
 
-    /// Whether [`Engine::make_durable`] flushes memtables, as an engine without a log must. The
-    /// engine also flushes by itself when they are full; a caller that can wait polls
-    /// [`Engine::get_durable`] and avoids small tables.
+    /// Returns whether [`Engine::make_durable`] flushes memtables, as it must in an engine without
+    /// a WAL. Full memtables are also flushed automatically, so a caller that can wait avoids small
+    /// tables by polling [`Engine::get_durable`] instead.
     fn is_durable_by_flush(&self) -> bool {
         false
     }
 
-    /// The value under a key that is known to survive a power cut. It may be older than the newest
-    /// one; `None` also from an engine that cannot tell.
+    /// Returns a value of `key` that is known to be durable, which may not be the latest one. An
+    /// engine that does not track durability returns `None`.
     ///
     /// # Errors
-    /// As [`ReadView::get`].
+    /// The errors of [`ReadView::get`].
     fn get_durable(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let _ = (cf, key);
         Ok(None)
     }
 
-    /// The first key in `[start, end)`, or the last one. An engine that keeps deleted keys for a while skips
-    /// `deleted_max` of them at most.
+    /// Returns the first key in `[start, end)`, or the last one if `direction` is backward. An
+    /// engine with tombstones skips at most `deleted_max` of them.
     ///
     /// # Errors
-    /// As [`ReadView::scan`]; `TooManyDeleted`.
+    /// The errors of [`ReadView::scan`], and `TooManyDeleted`.
     fn nearest_key(
         &self,
         cf: Cf,
@@ -454,16 +454,16 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         first_of(|visit| self.scan(cf, start, Some(end), direction, visit))
     }
 
-    /// Approximate bytes of live data; 0 from an engine that does not count them.
+    /// Returns the approximate size of the live data, or 0 if the engine does not track it.
     fn held_bytes(&self) -> u64 {
         0
     }
 
-    /// Approximate bytes on disk of the keys in `[start, end)`. Memtables may not count. The default reads
-    /// the range; an engine on disk does not.
+    /// Returns the approximate size on disk of the keys in `[start, end)`, possibly excluding
+    /// memtables. The default implementation scans the range; on-disk engines do not.
     ///
     /// # Errors
-    /// As [`ReadView::scan`].
+    /// The errors of [`ReadView::scan`].
     fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         let mut bytes = 0;
         if start < end {
@@ -481,9 +481,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(bytes)
     }
 
-    /// Runs one bounded step of garbage collection, if the engine has any that writes would pay for
-    /// otherwise, and syncs what that wrote. Writes go on meanwhile. Returns whether more may be
-    /// left; the caller pauses between two steps, so that writers get their turn.
+    /// Runs and syncs one bounded step of garbage collection that writers would otherwise have to
+    /// perform. Writes can continue meanwhile. Returns whether more work may remain. The caller
+    /// should pause between steps to let writers proceed.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned`, both fatal.
@@ -491,22 +491,22 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Compacts one group of tables with many deleted keys, whose space would else return only with
-    /// later writes, if the new tables surely fit into half of the free space. Returns whether it
-    /// did. May take long; writes go on meanwhile.
+    /// Compacts one group of tables with many tombstones, whose space would otherwise be reclaimed
+    /// only after more writes. The output must be certain to fit in half of the free space. Returns
+    /// whether a compaction ran. This may take long, but does not block writes.
     ///
     /// # Errors
-    /// As [`Engine::make_durable`] and [`ReadView::scan`].
+    /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
         let _ = free_bytes;
         Ok(false)
     }
 
-    /// Samples new tables for deleted and expiring data, one after the other while `proceed` returns
+    /// Samples new tables for deleted and expiring data, one at a time while `proceed` returns
     /// true. Returns the ranges of all sampled tables with values that have expired at `now_ms`.
     ///
     /// # Errors
-    /// As [`Engine::make_durable`] and [`ReadView::scan`].
+    /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
     fn find_garbage(
         &self,
         now_ms: u64,
@@ -516,46 +516,47 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Compacts sampled tables of which much is deleted, or expired by the published clocks, one after the
-    /// other while `proceed` returns true. Returns the number of compactions.
+    /// Compacts the sampled tables in which much data is deleted, or expired according to the
+    /// published clocks, one at a time while `proceed` returns true. Returns the number of
+    /// compactions.
     ///
     /// # Errors
-    /// As [`ReadView::scan`].
+    /// The errors of [`ReadView::scan`].
     fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
         let _ = proceed;
         Ok(0)
     }
 
-    /// State of flushes and compactions. Reads memory only.
+    /// Returns the state of flushes and compactions, without accessing the disk.
     fn pressure(&self) -> EnginePressure {
         EnginePressure::default()
     }
 
-    /// Cancels background work such as compactions, for which the end of the process would wait. No
-    /// write may follow.
+    /// Cancels background work such as compactions, which would delay the process's exit. No writes
+    /// are allowed afterwards.
     fn end_background_work(&self) {}
 
-    /// The state as of now.
+    /// Takes a snapshot of the current state.
     fn snapshot(&self) -> Self::Snapshot;
 
-    /// Publishes region clocks by which expired raw values may be dropped in the background; see
-    /// [`ExpiryClocks`](crate::ExpiryClocks) for what they must fulfil. An engine that drops
-    /// nothing ignores them.
+    /// Publishes the region clocks that determine which expired raw values may be dropped in the
+    /// background. See [`ExpiryClocks`](crate::ExpiryClocks) for the requirements. An engine that
+    /// drops nothing ignores them.
     fn publish_expiry_clocks(&self, clocks: Arc<ExpiryLookup>) {
         drop(clocks);
     }
 }
 
-/// State of an engine's flushes and compactions; zeros where it has none.
+/// State of an engine's flushes and compactions. All zero for an engine that has neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EnginePressure {
     /// Writers wait until tables are flushed or compacted.
     pub is_stopped: bool,
-    /// Writers are slowed down for the same reason.
+    /// Writers are slowed down until tables are flushed or compacted.
     pub is_delayed: bool,
-    /// Flushes of memtables under way.
+    /// Number of memtable flushes in progress.
     pub flushes: u64,
-    /// Compactions under way.
+    /// Number of compactions in progress.
     pub compactions: u64,
     /// Bytes in memtables.
     pub memtable_bytes: u64,
@@ -578,7 +579,7 @@ impl<E: Engine> Engines<E> {
     /// Pairs two engines.
     ///
     /// # Panics
-    /// If they are swapped.
+    /// If the engines are swapped.
     pub fn new(kv: E, raft: E) -> Self {
         assert_eq!(
             (kv.kind(), raft.kind()),

@@ -1,14 +1,13 @@
-//! The tail of a log in memory.
+//! An in-memory cache of the tail of a Raft log.
 //!
-//! Healthy groups append and read only recent entries, which are served from here. Entries that are
-//! not yet on disk are *only* here: the log writer reports later that it has synced them, and until
-//! then they must not be evicted.
+//! Healthy groups append and read only recent entries, which are served from this cache. Entries
+//! that are not yet on disk exist *only* here, so they must not be evicted until the log writer
+//! reports that it has synced them.
 //!
 //! Invariants
-//! * `first` names the first entry's index, exactly if there are entries.
-//! * The entries are contiguous, and the last one is the last of the log, unless the
-//!   cache is empty.
-//! * Beyond `bytes_max` the oldest entries go, but never one behind the persisted index.
+//! * `first` is the first entry's index, or `None` if the cache is empty.
+//! * The entries are contiguous, and a non-empty cache ends with the last entry of the log.
+//! * Above `bytes_max` the oldest entries are evicted, but never one after the persisted index.
 
 use std::collections::VecDeque;
 
@@ -17,14 +16,14 @@ use strata_raft::entry_bytes;
 
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
-    /// Index of the first of `entries`, if there is one: asked for with every entry, it must not
-    /// be a look into memory that is long out of the processor's caches.
+    /// Index of the first entry, if any. It is needed for every append, and reading it from the
+    /// oldest entry would usually miss the CPU cache.
     first: Option<u64>,
-    /// Index and term of the entry that was evicted last. An append to a follower names it.
+    /// Index and term of the last evicted entry, which an append to a follower may refer to.
     evicted: Option<(u64, u64)>,
     /// Sum of `entry_bytes` over `entries`.
     bytes: u64,
-    /// Beyond it the oldest persisted entries are evicted.
+    /// Size above which the oldest persisted entries are evicted.
     bytes_max: u64,
 }
 
@@ -39,12 +38,12 @@ impl EntryCache {
         }
     }
 
-    /// Index of the first cached entry; `None` if the cache is empty.
+    /// Returns the index of the first cached entry, or `None` if the cache is empty.
     pub(crate) fn first_index(&self) -> Option<u64> {
         self.first
     }
 
-    /// Index behind the last cached entry.
+    /// Returns the index after the last cached entry.
     fn end(&self) -> Option<u64> {
         Some(self.first? + self.entries.len() as u64)
     }
@@ -59,7 +58,7 @@ impl EntryCache {
         cached.or(evicted.map(|(_, term)| term))
     }
 
-    /// Cached entries in `[low, high)`; `low` must be cached or the result is empty.
+    /// Returns the cached entries in `[low, high)`, or nothing if `low` is not cached.
     pub(crate) fn range(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
         let from = match self.first_index() {
             Some(first) if low >= first => (low - first) as usize,
@@ -71,10 +70,10 @@ impl EntryCache {
             .take_while(move |entry| entry.index < high)
     }
 
-    /// Replaces everything from the first new entry on.
+    /// Appends entries, replacing any cached entries from the first new index on.
     ///
     /// # Panics
-    /// If a hole would appear.
+    /// If this would leave a gap.
     pub(crate) fn append(&mut self, new: &[Entry]) {
         let Some(first_new) = new.first().map(|entry| entry.index) else {
             return;
@@ -99,7 +98,7 @@ impl EntryCache {
         }
     }
 
-    /// Drops everything: a snapshot takes the place of the log.
+    /// Drops all entries, because a snapshot replaces the log.
     pub(crate) fn clear(&mut self) {
         self.entries = VecDeque::new();
         self.evicted = None;
@@ -107,14 +106,14 @@ impl EntryCache {
         self.bytes = 0;
     }
 
-    /// Drops entries up to and with `index`: they were compacted.
+    /// Drops the compacted entries, up to and including `index`.
     pub(crate) fn compact_to(&mut self, index: u64) {
         while self.first_index().is_some_and(|first| first <= index) {
             self.pop_front();
         }
     }
 
-    /// Evicts the oldest entries while there are too many bytes, up to `persisted`.
+    /// Evicts the oldest entries, up to `persisted`, while the cache exceeds its size limit.
     pub(crate) fn evict_persisted(&mut self, persisted: u64) {
         self.shrink(self.bytes_max, persisted);
     }
@@ -138,7 +137,7 @@ impl EntryCache {
             self.bytes -= entry_bytes(&entry);
             self.first = (!self.entries.is_empty()).then_some(entry.index + 1);
         }
-        // A cache that was large once must not keep the room for ever.
+        // Release the unused capacity of a cache that was once large.
         if self.entries.capacity() > 1024 && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
         }
@@ -182,12 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn entry_cache_is_bounded_but_keeps_what_is_not_persisted() {
+    fn entry_cache_is_bounded_but_keeps_unpersisted_entries() {
         let one = entry_bytes(&entries(1000..=1000, 5)[0]);
         let mut cache = EntryCache::new(10 * one);
         cache.append(&entries(1001..=1100, 5));
         cache.evict_persisted(1050);
-        assert_eq!(cache.first_index(), Some(1051), "the rest is only here");
+        assert_eq!(cache.first_index(), Some(1051), "the rest is not persisted");
         cache.evict_persisted(1100);
         assert_eq!(cache.first_index(), Some(1091));
         assert_eq!(cache.bytes(), 10 * one);

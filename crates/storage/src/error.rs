@@ -1,44 +1,44 @@
-//! Errors of state records and of replicas' storage.
+//! Errors from state records and peer storage.
 
 use crate::engine::{Cf, EngineError, EngineKind};
 use crate::record::RecordKind;
 
-/// Why a state record cannot be trusted.
+/// How a state record is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFault {
-    /// Shorter than its checksum.
+    /// The record is shorter than a checksum.
     #[error("too short ({0} bytes)")]
     TooShort(usize),
     /// The checksum does not match.
     #[error("checksum {found:08x}, expected {expected:08x}")]
     Checksum {
-        /// As stored.
+        /// The stored checksum.
         found: u32,
-        /// As computed.
+        /// The computed checksum.
         expected: u32,
     },
-    /// The checksum matches, but the bytes are no such message.
+    /// The checksum matches, but the message cannot be decoded.
     #[error("not a well-formed message")]
     Protobuf,
 }
 
-/// What a region's start check found (rule `start-check`). Every variant means that something
-/// which was promised to others is gone: the process must stop.
+/// An inconsistency found by a region's startup check (rule `start-check`). Every variant means
+/// that acknowledged state was lost, so the process must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartFault {
-    /// The kv engine knows the region, the raft engine does not.
+    /// The region exists in the data engine but not in the Raft engine.
     #[error("raft state is missing, applied index is {applied}")]
     MissingRaftState {
         /// Applied index.
         applied: u64,
     },
-    /// The raft engine holds a log, the kv engine no apply state.
+    /// The Raft engine has a log, but the data engine has no apply state.
     #[error("apply state is missing, last index is {last}")]
     MissingApplyState {
         /// Last index.
         last: u64,
     },
-    /// The log ends before what is applied.
+    /// The log ends before the applied index.
     #[error("applied index {applied} is above last index {last}")]
     AppliedAboveLast {
         /// Applied index.
@@ -46,7 +46,7 @@ pub enum StartFault {
         /// Last index.
         last: u64,
     },
-    /// The log begins behind what is applied.
+    /// The log is truncated beyond the applied index.
     #[error("truncated index {truncated} is above applied index {applied}")]
     TruncatedAboveApplied {
         /// Truncated index.
@@ -54,7 +54,7 @@ pub enum StartFault {
         /// Applied index.
         applied: u64,
     },
-    /// More is committed than there is.
+    /// The commit index is beyond the end of the log.
     #[error("commit index {commit} is above last index {last}")]
     CommitAboveLast {
         /// Commit index of the hard state.
@@ -62,35 +62,35 @@ pub enum StartFault {
         /// Last index.
         last: u64,
     },
-    /// An entry of the log is absent.
+    /// A log entry is missing.
     #[error("entry {index} is missing between truncated index {truncated} and last index {last}")]
     MissingEntry {
-        /// First absent index.
+        /// First missing index.
         index: u64,
         /// Truncated index.
         truncated: u64,
         /// Last index.
         last: u64,
     },
-    /// The log goes on behind the recorded last index.
+    /// The log has an entry after the recorded last index.
     #[error("entry {index} is beyond last index {last}")]
-    EntryBehindLast {
-        /// Index found.
+    EntryAfterLast {
+        /// Index of the unexpected entry.
         index: u64,
         /// Last index.
         last: u64,
     },
-    /// An entry has another term than is recorded beside it.
+    /// An entry's term differs from the term in the state record.
     #[error("entry {index} has term {found}, expected {expected}")]
     TermMismatch {
-        /// Index.
+        /// Index of the entry.
         index: u64,
         /// Term of the entry.
         found: u64,
         /// Term in the state record.
         expected: u64,
     },
-    /// The log holds a term that the hard state has not reached.
+    /// The last entry's term is higher than the hard state's term.
     #[error("hard state has term {term}, last entry has term {last_term}")]
     TermBehindLog {
         /// Term of the hard state.
@@ -100,10 +100,10 @@ pub enum StartFault {
     },
 }
 
-/// Why two engines are not those of one store's folder.
+/// Why the two engines do not have a consistent store identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentFault {
-    /// One engine knows the store, the other one was lost or replaced.
+    /// Only one engine has an identity; the other was lost or replaced.
     #[error(
         "the {engine} engine has lost the store's identity; treat the node as lost (docs/operating.md)"
     )]
@@ -111,80 +111,81 @@ pub enum IdentFault {
         /// The engine without identity.
         engine: EngineKind,
     },
-    /// The engines come from different folders. Cluster id, store id, incarnation.
+    /// The engines come from different directories. Each tuple is (cluster ID, store ID,
+    /// incarnation).
     #[error(
         "the engines belong to different stores: kv {kv:?}, raft {raft:?} (cluster, store, \
          incarnation); restore this node's original kv and raft directories"
     )]
     Differ {
-        /// As found in the kv engine.
+        /// The identity in the data engine.
         kv: (u64, u64, u64),
-        /// As found in the raft engine.
+        /// The identity in the Raft engine.
         raft: (u64, u64, u64),
     },
-    /// A bootstrap was asked for in a folder that has one.
+    /// A bootstrap was requested for a directory that is already initialised.
     #[error("the data directory is already initialized")]
     NotNew,
 }
 
-/// Errors of this crate, except those of opening a folder
-/// ([`DataDirError`](crate::DataDirError)).
+/// Errors of this crate. Opening a data directory uses [`DataDirError`](crate::DataDirError)
+/// instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// An engine failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// A state record is damaged: the process stops rather than serve wrong data.
+    /// A state record is corrupt. The process stops rather than serve wrong data.
     #[error(
         "{kind} under key {key} is corrupt: {fault}; treat the node as lost (docs/operating.md)"
     )]
     CorruptRecord {
-        /// The record.
+        /// The kind of record.
         kind: RecordKind,
-        /// Its engine key in hexadecimal digits.
+        /// The record's engine key, in hexadecimal.
         key: String,
-        /// What is wrong.
+        /// How the record is corrupt.
         fault: RecordFault,
     },
-    /// An entry of a raft log cannot be read back.
+    /// A Raft log entry is corrupt.
     #[error(
         "region {region_id}: log entry {index} is corrupt; treat the node as lost (docs/operating.md)"
     )]
     CorruptEntry {
         /// The region.
         region_id: u64,
-        /// Index by its key.
+        /// The entry's index according to its key.
         index: u64,
     },
-    /// A raw value cannot be read back.
+    /// A raw value is corrupt.
     #[error(
         "{cf}: the value under key {key} is corrupt: {detail}; treat the node as lost (docs/operating.md)"
     )]
     CorruptValue {
-        /// Its column family.
+        /// The value's column family.
         cf: Cf,
-        /// Its engine key in hexadecimal digits.
+        /// The value's engine key, in hexadecimal.
         key: String,
-        /// What is wrong.
+        /// How the value is corrupt.
         detail: String,
     },
-    /// What is on disk contradicts itself (rule `start-check`): the process stops.
+    /// The state on disk is inconsistent (rule `start-check`), so the process stops.
     #[error(
         "region {region_id}: start check failed: {fault}; treat the node as lost (docs/operating.md)"
     )]
     StartCheck {
         /// The region.
         region_id: u64,
-        /// What does not fit, with its numbers.
+        /// The inconsistency that was found.
         fault: StartFault,
     },
-    /// The engines do not hold one store's identity.
+    /// The engines do not have a consistent store identity.
     #[error(transparent)]
     Ident(#[from] IdentFault),
 }
 
 impl Error {
-    /// True if the process must not go on.
+    /// Returns whether the process must stop.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {

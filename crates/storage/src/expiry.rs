@@ -1,23 +1,22 @@
-//! Which expired raw values the engine may drop in the background.
+//! Decides which expired raw values the engine may drop in the background.
 //!
-//! A value that has expired by its region's clock reads as absent; compaction may drop it. It must
-//! never drop a value that a reader can still see: RocksDB's compaction filters ignore open
-//! snapshots, and a region clock that is not synced may go back after a power cut. So the store
-//! publishes region clocks from time to time, and this registry decides when a publication may be
-//! used.
+//! A value that has expired according to its region's clock reads as absent, so compaction may drop
+//! it. But compaction must never drop a value that a reader can still see: RocksDB's compaction
+//! filters ignore open snapshots, and an unsynced region clock may move back after a power cut. So
+//! the store periodically publishes region clocks, and this registry decides when a publication may
+//! be used.
 //!
-//! Publish   The caller passes a look-up from key to region clock. Every clock in it is synced in
-//!           the kv engine before.
-//! Wait      While an engine snapshot is open that was taken before the publication, the
-//!           one before it stays in use.
-//! Use       Each compaction takes the newest usable publication and drops values that
-//!           expired by it.
+//! 1. The caller publishes a lookup function from key to region clock. All of its clocks are
+//!    already synced in the data engine.
+//! 2. While an engine snapshot taken before that publication is open, the previous publication
+//!    stays in use.
+//! 3. Each compaction takes the newest usable publication and drops the values that have expired
+//!    according to it.
 //!
 //! Invariants
-//! * A snapshot that is open sees region clocks at least as high as those in use: it was taken
-//!   after their publication, and clocks never go back. So a dropped value reads as absent in it.
-//! * Without a publication, without a region, or where the value cannot be read, nothing
-//!   is dropped.
+//! * An open snapshot sees region clocks at least as high as those in use, because it was taken
+//!   after their publication and clocks never move back. So a dropped value reads as absent in it.
+//! * A value is kept if there is no publication, it belongs to no region, or it cannot be decoded.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,28 +28,28 @@ use crate::key_range::KeyRange;
 use crate::keys::DATA_PREFIX;
 use crate::raw_value;
 
-/// From column family and engine key to the clock, in milliseconds since 1970, of the
-/// region that holds the key, as last synced in the kv engine. `None` keeps the key: no
-/// live region holds it, or one that installs a snapshot. Must not panic; is called on
-/// RocksDB's threads.
+/// Maps a column family and engine key to the clock of the region that contains the key, in Unix
+/// milliseconds, as last synced in the data engine. Returns `None` to keep the key if it belongs to
+/// no live region, or its region is installing a snapshot. It is called on RocksDB's threads and
+/// must not panic.
 pub type ExpiryLookup = dyn Fn(Cf, &[u8]) -> Option<u64> + Send + Sync;
 
-/// A range whose tables hold values that have expired by the wall clock.
+/// A range whose tables contain values that have expired according to the wall clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredRange {
     /// The range.
     pub range: KeyRange,
-    /// The region clock from which on they can be dropped.
+    /// The region clock at which the values can be dropped.
     pub expired_at_ms: u64,
-    /// They are enough for a compaction.
+    /// Whether enough values have expired to justify a compaction.
     pub is_due: bool,
 }
 
-/// Publications that may wait for snapshots to close; a newer one replaces the last.
+/// Maximum number of publications waiting for snapshots to close. Another one replaces the newest.
 const WAITING_MAX: usize = 2;
 
-/// Region clocks in use, and the open snapshots that hold newer ones back. Clones are
-/// handles of the same registry.
+/// Tracks the region clocks in use, and the open snapshots that delay newer ones. Clones are
+/// handles to the same registry.
 #[derive(Clone, Default)]
 pub struct ExpiryClocks {
     state: Arc<Mutex<State>>,
@@ -62,7 +61,8 @@ struct State {
     next: u64,
     open: BTreeSet<u64>,
     in_use: Option<Arc<ExpiryLookup>>,
-    /// Publications with the number of the first snapshot taken after each, ascending.
+    /// Pending publications, oldest first, each with the number of the first snapshot taken after
+    /// it.
     waiting: VecDeque<(u64, Arc<ExpiryLookup>)>,
 }
 
@@ -77,7 +77,7 @@ impl State {
     }
 }
 
-/// Keeps newer publications back while it lives; belongs to one engine snapshot.
+/// Held by an engine snapshot to prevent newer publications from being used while it is open.
 pub struct SnapshotGuard {
     clocks: ExpiryClocks,
     number: u64,
@@ -90,14 +90,14 @@ impl Drop for SnapshotGuard {
 }
 
 impl ExpiryClocks {
-    /// Nothing published, no snapshot open.
+    /// Creates a registry with no publications and no open snapshots.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Registers a snapshot. Called *before* the engine takes it, so that a publication
-    /// between the two counts as newer.
+    /// Registers a snapshot. Call this *before* the engine takes the snapshot, so that a
+    /// publication in between is treated as newer.
     #[must_use]
     pub fn register_snapshot(&self) -> SnapshotGuard {
         let mut state = self.state.lock();
@@ -111,12 +111,12 @@ impl ExpiryClocks {
         }
     }
 
-    /// Publishes newer region clocks, all of them synced in the kv engine.
+    /// Publishes newer region clocks, all of which must be synced in the data engine.
     pub fn publish(&self, clocks: Arc<ExpiryLookup>) {
         let mut state = self.state.lock();
         state.promote();
-        // The last one, not the first: that would be replaced again and again while snapshots
-        // overlap, and never come into use.
+        // Replace the newest pending publication. If the oldest were replaced, overlapping
+        // snapshots could prevent any publication from ever being used.
         if state.waiting.len() >= WAITING_MAX {
             state.waiting.pop_back();
         }
@@ -125,7 +125,7 @@ impl ExpiryClocks {
         state.promote();
     }
 
-    /// The newest clocks by which values may be dropped now.
+    /// Returns the newest clocks that may be used to drop values.
     #[must_use]
     pub fn usable(&self) -> Option<Arc<ExpiryLookup>> {
         let mut state = self.state.lock();
@@ -133,25 +133,25 @@ impl ExpiryClocks {
         state.in_use.clone()
     }
 
-    /// The number that the next snapshot gets.
+    /// Returns the number that the next snapshot will get.
     pub(crate) fn next_snapshot(&self) -> u64 {
         self.state.lock().next
     }
 
-    /// Whether a snapshot with a lower number is open.
+    /// Returns whether a snapshot with a lower number is open.
     pub(crate) fn has_snapshot_below(&self, number: u64) -> bool {
         let state = self.state.lock();
         state.open.first().is_some_and(|oldest| *oldest < number)
     }
 
-    /// Number of open snapshots.
+    /// Returns the number of open snapshots.
     #[must_use]
     pub fn open_snapshots(&self) -> usize {
         self.state.lock().open.len()
     }
 }
 
-/// True if the value under `key` is invisible for ever by `clocks`.
+/// Returns whether the value under `key` has permanently expired according to `clocks`.
 #[must_use]
 pub fn may_drop(clocks: &ExpiryLookup, cf: Cf, key: &[u8], value: &[u8]) -> bool {
     if key.first() != Some(&DATA_PREFIX) {
@@ -178,14 +178,18 @@ mod tests {
     }
 
     #[test]
-    fn ttl_filter_clocks_wait_for_older_snapshots() {
+    fn published_clocks_are_not_used_until_older_snapshots_close() {
         let clocks = ExpiryClocks::new();
         assert_eq!(in_use(&clocks), None);
         clocks.publish(fixed(1));
         assert_eq!(in_use(&clocks), Some(1));
         let old = clocks.register_snapshot();
         clocks.publish(fixed(2));
-        assert_eq!(in_use(&clocks), Some(1), "the open snapshot may show 2");
+        assert_eq!(
+            in_use(&clocks),
+            Some(1),
+            "the open snapshot predates clock 2"
+        );
         let young = clocks.register_snapshot();
         clocks.publish(fixed(3));
         drop(old);
@@ -196,13 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn ttl_filter_clocks_advance_while_snapshots_overlap() {
+    fn published_clocks_advance_while_snapshots_overlap() {
         let clocks = ExpiryClocks::new();
         let mut open = clocks.register_snapshot();
         for clock in 1..100 {
             clocks.publish(fixed(clock));
             clocks.publish(fixed(clock));
-            // There is always an open snapshot, each over one publication.
+            // A snapshot is always open, and each one spans one round of publications.
             let next = clocks.register_snapshot();
             drop(std::mem::replace(&mut open, next));
             assert_eq!(in_use(&clocks), Some(clock));
@@ -210,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn ttl_filter_keeps_what_may_be_visible() {
+    fn ttl_filter_keeps_values_that_may_be_visible() {
         let lookup = |_: Cf, key: &[u8]| (key == b"zlive").then_some(1000);
         let value = |expiry| raw_value::encode(b"v", expiry);
         let drops = |key: &[u8], value: &[u8]| may_drop(&lookup, Cf::Raw, key, value);

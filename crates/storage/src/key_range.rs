@@ -11,7 +11,7 @@ pub struct KeyRange {
     pub end: Vec<u8>,
 }
 
-/// The smallest key after `key`.
+/// Returns the smallest key after `key`.
 pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
@@ -36,12 +36,13 @@ impl KeyRange {
         self.start < other.end && other.start < self.end
     }
 
-    /// The bounds as a scan takes them.
+    /// Returns the bounds in the form that scans expect.
     pub(crate) fn bounds(&self) -> (&[u8], Option<&[u8]>) {
         (&self.start, Some(&self.end))
     }
 
-    /// Keeps the part that a scan passes before it reaches `key`. No effect if `key` is outside.
+    /// Narrows the range to the part that a scan visits before `key`. Does nothing if `key` is
+    /// outside the range.
     pub(crate) fn stop_at(&mut self, key: &[u8], direction: Direction) {
         match direction {
             _ if !self.contains(key) => {}
@@ -50,7 +51,7 @@ impl KeyRange {
         }
     }
 
-    /// Keeps the part that a scan has left after it has visited `key`.
+    /// Narrows the range to the part that remains after a scan has visited `key`.
     pub(crate) fn resume_after(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.start = successor(key),

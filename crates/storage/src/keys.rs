@@ -12,19 +12,19 @@
 //! | kv, CF `raft` | 0x01 0x05 ... | system region data |
 //! | kv, CF `raft` | 0x01 0x06 store_id | StoreIncarnation |
 //! | kv, CF `raft` | 0x01 0x07 | ClusterDecisions |
-//! | kv, CF `raft` | 0x01 0x08 | number of the last flush that was asked for |
+//! | kv, CF `raft` | 0x01 0x08 | number of the last requested flush |
 //! | kv, CF `raw` | `z` + plain key | raw v1 value |
 //! | kv, CF `raw2` | `z` + enc(`r` + keyspace + key) | raw v2 value |
 //! | kv, CFs `lock`, `lock2` | `z` + enc(key) | lock of API v1, v2 |
 //! | kv, CFs `write`, `write2` | `z` + enc(key) + inverted commit timestamp | commit or rollback record |
 //! | kv, CFs `default`, `default2` | `z` + enc(key) + inverted start timestamp | long value |
 //!
-//! Integers in keys are big-endian. Engine keys sort, byte for byte, as the form that is
-//! compared with region boundaries: raw v1 keys as they are, all others encoded
-//! ([`compared_form`]). A region's range is therefore the same slice of each data column
+//! Integers in keys are big-endian. Engine keys sort bytewise by their *compared form*, which is
+//! the form that is compared with region boundaries: unchanged for raw v1 keys, and encoded for all
+//! others ([`compared_form`]). A region therefore covers the same key range in every data column
 //! family ([`data_range`]).
 //!
-//! Nothing here panics on what is read from disk or network: parsing answers `None`.
+//! Parsing never panics on data from disk or the network; it returns `None` instead.
 
 use std::borrow::Cow;
 
@@ -43,7 +43,7 @@ const LOCAL_INCARNATION: u8 = 0x06;
 const LOCAL_DECISIONS: u8 = 0x07;
 const LOCAL_FLUSH: u8 = 0x08;
 
-/// Key of the number of the last flush that was asked for.
+/// Key that stores the number of the last requested flush.
 pub(crate) const FLUSH_NUMBER: [u8; 2] = [LOCAL, LOCAL_FLUSH];
 
 const SUFFIX_LOG: u8 = 0x01;
@@ -54,22 +54,22 @@ const SUFFIX_REGION_STATE: u8 = 0x01;
 
 /// First byte of every data key.
 pub const DATA_PREFIX: u8 = b'z';
-/// First data key's prefix and the first key behind all data keys.
+/// The smallest key after all data keys.
 const DATA_END: u8 = DATA_PREFIX + 1;
 
-/// Bytes of a session id: region id, index, place in the entry.
+/// Length of a session ID, which consists of the region ID, log index and offset within the entry.
 pub const SESSION_ID_BYTES: usize = 20;
 
-/// Bytes of the timestamp at the end of a versioned key.
+/// Length of the timestamp at the end of a versioned key.
 pub const TIMESTAMP_BYTES: usize = 8;
 
-/// Key of the StoreIdent, in both engines.
+/// Returns the key of the `StoreIdent`, which is the same in both engines.
 #[must_use]
 pub fn store_ident() -> Vec<u8> {
     vec![LOCAL, LOCAL_IDENT]
 }
 
-/// Key of the log entry `index`.
+/// Returns the key of the log entry at `index`.
 #[must_use]
 pub fn raft_log(region_id: u64, index: u64) -> Vec<u8> {
     let mut key = local(LOCAL_REGION_RAFT, region_id, 9);
@@ -78,7 +78,7 @@ pub fn raft_log(region_id: u64, index: u64) -> Vec<u8> {
     key
 }
 
-/// Range of all log entries of a region.
+/// Returns the key range of a region's log entries.
 #[must_use]
 pub fn raft_log_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     let mut start = local(LOCAL_REGION_RAFT, region_id, 1);
@@ -86,7 +86,7 @@ pub fn raft_log_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     (start, raft_state(region_id))
 }
 
-/// Region and index of a log entry's key; `None` for any other key.
+/// Returns the region ID and index in a log entry's key, or `None` for any other key.
 #[must_use]
 pub fn parse_raft_log(key: &[u8]) -> Option<(u64, u64)> {
     let (region_id, suffix) = parse_local(key, LOCAL_REGION_RAFT)?;
@@ -96,13 +96,13 @@ pub fn parse_raft_log(key: &[u8]) -> Option<(u64, u64)> {
     }
 }
 
-/// Key of the RaftLocalState, raft engine.
+/// Returns the key of a region's `RaftLocalState` in the Raft engine.
 #[must_use]
 pub fn raft_state(region_id: u64) -> Vec<u8> {
     region_raft(region_id, SUFFIX_RAFT_STATE)
 }
 
-/// Region of a RaftLocalState's key; `None` for any other key.
+/// Returns the region ID in a `RaftLocalState` key, or `None` for any other key.
 #[must_use]
 pub fn parse_raft_state(key: &[u8]) -> Option<u64> {
     match parse_local(key, LOCAL_REGION_RAFT)? {
@@ -111,14 +111,14 @@ pub fn parse_raft_state(key: &[u8]) -> Option<u64> {
     }
 }
 
-/// Region of any key with a region's records in the raft engine, or of what such a key begins
-/// with; `None` for any other key.
+/// Returns the region ID in a Raft engine key or key prefix, or `None` if the key does not belong
+/// to a region.
 pub(crate) fn region_of_raft_key(key: &[u8]) -> Option<u64> {
     parse_local(key, LOCAL_REGION_RAFT).map(|(region_id, _)| region_id)
 }
 
-/// Range of everything that the raft engine holds of a region: log and RaftLocalState.
-/// In the kv engine the same range holds apply state and copy.
+/// Returns the key range of a region's log and `RaftLocalState` in the Raft engine. In the data
+/// engine, the same range contains the apply state and the copy of the Raft state.
 #[must_use]
 pub fn region_raft_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     let start = local(LOCAL_REGION_RAFT, region_id, 0);
@@ -126,7 +126,7 @@ pub fn region_raft_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-/// Range of what all regions have in the raft engine.
+/// Returns the key range of all regions' records in the Raft engine.
 #[must_use]
 pub fn all_region_raft_range() -> (Vec<u8>, Vec<u8>) {
     (
@@ -135,19 +135,20 @@ pub fn all_region_raft_range() -> (Vec<u8>, Vec<u8>) {
     )
 }
 
-/// Key of the RaftApplyState, kv engine.
+/// Returns the key of a region's `RaftApplyState` in the data engine.
 #[must_use]
 pub fn apply_state(region_id: u64) -> Vec<u8> {
     region_raft(region_id, SUFFIX_APPLY_STATE)
 }
 
-/// Key of the copy of RaftLocalState while a snapshot is installed, kv engine.
+/// Returns the data engine key that holds a copy of the `RaftLocalState` during a snapshot
+/// installation.
 #[must_use]
 pub fn raft_state_copy(region_id: u64) -> Vec<u8> {
     region_raft(region_id, SUFFIX_RAFT_STATE_COPY)
 }
 
-/// Key of the RegionLocalState, kv engine.
+/// Returns the key of a region's `RegionLocalState` in the data engine.
 #[must_use]
 pub fn region_state(region_id: u64) -> Vec<u8> {
     let mut key = local(LOCAL_REGION_META, region_id, 1);
@@ -155,7 +156,7 @@ pub fn region_state(region_id: u64) -> Vec<u8> {
     key
 }
 
-/// Range of the RegionLocalStates of all regions.
+/// Returns the key range of all `RegionLocalState` records.
 #[must_use]
 pub fn all_region_states_range() -> (Vec<u8>, Vec<u8>) {
     (
@@ -164,7 +165,7 @@ pub fn all_region_states_range() -> (Vec<u8>, Vec<u8>) {
     )
 }
 
-/// Region of a RegionLocalState's key; `None` for any other key.
+/// Returns the region ID in a `RegionLocalState` key, or `None` for any other key.
 #[must_use]
 pub fn parse_region_state(key: &[u8]) -> Option<u64> {
     match parse_local(key, LOCAL_REGION_META)? {
@@ -173,7 +174,7 @@ pub fn parse_region_state(key: &[u8]) -> Option<u64> {
     }
 }
 
-/// Key of a client session.
+/// Returns the key of a client session.
 #[must_use]
 pub fn session(region_id: u64, session_id: &[u8; SESSION_ID_BYTES]) -> Vec<u8> {
     let mut key = local(LOCAL_SESSION, region_id, SESSION_ID_BYTES);
@@ -181,7 +182,7 @@ pub fn session(region_id: u64, session_id: &[u8; SESSION_ID_BYTES]) -> Vec<u8> {
     key
 }
 
-/// Range of a region's client sessions.
+/// Returns the key range of a region's client sessions.
 #[must_use]
 pub fn session_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     let start = local(LOCAL_SESSION, region_id, 0);
@@ -189,31 +190,31 @@ pub fn session_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-/// Key of a record of the system region; `suffix` is the scheduler's.
+/// Returns the key of a system region record. The scheduler defines `suffix`.
 #[must_use]
 pub fn system(suffix: &[u8]) -> Vec<u8> {
     [&[LOCAL, LOCAL_SYSTEM], suffix].concat()
 }
 
-/// Range of all records of the system region.
+/// Returns the key range of all system region records.
 #[must_use]
 pub fn system_range() -> (Vec<u8>, Vec<u8>) {
     (vec![LOCAL, LOCAL_SYSTEM], vec![LOCAL, LOCAL_SYSTEM + 1])
 }
 
-/// The scheduler's part of a system record's key; `None` for any other key.
+/// Returns the scheduler's suffix of a system record's key, or `None` for any other key.
 #[must_use]
 pub fn parse_system(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[LOCAL, LOCAL_SYSTEM])
 }
 
-/// Key of the StoreIncarnation of another store's folder.
+/// Returns the key of the `StoreIncarnation` record for another store.
 #[must_use]
 pub fn store_incarnation(store_id: u64) -> Vec<u8> {
     local(LOCAL_INCARNATION, store_id, 0)
 }
 
-/// Range of the StoreIncarnations of all other stores' folders.
+/// Returns the key range of all `StoreIncarnation` records.
 #[must_use]
 pub fn store_incarnation_range() -> (Vec<u8>, Vec<u8>) {
     (
@@ -222,13 +223,13 @@ pub fn store_incarnation_range() -> (Vec<u8>, Vec<u8>) {
     )
 }
 
-/// Key of what region 1 has decided for all stores.
+/// Returns the key of the cluster-wide decisions that region 1 has made.
 #[must_use]
 pub fn cluster_decisions() -> Vec<u8> {
     vec![LOCAL, LOCAL_DECISIONS]
 }
 
-/// The column family of raw keys.
+/// Returns the column family that stores raw keys of the given API version.
 #[must_use]
 pub fn raw_cf(space: RawSpace) -> Cf {
     match space {
@@ -237,8 +238,8 @@ pub fn raw_cf(space: RawSpace) -> Cf {
     }
 }
 
-/// The form of a raw key that is compared with region boundaries: v1 as it is, v2
-/// encoded. For v2 `key` is the whole of `r`, keyspace and user key.
+/// Returns the form of a raw key that is compared with region boundaries: unchanged for v1, and
+/// encoded for v2. A v2 `key` includes the `r` prefix and the keyspace.
 #[must_use]
 pub fn compared_form(space: RawSpace, key: &[u8]) -> Cow<'_, [u8]> {
     match space {
@@ -247,13 +248,14 @@ pub fn compared_form(space: RawSpace, key: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Engine key of a raw key.
+/// Returns the engine key of a raw key.
 #[must_use]
 pub fn raw_key(space: RawSpace, key: &[u8]) -> Vec<u8> {
     data_key(&compared_form(space, key))
 }
 
-/// The raw key as the client sent it, from its engine key; `None` if it is none.
+/// Converts an engine key back to the client's raw key. Returns `None` if it is not a valid raw
+/// key.
 #[must_use]
 pub fn parse_raw_key(space: RawSpace, engine_key: &[u8]) -> Option<Cow<'_, [u8]>> {
     let (&DATA_PREFIX, compared) = engine_key.split_first()? else {
@@ -268,8 +270,8 @@ pub fn parse_raw_key(space: RawSpace, engine_key: &[u8]) -> Option<Cow<'_, [u8]>
     }
 }
 
-/// Engine key of a transaction's key, with its timestamp in `default` and `write`,
-/// without one in `lock`. Newer versions sort first.
+/// Returns the engine key of a transactional key. It includes a timestamp in `default` and `write`,
+/// but not in `lock`. Newer versions sort first.
 #[must_use]
 pub fn mvcc_key(key: &[u8], timestamp: Option<u64>) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + memcomparable::encoded_len(key.len()) + TIMESTAMP_BYTES);
@@ -281,26 +283,28 @@ pub fn mvcc_key(key: &[u8], timestamp: Option<u64>) -> Vec<u8> {
     out
 }
 
-/// Engine key of the compared form of a key: `z` in front.
+/// Converts a key in compared form to an engine key by prepending `z`.
 #[must_use]
 pub fn data_key(compared: &[u8]) -> Vec<u8> {
     [&[DATA_PREFIX], compared].concat()
 }
 
-/// The compared form (with suffixes, for MVCC) of an engine key; `None` if it is none.
+/// Returns the compared form of an engine key, including any MVCC suffix, or `None` if it is not a
+/// data key.
 #[must_use]
 pub fn parse_data_key(engine_key: &[u8]) -> Option<&[u8]> {
     engine_key.strip_prefix(&[DATA_PREFIX])
 }
 
-/// The slice of each data column family that a region covers, half-open. `end_key`
-/// empty: to the end of all data.
+/// Returns the half-open engine key range that a region covers in each data column family. An empty
+/// `end_key` means the end of all data.
 #[must_use]
 pub fn data_range(start_key: &[u8], end_key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (data_key(start_key), data_end_key(end_key))
 }
 
-/// Engine key of an exclusive upper boundary in compared form; empty: behind all data.
+/// Converts an exclusive end key in compared form to an engine key. An empty key means the end of
+/// all data.
 #[must_use]
 pub fn data_end_key(end_key: &[u8]) -> Vec<u8> {
     if end_key.is_empty() {
@@ -310,39 +314,41 @@ pub fn data_end_key(end_key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// False for a key at which no region may begin: clients of API v2 decode the boundaries among their keys,
-/// which begin with `r` or `x` and the three bytes of a keyspace. Other boundaries stand around the keyspace
-/// DEFAULT since the cluster was founded; this keeps 65,536 keyspaces free of further ones.
+/// Returns whether a region may start at this key. API v2 clients decode the boundaries within
+/// their key range, which starts with `r` or `x` and a three-byte keyspace ID, so those boundaries
+/// must be valid encodings. The bootstrap boundaries already isolate the DEFAULT keyspace; this
+/// check keeps plain boundaries out of the first 65,536 keyspaces.
 #[must_use]
 pub fn may_be_boundary(compared: &[u8]) -> bool {
-    let is_of_version_2 = matches!(compared, [b'r' | b'x', 0, ..]);
-    !is_of_version_2 || memcomparable::is_encoding(compared)
+    let is_api_v2 = matches!(compared, [b'r' | b'x', 0, ..]);
+    !is_api_v2 || memcomparable::is_encoding(compared)
 }
 
-/// A boundary behind one key and not behind another, in compared form: an encoding where there is one, else
-/// the second key. `None` if that cannot be a boundary, or if both are versions of one key.
+/// Returns a boundary in `(before, after]`, in compared form. It is a memcomparable encoding if
+/// possible, and otherwise `after` itself. Returns `None` if that is not a valid boundary, or if
+/// both keys are versions of the same key.
 ///
 /// # Panics
 /// If the keys are not in ascending order.
 #[must_use]
-pub fn boundary_between(before: &[u8], behind: &[u8]) -> Option<Vec<u8>> {
-    assert!(before < behind, "{before:?} does not precede {behind:?}");
-    if memcomparable::is_encoding(behind) {
-        return Some(behind.to_vec());
+pub fn boundary_between(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
+    assert!(before < after, "{before:?} does not precede {after:?}");
+    if memcomparable::is_encoding(after) {
+        return Some(after.to_vec());
     }
-    let unversioned = &behind[..behind.len().saturating_sub(TIMESTAMP_BYTES)];
+    let unversioned = &after[..after.len().saturating_sub(TIMESTAMP_BYTES)];
     if memcomparable::is_encoding(unversioned) {
         return (before < unversioned).then(|| unversioned.to_vec());
     }
-    // The first eight bytes alone, as they are encoded, lie behind all that begins with them.
+    // Try the encoding of the first eight bytes, which sorts after the plain keys with that prefix.
     let encoded = memcomparable::encode(&before[..before.len().min(8)]);
-    let fits = before < &encoded[..] && &encoded[..] <= behind;
-    let boundary = if fits { encoded } else { behind.to_vec() };
+    let fits = before < &encoded[..] && &encoded[..] <= after;
+    let boundary = if fits { encoded } else { after.to_vec() };
     may_be_boundary(&boundary).then_some(boundary)
 }
 
-/// True if a key in compared form lies in `[start_key, end_key)`; an empty `end_key` is
-/// the end of all keys.
+/// Returns whether a key in compared form is in `[start_key, end_key)`. An empty `end_key` means
+/// that the range is unbounded.
 #[must_use]
 pub fn range_contains(start_key: &[u8], end_key: &[u8], compared: &[u8]) -> bool {
     start_key <= compared && (end_key.is_empty() || compared < end_key)
@@ -366,7 +372,7 @@ fn parse_local(key: &[u8], area: u8) -> Option<(u64, &[u8])> {
     Some((u64::from_be_bytes(*id), suffix))
 }
 
-/// The first key behind all that begin with `prefix`.
+/// Returns the smallest key after all keys that start with `prefix`.
 fn successor(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while end.last() == Some(&0xff) {
@@ -380,5 +386,4 @@ fn successor(prefix: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(test)]
-#[path = "keys_tests.rs"]
 mod tests;

@@ -1,22 +1,22 @@
-//! Two engines, the key layout, and the state of each replica in step.
+//! The two storage engines, the key layout, and the persistent state of each replica.
 //!
-//! Engines    [`Engine`] and [`ReadView`] with the disk ([`DiskEngine`]: a [`RocksEngine`], and a
-//!            [`RaftLogEngine`] or [`RaftDbEngine`]) and memory ([`MemEngine`]) behind them; [`WriteBatch`]
-//!            is what goes in.
-//! Layout     [`keys`], [`memcomparable`], [`raw_value`], [`record`]: every byte on disk.
-//! Replica    [`PeerStorage`] keeps log, hard state, apply state and region state of one
-//!            replica in step, and is what `strata-raft` reads.
-//! Snapshots  [`snapshot`] makes, keeps, receives and installs the files of a region.
-//! Checksum   [`region_checksum`] sums up what a region holds.
-//! Folder     [`DataDir`] opens a node's folder, or says in one line why not;
-//!            [`DataDirReader`] looks at one; [`bootstrap`] lays out a new cluster.
+//! * Engines: [`Engine`] and [`ReadView`] are implemented on disk by [`DiskEngine`] (a
+//!   [`RocksEngine`], plus a [`RaftLogEngine`] or [`RaftDbEngine`]) and in memory by [`MemEngine`].
+//!   Writes are submitted as a [`WriteBatch`].
+//! * Layout: [`keys`], [`memcomparable`], [`raw_value`] and [`record`] define the stored formats.
+//! * Replicas: [`PeerStorage`] keeps a replica's log, hard state, apply state and region state
+//!   consistent, and serves them to `strata-raft`.
+//! * Snapshots: [`snapshot`] generates, stores, receives and installs region snapshots.
+//! * Checksums: [`region_checksum`] computes a checksum of a region's contents.
+//! * Data directory: [`DataDir`] opens a node's directory, [`DataDirReader`] opens it read-only,
+//!   and [`bootstrap`] computes the layout of a new cluster.
 //!
 //! Invariants that callers rely on
-//! * What a crash leaves of an engine is a prefix of its batches; a synced write makes
-//!   all before it durable.
-//! * A damaged record, log or identity is a typed error, never a wrong answer.
-//! * Nothing here reads a clock, draws randomness or starts a thread, except RocksDB
-//!   itself behind `rocks`, and the folder of the raft log, which marks its files.
+//! * After a crash, an engine contains a prefix of its write batches. A synced write makes all
+//!   earlier writes durable.
+//! * A corrupt record, log or identity causes a typed error, never a wrong result.
+//! * This crate reads no clock, uses no randomness and starts no thread. The exceptions are RocksDB
+//!   itself (in `rocks`) and the Raft log directory, which marks its files.
 
 mod batch;
 pub mod bootstrap;
@@ -44,9 +44,9 @@ pub mod snapshot;
 mod wal;
 
 #[cfg(test)]
-mod fuzz_tests;
-#[cfg(test)]
 mod proptest_config;
+#[cfg(test)]
+mod tests;
 
 pub use batch::{Change, WriteBatch};
 pub use data_dir::{

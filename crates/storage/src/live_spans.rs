@@ -1,23 +1,23 @@
-//! Finds where the live data of a range is, without reading all of it.
+//! Locates the live data in a range without reading all of it.
 //!
 //! An engine's size estimates measure file space, so deleted data counts until it is compacted. Here a range
 //! is narrowed to its first and last live key, and the largest span is halved and narrowed again until all
 //! spans are small. The file space between the spans holds no live key. Both ends of a span are existing
 //! keys, so a common prefix costs no steps.
 //!
-//! Limit: deleted keys that are evenly mixed with live ones count as live, and so do expired values.
+//! Limitation: deleted keys that are evenly mixed with live ones count as live, and so do expired values.
 
 use bytes::Bytes;
 
 use crate::engine::{Cf, Direction, Engine, EngineError};
 
-/// Most halvings for each requested part. Skewed keys need several to isolate one.
+/// Maximum number of halvings per requested part. Skewed keys need several to isolate one part.
 const HALVINGS_PER_PART: u64 = 8;
-/// Most deleted keys that one search for a live key skips.
+/// Maximum number of tombstones that one search for a live key skips.
 const DELETED_MAX: u64 = 1_000_000;
-/// Estimates count whole blocks, so this many bytes between two spans need not be deleted data.
+/// Estimates count whole blocks, so a gap of this size between two spans may be just rounding.
 const ROUNDING_BYTES: u64 = 32 << 10;
-/// Bytes after the common prefix of two keys that are compared as numbers.
+/// Number of bytes after the common prefix of two keys that are interpreted as a number.
 const COMPARED_BYTES: usize = 15;
 
 /// Consecutive live keys.
@@ -25,7 +25,7 @@ const COMPARED_BYTES: usize = 15;
 pub struct LiveSpan {
     /// The first key.
     pub first: Bytes,
-    /// The last key; may be the first.
+    /// The last key, which may equal the first.
     pub last: Bytes,
     /// Approximate bytes on disk.
     pub bytes: u64,
@@ -35,7 +35,7 @@ pub struct LiveSpan {
 /// their bytes unless it is a single key. The column families count as one key space.
 ///
 /// # Errors
-/// As [`Engine::nearest_key`].
+/// The errors of [`Engine::nearest_key`].
 pub fn live_spans<E: Engine>(
     engine: &E,
     families: &[Cf],
@@ -78,20 +78,20 @@ impl<E: Engine> KeySpace<'_, E> {
         self.families.iter().map(bytes).sum()
     }
 
-    /// A span whose size excludes its last entry, so that a single key is never halved.
+    /// Returns a span whose size excludes its last entry, so that a single key is never halved.
     fn span(&self, first: Bytes, last: Bytes) -> Result<LiveSpan, EngineError> {
         let bytes = self.bytes(&first, &last)?;
         Ok(LiveSpan { first, last, bytes })
     }
 
-    /// The span from `first` to the last key before `end`.
+    /// Returns the span from `first` to the last key before `end`.
     fn span_from(&self, first: Bytes, end: &[u8]) -> Result<LiveSpan, EngineError> {
-        // None if `first` was deleted meanwhile.
+        // `None` if `first` was deleted concurrently.
         let last = self.nearest(&first, end, Direction::Backward)?;
         self.span(first.clone(), last.unwrap_or(first))
     }
 
-    /// The part of the file space in `[key, next)` that the entry of `key` accounts for.
+    /// Estimates how much of the file space in `[key, next)` belongs to the entry at `key`.
     fn entry_bytes(&self, key: &[u8], next: &[u8]) -> Result<u64, EngineError> {
         let on_disk = self.bytes(key, next)?;
         if on_disk <= ROUNDING_BYTES {
@@ -104,7 +104,7 @@ impl<E: Engine> KeySpace<'_, E> {
         Ok(on_disk.min(bytes as u64 + ROUNDING_BYTES))
     }
 
-    /// The first key of a range, or its last one.
+    /// Returns the first key in a range, or the last one if `direction` is backward.
     fn nearest(
         &self,
         start: &[u8],
@@ -125,7 +125,7 @@ impl<E: Engine> KeySpace<'_, E> {
     }
 }
 
-/// A key after `low` and not after `high`, about halfway between them.
+/// Returns a key in `(low, high]`, about halfway between the two.
 fn halfway(low: &[u8], high: &[u8]) -> Vec<u8> {
     assert!(low < high, "{low:?} is not below {high:?}");
     let common = low.iter().zip(high).take_while(|(a, b)| a == b).count();
@@ -137,7 +137,7 @@ fn halfway(low: &[u8], high: &[u8]) -> Vec<u8> {
     let (from, to) = (number(low), number(high));
     let digits = (from + (to - from).div_ceil(2)).to_be_bytes();
     let middle = [&low[..common], &digits[16 - COMPARED_BYTES..]].concat();
-    // The padding may lead past `high`.
+    // The padded key may be greater than `high`.
     middle.min(high.to_vec())
 }
 

@@ -1,23 +1,24 @@
 //! The memcomparable encoding of byte strings.
 //!
-//! Groups of eight bytes, the last padded with zeros, each followed by a marker: 0xFF
-//! minus the number of padding bytes. A full group that ends the string is followed by a
-//! group of padding alone (marker 0xF7). Two properties carry the key layout:
-//! * the order of encodings, byte for byte, is the order of the strings;
-//! * no encoding is a prefix of another one, so what follows it never disturbs the order.
+//! A string is split into groups of eight bytes, and the last group is padded with zeros. Each
+//! group is followed by a marker: 0xFF minus the number of padding bytes. If the string ends with a
+//! full group, a group of only padding follows (marker 0xF7). The key layout relies on two
+//! properties:
+//! * Encodings sort bytewise in the same order as the original strings.
+//! * No encoding is a prefix of another, so a suffix never affects the order.
 
 /// Bytes of payload in a group.
 const GROUP_BYTES: usize = 8;
 /// Marker of a group without padding.
 const MARKER_FULL: u8 = 0xff;
 
-/// Why bytes are no encoding.
+/// Why a byte string is not a valid encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They end within a group.
+    /// The input ends in the middle of a group.
     #[error("encoded key ends within a group")]
     UnexpectedEnd,
-    /// A marker is below what eight padding bytes need.
+    /// A marker indicates more than eight padding bytes.
     #[error("encoded key has the invalid marker {0:#04x}")]
     InvalidMarker(u8),
     /// Padding is not zero.
@@ -25,7 +26,7 @@ pub enum DecodeError {
     InvalidPadding,
 }
 
-/// Length of the encoding of `length` bytes.
+/// Returns the encoded length of a string of `length` bytes.
 #[must_use]
 pub fn encoded_len(length: usize) -> usize {
     (length / GROUP_BYTES + 1) * (GROUP_BYTES + 1)
@@ -46,7 +47,7 @@ pub fn encode_into(out: &mut Vec<u8>, plain: &[u8]) {
     out.push(MARKER_FULL - padding as u8);
 }
 
-/// The encoding of `plain`.
+/// Returns the encoding of `plain`.
 #[must_use]
 pub fn encode(plain: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -54,11 +55,11 @@ pub fn encode(plain: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Reads one encoding at the front of `bytes`; returns the plain string and how many
-/// bytes the encoding takes.
+/// Decodes the encoding at the start of `bytes`. Returns the plain string and the number of bytes
+/// consumed.
 ///
 /// # Errors
-/// If `bytes` do not begin with a well-formed encoding.
+/// If `bytes` does not start with a valid encoding.
 pub fn decode(bytes: &[u8]) -> Result<(Vec<u8>, usize), DecodeError> {
     let mut plain = Vec::with_capacity(bytes.len());
     for (number, group) in bytes.chunks_exact(GROUP_BYTES + 1).enumerate() {
@@ -79,7 +80,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Vec<u8>, usize), DecodeError> {
     Err(DecodeError::UnexpectedEnd)
 }
 
-/// True if `bytes` are exactly one well-formed encoding.
+/// Returns whether `bytes` is exactly one valid encoding.
 #[must_use]
 pub fn is_encoding(bytes: &[u8]) -> bool {
     decode(bytes).is_ok_and(|(_, length)| length == bytes.len())
@@ -91,7 +92,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn memcomparable_known_forms() {
+    fn encoding_matches_known_examples() {
         assert_eq!(encode(b""), [0, 0, 0, 0, 0, 0, 0, 0, 0xf7]);
         assert_eq!(encode(b"r\0\0\0"), [b'r', 0, 0, 0, 0, 0, 0, 0, 0xfb]);
         assert_eq!(
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn memcomparable_refuses_malformed() {
+    fn decoding_refuses_malformed_input() {
         assert_eq!(decode(b""), Err(DecodeError::UnexpectedEnd));
         assert_eq!(decode(b"12345678\xff"), Err(DecodeError::UnexpectedEnd));
         assert_eq!(
@@ -114,7 +115,8 @@ mod tests {
         );
     }
 
-    /// Short strings over few bytes: they meet at the group boundaries all the time.
+    /// Generates short strings from few distinct bytes, so that they often differ only at group
+    /// boundaries.
     fn strings() -> impl Strategy<Value = Vec<u8>> {
         proptest::collection::vec(
             prop_oneof![Just(0u8), Just(1), Just(0xfe), Just(0xff), any::<u8>()],
@@ -131,7 +133,7 @@ mod tests {
         }
 
         #[test]
-        fn key_encoding_order_survives_suffixes(
+        fn suffixes_do_not_affect_the_encoding_order(
             a in strings(), b in strings(), x in strings(), y in strings()
         ) {
             prop_assume!(a != b);

@@ -1,14 +1,13 @@
-//! The value of a raw key in the engine: a flags byte, an expiry where there is one, the
-//! user's value.
+//! The stored format of a raw value: a flags byte, an optional expiry time, and the user's value.
 //!
-//! | flags | then | then |
+//! | flags | second field | third field |
 //! |---|---|---|
 //! | 0 | user value | |
 //! | 1 | expiry: 8 bytes, big-endian, milliseconds since 1970 | user value |
 //!
-//! Time to live is always on; it costs one byte on values that never expire. The expiry
-//! is absolute and fixed when the command is applied, by the region's clock, so that all
-//! replicas hold the same bytes.
+//! TTL support is always enabled, and costs one byte for values that never expire. The expiry time
+//! is absolute. It is computed from the region clock when the command is applied, so that all
+//! replicas store the same bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -17,20 +16,20 @@ const FLAGS_EXPIRY: u8 = 1;
 const EXPIRY_BYTES: usize = 8;
 const MILLISECONDS_PER_SECOND: u64 = 1000;
 
-/// Longest time to live in seconds. Half of what 64 bits of milliseconds can count: the
-/// other half is left to the clock, so that no expiry ever overflows.
+/// Maximum TTL in seconds. It uses half the range of a 64-bit millisecond count and leaves the
+/// other half for the clock, so that an expiry time never overflows.
 pub const TTL_SECONDS_MAX: u64 = i64::MAX as u64 / MILLISECONDS_PER_SECOND;
 
-/// Why an engine value is not a raw value. Such a value was damaged or not written by us.
+/// Why a stored value is not a valid raw value. It is corrupt or was not written by StrataKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RawValueError {
-    /// Not even a flags byte.
+    /// The value lacks even a flags byte.
     #[error("raw value is empty, it lacks its flags byte")]
     Empty,
-    /// Flags that this version does not know.
+    /// The value has flags that this version does not support.
     #[error("raw value has unknown flags {0:#04x}")]
     UnknownFlags(u8),
-    /// Flags announce an expiry, but the value ends before it does.
+    /// The flags indicate an expiry time, but the value is too short to contain one.
     #[error("raw value of {0} bytes is too short for its expiry")]
     Truncated(usize),
 }
@@ -38,20 +37,21 @@ pub enum RawValueError {
 /// A decoded raw value; `V` is `&[u8]` or [`Bytes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RawValue<V> {
-    /// What the user wrote.
+    /// The user's value.
     pub value: V,
-    /// When it expires, milliseconds since 1970; `None`: never.
+    /// Expiry time in Unix milliseconds, or `None` if the value never expires.
     pub expires_at_ms: Option<u64>,
 }
 
 impl<V> RawValue<V> {
-    /// True if the value is gone at `clock_ms`: expired when expiry <= clock.
+    /// Returns whether the value has expired at `clock_ms`, that is, whether expiry <= clock.
     pub fn is_expired(&self, clock_ms: u64) -> bool {
         self.expires_at_ms.is_some_and(|expiry| expiry <= clock_ms)
     }
 
-    /// Whole seconds left at `clock_ms`, rounded up; `None` if it never expires, 0 if it
-    /// is expired. Rounding up keeps a live value from looking like "no expiry".
+    /// Returns the remaining TTL at `clock_ms` in seconds: `None` if the value never expires, and 0
+    /// if it has expired. The result is rounded up, so that a live value never reports 0, which
+    /// clients read as "no expiry".
     pub fn ttl_seconds(&self, clock_ms: u64) -> Option<u64> {
         self.expires_at_ms.map(|expiry| {
             expiry
@@ -61,15 +61,15 @@ impl<V> RawValue<V> {
     }
 }
 
-/// The expiry of a value written at `clock_ms` with a time to live; `None` for 0 seconds,
-/// which means for ever. Saturates instead of overflowing.
+/// Returns the expiry time of a value written at `clock_ms`, or `None` if the TTL is 0, which means
+/// no expiry. Saturates instead of overflowing.
 #[must_use]
 pub fn expiry_after(clock_ms: u64, ttl_seconds: u64) -> Option<u64> {
     (ttl_seconds > 0)
         .then(|| clock_ms.saturating_add(ttl_seconds.saturating_mul(MILLISECONDS_PER_SECOND)))
 }
 
-/// The engine's form of a value.
+/// Encodes a value for storage.
 #[must_use]
 pub fn encode(value: &[u8], expires_at_ms: Option<u64>) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + EXPIRY_BYTES + value.len());
@@ -84,10 +84,10 @@ pub fn encode(value: &[u8], expires_at_ms: Option<u64>) -> Bytes {
     out.freeze()
 }
 
-/// Reads the engine's form without copying.
+/// Decodes a stored value without copying it.
 ///
 /// # Errors
-/// If it was not written by [`encode`].
+/// If the value was not produced by [`encode`].
 pub fn decode(bytes: &[u8]) -> Result<RawValue<&[u8]>, RawValueError> {
     match bytes.split_first() {
         None => Err(RawValueError::Empty),
@@ -108,10 +108,10 @@ pub fn decode(bytes: &[u8]) -> Result<RawValue<&[u8]>, RawValueError> {
     }
 }
 
-/// As [`decode`], sharing the buffer of owned bytes.
+/// Like [`decode`], but the result shares the buffer of `bytes`.
 ///
 /// # Errors
-/// If it was not written by [`encode`].
+/// If the value was not produced by [`encode`].
 pub fn decode_bytes(bytes: &Bytes) -> Result<RawValue<Bytes>, RawValueError> {
     let decoded = decode(bytes)?;
     Ok(RawValue {
@@ -126,7 +126,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn raw_value_forms_are_fixed() {
+    fn raw_value_has_the_documented_format() {
         assert_eq!(&encode(b"ab", None)[..], b"\x00ab");
         assert_eq!(
             &encode(b"ab", Some(0x0102))[..],
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_value_refuses_damage() {
+    fn corrupt_raw_value_is_refused() {
         assert_eq!(decode(b""), Err(RawValueError::Empty));
         assert_eq!(decode(b"\x02x"), Err(RawValueError::UnknownFlags(2)));
         assert_eq!(decode(b"\x011234567"), Err(RawValueError::Truncated(8)));

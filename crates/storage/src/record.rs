@@ -1,12 +1,12 @@
-//! State records: protobuf messages with a checksum of their own.
+//! State records: protobuf messages with their own checksum.
 //!
-//! RocksDB checks its blocks, but a record that decides about votes and about what is
-//! applied is worth a check from end to end: a record that was damaged in memory, or
-//! that ended up under another key, must be found before a peer acts on it.
-//! Form: protobuf bytes, then four bytes CRC-32 (IEEE, big-endian) over key and protobuf.
+//! RocksDB verifies its blocks, but records that determine votes and the applied index deserve an
+//! end-to-end check. A record that was corrupted in memory or stored under the wrong key must be
+//! detected before a peer acts on it. The format is the protobuf bytes, followed by a four-byte
+//! CRC-32 (IEEE, big-endian) of the key and those bytes.
 //!
-//! A record that does not check is a [`Error::CorruptRecord`]: it names record and key,
-//! and the process stops rather than serve wrong data.
+//! A record that fails the check causes an [`Error::CorruptRecord`] with its kind and key, and the
+//! process stops rather than serve wrong data.
 
 use std::fmt;
 
@@ -19,30 +19,30 @@ use crate::error::{Error, RecordFault};
 
 const CHECKSUM_BYTES: usize = 4;
 
-/// What a record is; named in errors.
+/// The kind of a record, for error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
-    /// Hard state and last index of a region, raft engine.
+    /// A region's hard state and last index, in the Raft engine.
     RaftLocalState,
-    /// Copy of the above while a snapshot is installed, kv engine.
+    /// A copy of the Raft state in the data engine, kept during a snapshot installation.
     RaftLocalStateCopy,
-    /// Applied and truncated index, region clock.
+    /// A region's applied index, truncated index and clock.
     RaftApplyState,
     /// Range, peers and state of a region's replica.
     RegionLocalState,
-    /// Identity of the folder.
+    /// The identity of the data directory.
     StoreIdent,
-    /// What is known of another store's folder.
+    /// The incarnation of another store's data directory.
     StoreIncarnation,
-    /// What region 1 has decided for all stores.
+    /// The cluster-wide decisions that region 1 has made.
     ClusterDecisions,
     /// A client session.
     Session,
     /// A record of the system region.
     System,
-    /// Description of a snapshot, beside its files.
+    /// A snapshot's metadata, stored next to its files.
     SnapshotMeta,
-    /// How much of a snapshot's files is received, beside them.
+    /// How much of a snapshot's files has been received, stored next to them.
     SnapshotProgress,
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for RecordKind {
     }
 }
 
-/// The stored form of `message` under `key`.
+/// Encodes `message` for storage under `key`.
 #[must_use]
 pub fn encode<M: Message>(key: &[u8], message: &M) -> Bytes {
     let mut out = BytesMut::with_capacity(message.encoded_len() + CHECKSUM_BYTES);
@@ -76,10 +76,10 @@ pub fn encode<M: Message>(key: &[u8], message: &M) -> Bytes {
     out.freeze()
 }
 
-/// Reads the stored form found under `key`.
+/// Verifies and decodes the record stored under `key`.
 ///
 /// # Errors
-/// `CorruptRecord` if the checksum or the protobuf does not hold.
+/// `CorruptRecord` if the checksum does not match or the message cannot be decoded.
 pub fn decode<M: Message + Default>(
     kind: RecordKind,
     key: &[u8],
@@ -110,10 +110,10 @@ pub fn put<M: Message>(batch: &mut WriteBatch, cf: Cf, key: impl Into<Bytes>, me
     batch.put(cf, key, value);
 }
 
-/// Reads the record under `key`; `None` if there is none.
+/// Reads the record under `key`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// Errors of the engine, and `CorruptRecord`.
+/// Engine errors and `CorruptRecord`.
 pub fn get<M: Message + Default>(
     view: &(impl ReadView + ?Sized),
     cf: Cf,
@@ -156,17 +156,17 @@ mod tests {
     }
 
     #[test]
-    fn record_finds_every_flipped_bit() {
+    fn checksum_detects_every_flipped_bit() {
         let stored = encode(b"key", &state());
         for bit in 0..stored.len() * 8 {
             let mut damaged = stored.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            let response: Result<RaftApplyState, _> =
+            let result: Result<RaftApplyState, _> =
                 decode(RecordKind::RaftApplyState, b"key", &damaged.into());
             assert!(
-                matches!(&response, Err(Error::CorruptRecord { kind, key, .. })
+                matches!(&result, Err(Error::CorruptRecord { kind, key, .. })
                     if *kind == RecordKind::RaftApplyState && key == "6b6579"),
-                "bit {bit}: {response:?}"
+                "bit {bit}: {result:?}"
             );
         }
     }
@@ -174,20 +174,19 @@ mod tests {
     #[test]
     fn record_under_another_key_is_refused() {
         let stored = encode(b"key", &state());
-        let response: Result<RaftApplyState, _> =
-            decode(RecordKind::RaftApplyState, b"kez", &stored);
-        assert!(matches!(response, Err(Error::CorruptRecord { .. })));
+        let result: Result<RaftApplyState, _> = decode(RecordKind::RaftApplyState, b"kez", &stored);
+        assert!(matches!(result, Err(Error::CorruptRecord { .. })));
     }
 
     #[test]
-    fn record_too_short_is_refused() {
-        let response: Result<RaftApplyState, _> = decode(
+    fn truncated_record_is_refused() {
+        let result: Result<RaftApplyState, _> = decode(
             RecordKind::RaftApplyState,
             b"key",
             &Bytes::from_static(b"abc"),
         );
         assert!(matches!(
-            response,
+            result,
             Err(Error::CorruptRecord {
                 fault: RecordFault::TooShort(3),
                 ..

@@ -1,16 +1,15 @@
-//! The sum over what a region holds, equal on all replicas that applied the same index.
+//! A checksum of a region's contents, which is equal on all replicas with the same applied index.
 //!
-//! Logical content is what the log alone decides: raw pairs that have not expired by the
-//! region's clock, the records of transactions, the client sessions (they decide answers
-//! to repeated commands), and the system region's records. Not in the sum: the log, hard
-//! state, apply state and region state, and expired values, which each replica drops in
-//! its own time.
+//! It covers the logical contents, which depend only on the log: raw pairs that have not expired
+//! according to the region clock, transaction records, client sessions (which determine the
+//! responses to retried commands), and the system region's records. It excludes the log, the hard,
+//! apply and region states, and expired values, which each replica drops at a different time.
 //!
-//! The sum is one CRC-64/XZ over all of it in order: for each content its name and a zero
-//! byte, then for each record the length of its engine key (8 bytes, big-endian), the key,
-//! the length of the stored value, the value. It is not the sum that the read `Checksum`
-//! of raw keys answers: that one XORs a CRC of each pair, as clients expect it. A CRC is
-//! linear, so two values of one length that changed places cancel out there.
+//! The checksum is a single CRC-64/XZ. For each kind of content, it covers the name and a zero
+//! byte, and then each record as: key length (8 bytes, big-endian), engine key, value length,
+//! stored value. It differs from the result of the raw `Checksum` request, which XORs the CRCs of
+//! all pairs as clients expect. CRCs are linear, so that result does not change if two values of
+//! equal length are swapped.
 
 use std::ops::ControlFlow;
 
@@ -24,20 +23,20 @@ use crate::snapshot::Content;
 
 static CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
 
-/// The sum over a region's logical content.
+/// The checksum of a region's logical contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegionChecksum {
-    /// Raw pairs, records of transactions and system records; sessions are not counted.
+    /// Number of raw pairs, transaction records and system records. Sessions are not counted.
     pub keys: u64,
     /// CRC-64/XZ over all records in order.
     pub crc64: u64,
 }
 
-/// Sums up a region by its clock `clock_ms`, milliseconds since 1970. `kv` must be one
-/// consistent state.
+/// Computes a region's checksum as of the region clock `clock_ms`, in Unix milliseconds. `kv` must
+/// be a consistent view.
 ///
 /// # Errors
-/// Errors of the engine; `CorruptValue` names a raw value that cannot be read.
+/// Engine errors, or `CorruptValue` if a raw value cannot be decoded.
 pub fn region_checksum(
     kv: &impl ReadView,
     region: &Region,
@@ -51,7 +50,8 @@ pub fn region_checksum(
         let Some((start, end)) = content.range(region) else {
             continue;
         };
-        // Empty contents that earlier releases lack are left out, so that sums agree during an upgrade.
+        // Omit empty contents that earlier releases lack, so that checksums agree during an
+        // upgrade.
         let range = (&start[..], Some(&end[..]));
         let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
         if content.cf().is_created_on_demand() && first()?.is_none() {
@@ -77,7 +77,7 @@ pub fn region_checksum(
     })
 }
 
-/// The sum as far as it is.
+/// A running checksum.
 struct Sum {
     digest: Digest<'static, u64>,
     keys: u64,
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn region_checksum_covers_the_range_and_not_what_expired() {
+    fn checksum_covers_only_unexpired_values_in_the_region() {
         let inside = sum_of(|batch| {
             raw(batch, b"b", b"1", None);
             raw(batch, b"c", b"2", Some(CLOCK_MS + 1));
@@ -175,16 +175,16 @@ mod tests {
         assert_ne!(other_value.crc64, inside.crc64);
     }
 
-    /// A sum of linear sums would not see any of these.
+    /// An XOR of per-pair CRCs would miss all of these differences.
     #[test]
-    fn region_checksum_sees_what_changed_places() {
+    fn checksum_detects_swapped_values() {
         let sum = |pairs: &[(&[u8], &[u8])]| {
-            let response = sum_of(|batch| {
+            let result = sum_of(|batch| {
                 for (key, value) in pairs {
                     raw(batch, key, value, None);
                 }
             });
-            response.unwrap().crc64
+            result.unwrap().crc64
         };
         assert_ne!(
             sum(&[(b"c", b"1"), (b"d", b"2")]),
@@ -199,30 +199,30 @@ mod tests {
     }
 
     #[test]
-    fn region_checksum_tells_contents_apart() {
+    fn checksum_distinguishes_column_families_and_sessions() {
         let nothing = sum_of(|_| {}).unwrap();
         let mut seen = std::collections::BTreeSet::from([nothing.crc64]);
         for cf in [Cf::Default, Cf::Lock, Cf::Write] {
             let sum = sum_of(|batch| batch.put(cf, &b"zc"[..], &b"v"[..])).unwrap();
             assert_eq!(sum.keys, 1);
-            assert!(seen.insert(sum.crc64), "{cf} is not told apart");
+            assert!(seen.insert(sum.crc64), "{cf} has the same checksum");
         }
         let session = keys::session(7, &[1; keys::SESSION_ID_BYTES]);
         let sum = sum_of(|batch| batch.put(Cf::Raft, session, &b"v"[..])).unwrap();
-        assert_eq!(sum.keys, 0, "sessions are no keys");
-        assert!(seen.insert(sum.crc64), "sessions do not count");
+        assert_eq!(sum.keys, 0, "sessions are not counted as keys");
+        assert!(seen.insert(sum.crc64), "sessions must affect the checksum");
         let foreign = keys::session(8, &[1; keys::SESSION_ID_BYTES]);
         let sum = sum_of(|batch| batch.put(Cf::Raft, foreign, &b"v"[..])).unwrap();
         assert_eq!(sum, nothing);
     }
 
     #[test]
-    fn region_checksum_names_a_damaged_value() {
+    fn checksum_reports_the_key_of_a_corrupt_value() {
         let key = keys::raw_key(RawSpace::RawV1, b"c");
-        let response = sum_of(|batch| batch.put(Cf::Raw, key, &b"\x07"[..]));
+        let result = sum_of(|batch| batch.put(Cf::Raw, key, &b"\x07"[..]));
         assert!(
-            matches!(&response, Err(Error::CorruptValue { cf: Cf::Raw, key, .. }) if key == "7a63"),
-            "{response:?}"
+            matches!(&result, Err(Error::CorruptValue { cf: Cf::Raw, key, .. }) if key == "7a63"),
+            "{result:?}"
         );
     }
 }

@@ -1,7 +1,7 @@
-//! Reading and writing the state records of one region.
+//! Reads and writes a region's state records.
 //!
-//! One function a record and direction, so that key, column family and kind of a record
-//! stand together in one place.
+//! Each record has one function per operation, which keeps its key, column family and kind in one
+//! place.
 
 use std::ops::ControlFlow;
 
@@ -18,10 +18,10 @@ use crate::error::Error;
 use crate::keys;
 use crate::record::{self, RecordKind};
 
-/// Reads hard state and last index of a region from the raft engine.
+/// Reads a region's hard state and last index from the Raft engine.
 ///
 /// # Errors
-/// Errors of the engine, `CorruptRecord`.
+/// Engine errors and `CorruptRecord`.
 pub fn read_raft_state(
     raft: &(impl ReadView + ?Sized),
     region_id: u64,
@@ -30,15 +30,15 @@ pub fn read_raft_state(
     record::get(raft, Cf::RaftLog, RecordKind::RaftLocalState, &key)
 }
 
-/// Adds hard state and last index of a region to a batch of the raft engine.
+/// Adds a region's hard state and last index to a Raft engine batch.
 pub fn write_raft_state(batch: &mut WriteBatch, region_id: u64, state: &RaftLocalState) {
     record::put(batch, Cf::RaftLog, keys::raft_state(region_id), state);
 }
 
-/// Reads the apply state of a region from the kv engine or a snapshot of it.
+/// Reads the apply state of a region from the data engine or a snapshot of it.
 ///
 /// # Errors
-/// Errors of the engine, `CorruptRecord`.
+/// Engine errors and `CorruptRecord`.
 pub fn read_apply_state(
     kv: &(impl ReadView + ?Sized),
     region_id: u64,
@@ -47,11 +47,10 @@ pub fn read_apply_state(
     record::get(kv, Cf::Raft, RecordKind::RaftApplyState, &key)
 }
 
-/// Reads the apply state that is known to survive a power cut, as far as the kv engine tells
-/// ([`Engine::get_durable`]).
+/// Reads an apply state that the data engine knows to be durable ([`Engine::get_durable`]).
 ///
 /// # Errors
-/// Errors of the engine, `CorruptRecord`.
+/// Engine errors and `CorruptRecord`.
 pub fn read_durable_apply_state(
     kv: &impl Engine,
     region_id: u64,
@@ -62,16 +61,16 @@ pub fn read_durable_apply_state(
     read.transpose()
 }
 
-/// Adds the apply state of a region to a batch of the kv engine: the batch that also holds the data
-/// of the applied entries.
+/// Adds a region's apply state to the data engine batch that contains the writes of the applied
+/// entries.
 pub fn write_apply_state(batch: &mut WriteBatch, region_id: u64, state: &RaftApplyState) {
     record::put(batch, Cf::Raft, keys::apply_state(region_id), state);
 }
 
-/// Reads range, peers and state of a region's replica from the kv engine.
+/// Reads a replica's range, peers and state from the data engine.
 ///
 /// # Errors
-/// Errors of the engine, `CorruptRecord`.
+/// Engine errors and `CorruptRecord`.
 pub fn read_region_state(
     kv: &impl ReadView,
     region_id: u64,
@@ -80,21 +79,20 @@ pub fn read_region_state(
     record::get(kv, Cf::Raft, RecordKind::RegionLocalState, &key)
 }
 
-/// Adds a replica's RegionLocalState to a batch of the kv engine. The key is that of
-/// `state.region`.
+/// Adds a replica's `RegionLocalState` to a data engine batch, under the ID of `state.region`.
 ///
 /// # Panics
-/// If the state names no region.
+/// If the state has no region.
 pub fn write_region_state(batch: &mut WriteBatch, state: &RegionLocalState) {
     let region = state.region.as_ref();
     let region_id = region.expect("a RegionLocalState names its region").id;
     record::put(batch, Cf::Raft, keys::region_state(region_id), state);
 }
 
-/// All RegionLocalStates of the kv engine, tombstones too, in the order of region ids.
+/// Reads every `RegionLocalState` in the data engine, including tombstones, in region ID order.
 ///
 /// # Errors
-/// Errors of the engine, `CorruptRecord`.
+/// Engine errors and `CorruptRecord`.
 pub fn read_all_region_states(kv: &impl ReadView) -> Result<Vec<RegionLocalState>, Error> {
     let (start, end) = keys::all_region_states_range();
     let mut states = Vec::new();
@@ -119,10 +117,10 @@ pub fn read_all_region_states(kv: &impl ReadView) -> Result<Vec<RegionLocalState
     }
 }
 
-/// The membership that raft works with, from the roles of a region's peers.
+/// Derives the Raft membership from the roles of a region's peers.
 ///
-/// A peer that is coming in or being demoted says that the region is in joint consensus;
-/// then plain voters belong to both majorities.
+/// An incoming or demoting voter means that the region is in joint consensus. Ordinary voters then
+/// belong to both configurations.
 #[must_use]
 pub fn conf_state_of(region: &Region) -> ConfState {
     let mut state = ConfState::default();
@@ -171,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn conf_state_of_simple_membership() {
+    fn conf_state_lists_voters_and_learners() {
         let state = conf_state_of(&region(&[
             (1, PeerRole::Voter),
             (2, PeerRole::Voter),
@@ -183,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn conf_state_of_joint_membership() {
+    fn joint_conf_state_lists_incoming_and_outgoing_voters() {
         let state = conf_state_of(&region(&[
             (1, PeerRole::Voter),
             (2, PeerRole::IncomingVoter),

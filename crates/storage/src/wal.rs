@@ -1,16 +1,16 @@
 //! Checks RocksDB's write-ahead logs before RocksDB opens them (rule `damage-stops-the-node`).
 //!
-//! RocksDB reads a log record by record and decides by its recovery mode what damage means. One
-//! thing it does not do for us: it loops for ever on a record type of recycled logs where recycling
-//! is off, and one flipped bit makes such a type. So the records are scanned here first.
+//! RocksDB reads a log record by record, and its recovery mode determines how it handles
+//! corruption. But it loops forever on a recyclable record type if WAL recycling is off, and a
+//! single flipped bit can produce such a type. So the records are scanned here first.
 //!
-//! A log is a sequence of blocks of 32 KiB. A record has a header of seven bytes: masked CRC-32C of
-//! type and payload, length, type. No record crosses a block; a larger one is cut into fragments
-//! (first, middle, last). A rest of less than seven bytes at a block's end is padding; a header of
-//! zeros means that the rest of the block was never written.
+//! A log is a sequence of 32 KiB blocks. Each record has a seven-byte header: the masked CRC-32C of
+//! the type and payload, the length, and the type. Records never cross blocks; a larger one is
+//! split into first, middle and last fragments. Fewer than seven bytes at the end of a block are
+//! padding, and an all-zero header means that the rest of the block was never written.
 //!
-//! A foreign type is refused. What follows a damaged record is dropped by RocksDB (point in time)
-//! and replayed from the raft log.
+//! An unexpected type is refused. RocksDB drops everything after a corrupt record (point-in-time
+//! recovery), and those writes are replayed from the Raft log.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -18,51 +18,51 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const BLOCK_BYTES: usize = 32 * 1024;
 pub(crate) const HEADER_BYTES: usize = 7;
-/// Record types that our settings write: whole, first, middle and last fragment.
+/// The highest record type written with our settings: whole, first, middle and last are 1 to 4.
 const TYPE_MAX: u8 = 4;
 
 static CRC32C: crc::Crc<u32, crc::Table<16>> =
     crc::Crc::<u32, crc::Table<16>>::new(&crc::CRC_32_ISCSI);
 
-/// What is wrong with a record of a write-ahead log.
+/// How a write-ahead log record is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalFault {
-    /// A type that this program never writes.
+    /// The record has a type that StrataKV never writes.
     #[error("record of unexpected type {0}")]
     ForeignType(u8),
-    /// A record does not check, ends too early, or was never written.
+    /// A record fails its checksum, is truncated, or was never written.
     #[error("damaged or missing record")]
     Record,
-    /// A valid record that no raft engine writes.
+    /// A record passes its checksum, but lacks the batch number that the Raft engine writes.
     #[error("record without a batch number")]
     Unnumbered,
-    /// Batches are missing in front of a record.
+    /// Batches are missing before a record.
     #[error("found batch {found}, expected {expected}")]
     Gap {
-        /// Number that the batch must have.
+        /// The expected batch number.
         expected: u64,
-        /// Number that it has.
+        /// The actual batch number.
         found: u64,
     },
 }
 
-/// Damage in a write-ahead log.
+/// Corruption in a write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {fault} at offset {offset}", file.display())]
 pub struct WalDamage {
-    /// The log.
+    /// Path of the log file.
     pub file: PathBuf,
-    /// Where the damaged record begins, in bytes.
+    /// Byte offset of the corrupt record.
     pub offset: u64,
-    /// What is wrong.
+    /// How the record is invalid.
     pub fault: WalFault,
 }
 
-/// Scans all write-ahead logs in an engine's folder, oldest first. A folder that does not exist has
-/// none.
+/// Scans all write-ahead logs in an engine's directory, oldest first. A missing directory is
+/// treated as empty.
 ///
 /// # Errors
-/// The outer error if a file cannot be read, the inner one is damage.
+/// The outer error means that a file cannot be read, and the inner one reports corruption.
 pub fn check_dir(dir: &Path) -> io::Result<Result<(), WalDamage>> {
     for file in log_files(dir)? {
         if let Err((offset, fault)) = check_log(&mut File::open(&file)?)? {
@@ -76,7 +76,7 @@ pub fn check_dir(dir: &Path) -> io::Result<Result<(), WalDamage>> {
     Ok(Ok(()))
 }
 
-/// The write-ahead logs of a folder, oldest first: names of digits that end in `.log`.
+/// Lists a directory's write-ahead logs, oldest first. Their names are numbers followed by `.log`.
 pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -85,7 +85,7 @@ pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut numbered = Vec::new();
     for entry in entries {
         let path = entry?.path();
-        let is_log = path.extension().is_some_and(|ending| ending == "log");
+        let is_log = path.extension().is_some_and(|extension| extension == "log");
         let number = path
             .file_stem()
             .and_then(|stem| stem.to_str()?.parse().ok());
@@ -98,9 +98,9 @@ pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(numbered.into_iter().map(|(_, path)| path).collect())
 }
 
-type Answer = Result<(), (u64, WalFault)>;
+type CheckResult = Result<(), (u64, WalFault)>;
 
-fn check_log(file: &mut (impl Read + Length)) -> io::Result<Answer> {
+fn check_log(file: &mut (impl Read + Length)) -> io::Result<CheckResult> {
     let length = file.length()?;
     let mut block = vec![0; BLOCK_BYTES];
     let mut start = 0;
@@ -116,7 +116,7 @@ fn check_log(file: &mut (impl Read + Length)) -> io::Result<Answer> {
     Ok(Ok(()))
 }
 
-/// Scans the records of one block. The error holds the place within the block.
+/// Scans the records of one block. An error includes the offset within the block.
 fn check_block(block: &[u8]) -> Result<(), (usize, WalFault)> {
     let mut at = 0;
     while block.len() - at >= HEADER_BYTES {
@@ -127,29 +127,29 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalFault)> {
             // RocksDB skips the rest of the block as well.
             return Ok(());
         }
-        // The type comes before the checksum: RocksDB acts on it first.
+        // Check the type before the checksum, because RocksDB acts on it first.
         if kind > TYPE_MAX {
             return Err((at, WalFault::ForeignType(kind)));
         }
         let payload = at + HEADER_BYTES;
         match block.get(payload..payload + length) {
-            Some(bytes) if checksum_holds(header, bytes) => at = payload + length,
-            // RocksDB drops the rest of a block behind a damaged record, and so the scan goes on
-            // with the next block.
+            Some(bytes) if checksum_matches(header, bytes) => at = payload + length,
+            // RocksDB drops the rest of a block after a corrupt record, so continue with the next
+            // block.
             _ => return Ok(()),
         }
     }
     Ok(())
 }
 
-/// The bytes of a log that precede its first damaged record. A manifest has the same form.
+/// Returns the length of a log before its first corrupt record. A manifest has the same format.
 pub(crate) fn intact_bytes(log: &[u8]) -> usize {
     for (start, block) in (0..).step_by(BLOCK_BYTES).zip(log.chunks(BLOCK_BYTES)) {
         let mut at = 0;
         while let Some((header, rest)) = block[at..].split_at_checked(HEADER_BYTES) {
             let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
             match rest.get(..length) {
-                Some(payload) if checksum_holds(header, payload) => at += HEADER_BYTES + length,
+                Some(payload) if checksum_matches(header, payload) => at += HEADER_BYTES + length,
                 _ => return start + at,
             }
         }
@@ -157,7 +157,7 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
     log.len()
 }
 
-pub(crate) fn checksum_holds(header: &[u8], payload: &[u8]) -> bool {
+pub(crate) fn checksum_matches(header: &[u8], payload: &[u8]) -> bool {
     /// RocksDB stores checksums masked, because a log may hold checksums as payload.
     const MASK_DELTA: u32 = 0xa282_ead8;
     let mut digest = CRC32C.digest();
@@ -167,7 +167,7 @@ pub(crate) fn checksum_holds(header: &[u8], payload: &[u8]) -> bool {
     header[..4] == masked.to_le_bytes()
 }
 
-/// Length of an open file; a trait so that tests scan bytes in memory.
+/// Provides the length of an open file. It is a trait so that tests can scan in-memory bytes.
 trait Length {
     fn length(&self) -> io::Result<u64>;
 }
@@ -202,7 +202,7 @@ mod tests {
         out
     }
 
-    /// Two whole blocks of records and one begun.
+    /// Returns two full blocks of records and a partial third one.
     fn log() -> Vec<u8> {
         let mut out = Vec::new();
         for kind in [2, 3] {
@@ -215,12 +215,12 @@ mod tests {
         out
     }
 
-    fn check(log: Vec<u8>) -> Answer {
+    fn check(log: Vec<u8>) -> CheckResult {
         check_log(&mut Cursor::new(log)).unwrap()
     }
 
     #[test]
-    fn wal_walk_accepts_whole_torn_and_preallocated_logs() {
+    fn scan_accepts_intact_torn_and_preallocated_logs() {
         assert_eq!(check(Vec::new()), Ok(()));
         assert_eq!(check(log()), Ok(()));
         let mut torn = log();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_walk_refuses_foreign_types_everywhere() {
+    fn scan_refuses_unexpected_record_types_in_any_block() {
         let length = log().len();
         for (at, offset) in [(6, 0), (length - 4 - 1, length - 4 - HEADER_BYTES)] {
             let mut damaged = log();
@@ -253,9 +253,9 @@ mod tests {
         }
     }
 
-    /// RocksDB takes a header of zeros for the end of the block, whatever follows.
+    /// RocksDB treats an all-zero header as the end of the block, whatever follows it.
     #[test]
-    fn wal_walk_goes_on_behind_zeros() {
+    fn scan_continues_after_a_zeroed_range() {
         let mut damaged = log();
         damaged[107..BLOCK_BYTES].fill(0);
         assert_eq!(check(damaged.clone()), Ok(()));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_walk_goes_on_behind_a_damaged_block() {
+    fn scan_continues_after_a_damaged_block() {
         let mut damaged = log();
         damaged[20] ^= 1;
         assert_eq!(check(damaged.clone()), Ok(()));
@@ -277,9 +277,10 @@ mod tests {
     proptest! {
         #![proptest_config(crate::proptest_config::seeded(256))]
 
-        /// A flipped bit is passed over, or makes a type that is refused at its record.
+        /// A flipped bit is either ignored, or produces an invalid type that is reported at its
+        /// record.
         #[test]
-        fn wal_walk_passes_or_names_every_flipped_bit(bit in 0..2 * BLOCK_BYTES * 8) {
+        fn flipped_bit_is_refused_only_if_it_creates_an_invalid_type(bit in 0..2 * BLOCK_BYTES * 8) {
             let mut damaged = log();
             damaged[bit / 8] ^= 1 << (bit % 8);
             let starts = [0, 107, BLOCK_BYTES, BLOCK_BYTES + 107];
@@ -294,7 +295,7 @@ mod tests {
         }
 
         #[test]
-        fn wal_walk_never_panics(bytes: Vec<u8>, cut in 0..70_000usize) {
+        fn scan_never_panics(bytes: Vec<u8>, cut in 0..70_000usize) {
             let mut noise = log();
             noise.truncate(cut);
             noise.extend(bytes);

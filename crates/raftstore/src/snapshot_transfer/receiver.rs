@@ -106,7 +106,7 @@ impl<F: FileStore> SnapshotReceiver<F> {
                 })
             }
             (Some(Frame::End(end)), Phase::Receiving { .. }) => self.on_end(end.id),
-            (frame, phase) => Err(SnapshotError::OutOfTurn {
+            (frame, phase) => Err(SnapshotError::UnexpectedFrame {
                 expected: phase.expects(),
                 found: name_of(frame.as_ref()),
             }),
@@ -178,7 +178,7 @@ impl<F: FileStore> SnapshotReceiver<F> {
     /// Checks an offer and returns the description in it.
     fn description(&self, message: &RaftMessage) -> Result<SnapshotMeta, SnapshotError> {
         let on = |peer: &Option<Peer>, store| peer.is_some_and(|peer| peer.store_id == store);
-        let elsewhere = SnapshotError::NotForHere {
+        let elsewhere = SnapshotError::Misaddressed {
             region_id: message.region_id,
             from: self.from_store_id,
             to: self.own_store_id,

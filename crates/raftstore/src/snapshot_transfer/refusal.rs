@@ -27,7 +27,7 @@ pub fn refusal(error: &SnapshotError) -> SnapshotReply {
 fn kind_of(error: &SnapshotError) -> SnapshotRefusalKind {
     match error {
         SnapshotError::Busy { .. }
-        | SnapshotError::TooMuch { .. }
+        | SnapshotError::SizeLimitExceeded { .. }
         | SnapshotError::TooMany { .. } => SnapshotRefusalKind::Busy,
         SnapshotError::ForeignId { .. }
         | SnapshotError::UnknownFile { .. }
@@ -37,7 +37,7 @@ fn kind_of(error: &SnapshotError) -> SnapshotRefusalKind {
         | SnapshotError::ChunkSize { .. }
         | SnapshotError::ChunkChecksum { .. }
         | SnapshotError::Incomplete { .. }
-        | SnapshotError::OutOfTurn { .. }
+        | SnapshotError::UnexpectedFrame { .. }
         | SnapshotError::Stalled { .. } => SnapshotRefusalKind::DamagedFrame,
         SnapshotError::FileChecksum { .. } | SnapshotError::FileLength { .. } => {
             SnapshotRefusalKind::DamagedFile
@@ -47,7 +47,7 @@ fn kind_of(error: &SnapshotError) -> SnapshotRefusalKind {
         | SnapshotError::Overlapping { .. }
         | SnapshotError::Stale { .. }
         | SnapshotError::StaleEpoch { .. }
-        | SnapshotError::NotForHere { .. }
+        | SnapshotError::Misaddressed { .. }
         | SnapshotError::TermBehind { .. } => SnapshotRefusalKind::Unwanted,
         SnapshotError::BadMeta(_) => SnapshotRefusalKind::Malformed,
         SnapshotError::Storage(_)

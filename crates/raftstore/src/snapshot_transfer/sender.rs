@@ -104,7 +104,7 @@ impl<F: FileStore> NextFrame<F> {
                 bytes,
             } => (snapshot, file, offset, bytes),
         };
-        let chunk = snapshot.read_chunk_of(file, offset, bytes as usize)?;
+        let chunk = snapshot.read_chunk_limited(file, offset, bytes as usize)?;
         Ok(SnapshotFrame {
             frame: Some(Frame::Chunk(chunk)),
         })

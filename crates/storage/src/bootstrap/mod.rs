@@ -1,18 +1,18 @@
-//! The first state of a cluster, as a pure function of the command line.
+//! The initial state of a cluster, as a pure function of the command line.
 //!
-//! Every node computes the same layout on its own: cluster id, regions, their ranges,
-//! peers and where they live. No node has to be asked, and none can disagree.
+//! Every node independently computes the same layout: the cluster ID, and the regions with their
+//! ranges, peers and stores. No coordination is needed, and the nodes cannot disagree.
 //!
-//! Layout    [`ClusterSpec::layout`] computes all regions.
-//! Write     [`write_bootstrap`] writes this store's share into both engines.
-//! Admitted  [`mark_admitted`] records that all others know this folder's incarnation.
-//! Identity  [`read_ident`] reads it back from both engines and compares.
+//! * [`ClusterSpec::layout`] computes all regions.
+//! * [`write_bootstrap`] writes this store's replicas to both engines.
+//! * [`mark_admitted`] records that all other initial stores know this directory's incarnation.
+//! * [`read_ident`] reads the identity from both engines and compares the two copies.
 //!
 //! Invariants
-//! * The user regions cover the whole key space without overlap, in the order of ids.
-//! * All ids given out here are below [`FIRST_ALLOCATED_ID`].
-//! * The kv engine's StoreIdent is written last: without it the folder counts as new,
-//!   and all of this is repeated.
+//! * The user regions cover the whole key space without overlap, in ID order.
+//! * All IDs assigned here are below [`FIRST_ALLOCATED_ID`].
+//! * The data engine's `StoreIdent` is written last. Until then the directory is considered new,
+//!   and the bootstrap is repeated.
 
 mod write;
 
@@ -25,25 +25,25 @@ pub use write::{first_apply_state, first_raft_state, mark_admitted, read_ident, 
 
 /// The region that holds the scheduler's state; it has no range and is hidden from clients.
 pub const SYSTEM_REGION_ID: u64 = 1;
-/// Ids that are allocated at run time begin here.
+/// The first ID that is allocated at run time.
 pub const FIRST_ALLOCATED_ID: u64 = 1_000_000;
-/// Index and term at which every log begins, that of a bootstrap and that of a region which a split has
-/// made: truncated, applied and committed.
+/// The initial truncated, applied and committed index of a region created by bootstrap or by a
+/// split.
 pub const BOOTSTRAP_INDEX: u64 = 5;
-/// Term of the bootstrap's hard state.
+/// The initial term of a region created by bootstrap or by a split.
 pub const BOOTSTRAP_TERM: u64 = 5;
-/// Version of the layout of a data folder.
+/// Version of the data directory layout.
 pub const FORMAT_VERSION: u32 = 2;
-/// Fewest user regions: the fixed cuts alone.
+/// Minimum number of user regions, which results from the fixed boundaries alone.
 pub const REGIONS_MIN: u32 = 6;
-/// Most user regions.
+/// Maximum number of user regions.
 pub const REGIONS_MAX: u32 = 10_000;
 
-/// First peer id; above all region ids of a bootstrap, so that no two ids are equal.
+/// Base of the initial peer IDs. It exceeds all initial region IDs, so that no two IDs are equal.
 const FIRST_PEER_ID: u64 = 100_000;
-/// Peer ids reserved for each region.
+/// Number of peer IDs reserved for each region.
 const PEER_IDS_PER_REGION: u64 = 8;
-/// Most replicas of a region.
+/// Maximum number of replicas of a region.
 const REPLICAS_MAX: u32 = 5;
 
 const _: () = assert!(REGIONS_MAX as u64 + 1 < FIRST_PEER_ID);
@@ -51,9 +51,9 @@ const _: () = assert!((REPLICAS_MAX as u64) <= PEER_IDS_PER_REGION);
 const _: () =
     assert!(FIRST_PEER_ID + (REGIONS_MAX as u64 + 2) * PEER_IDS_PER_REGION < FIRST_ALLOCATED_ID);
 
-/// Keys in front of which the key space is always cut: between the APIs and keyspaces
-/// that clients scan, and behind all user keys.
-const FIXED_CUTS: [[u8; 4]; 5] = [
+/// Fixed region boundaries: between the APIs and keyspaces that clients scan, and after all user
+/// keys.
+const FIXED_BOUNDARIES: [[u8; 4]; 5] = [
     [b'r', 0, 0, 0],
     [b'r', 0, 0, 1],
     [b'x', 0, 0, 0],
@@ -61,24 +61,24 @@ const FIXED_CUTS: [[u8; 4]; 5] = [
     [0xff; 4],
 ];
 
-/// Why a command line cannot be used for a bootstrap.
+/// Why a command line cannot be used to bootstrap a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// No store, store 0, or one twice.
+    /// The store list is empty, or contains a duplicate or out-of-range ID.
     #[error("the initial stores {0:?} must be distinct IDs above 0 and below 1000000")]
     Stores(Vec<u64>),
     /// Too few or too many regions.
     #[error("{0} regions requested; the number must be 6 to 10000")]
     Regions(u32),
-    /// Not a possible number of replicas.
+    /// The number of replicas is invalid.
     #[error(
         "{replicas} replicas requested on {stores} stores; the number must be 1, 3 or 5, with at \
          most one per store"
     )]
     Replicas {
-        /// Asked for.
+        /// Requested number of replicas.
         replicas: u32,
-        /// Stores that there are.
+        /// Number of initial stores.
         stores: usize,
     },
 }
@@ -93,10 +93,10 @@ pub struct ClusterSpec {
 }
 
 impl ClusterSpec {
-    /// Checks a command line. `stores` are the ids of the initial stores in any order.
+    /// Validates the bootstrap flags. `stores` lists the IDs of the initial stores in any order.
     ///
     /// # Errors
-    /// If the numbers do not fit together.
+    /// If the store IDs, the number of regions or the number of replicas are invalid.
     pub fn new(
         stores: &[u64],
         token: &str,
@@ -125,14 +125,14 @@ impl ClusterSpec {
         })
     }
 
-    /// Ids of the initial stores, ascending.
+    /// Returns the IDs of the initial stores in ascending order.
     #[must_use]
     pub fn stores(&self) -> &[u64] {
         &self.stores
     }
 
-    /// The cluster's id: a hash of store ids, token, number of regions and of replicas;
-    /// not of addresses, which may change. Never 0.
+    /// Returns the cluster ID, which is never 0. It is a hash of the store IDs, the token, and the
+    /// numbers of regions and replicas. Addresses are excluded because they may change.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         let mut bytes = Vec::new();
@@ -146,8 +146,8 @@ impl ClusterSpec {
         hash64(&bytes).max(1)
     }
 
-    /// The identity of a new folder of `store_id`. `incarnation` is drawn at random by
-    /// the caller. Not admitted yet.
+    /// Returns the identity of a new, not yet admitted data directory for `store_id`. The caller
+    /// chooses `incarnation` at random.
     #[must_use]
     pub fn ident(&self, store_id: u64, incarnation: u64) -> StoreIdent {
         StoreIdent {
@@ -164,35 +164,37 @@ impl ClusterSpec {
         }
     }
 
-    /// All regions of the cluster: the system region, then the user regions in key order.
+    /// Returns all initial regions: the system region, then the user regions in key order.
     #[must_use]
     pub fn layout(&self) -> Vec<Region> {
         layout(&self.stores, self.regions, self.replicas)
     }
 }
 
-/// All regions of the cluster that an initialised folder belongs to, as it began.
+/// Returns the initial regions of the cluster that `ident` belongs to.
 ///
 /// # Errors
-/// If the identity holds numbers that no bootstrap has.
+/// If the identity contains invalid bootstrap parameters.
 pub fn layout_of_ident(ident: &StoreIdent) -> Result<Vec<Region>, SpecError> {
     let spec = ClusterSpec::new(&ident.initial_stores, "", ident.regions, ident.replicas)?;
     Ok(spec.layout())
 }
 
-/// The hash of a cluster token that a folder remembers.
+/// Returns the hash of a cluster token, as stored in the data directory.
 #[must_use]
 pub fn token_hash(token: &str) -> u64 {
     hash64(token.as_bytes())
 }
 
-/// Id of the replica in place `place` of a region's list: 100000 + 8 x region + place.
+/// Returns the ID of the peer at `position` in an initial region's peer list:
+/// `100000 + 8 * region_id + position`.
 #[must_use]
-pub fn peer_id(region_id: u64, place: usize) -> u64 {
-    FIRST_PEER_ID + region_id * PEER_IDS_PER_REGION + place as u64
+pub fn peer_id(region_id: u64, position: usize) -> u64 {
+    FIRST_PEER_ID + region_id * PEER_IDS_PER_REGION + position as u64
 }
 
-/// The replicas that the system region has: 5, 3 or 1, the largest that fits.
+/// Returns the number of replicas of the system region: the largest of 5, 3 and 1 that does not
+/// exceed `stores`.
 #[must_use]
 pub fn system_replicas(stores: usize) -> usize {
     match stores {
@@ -205,22 +207,22 @@ pub fn system_replicas(stores: usize) -> usize {
 fn layout(stores: &[u64], regions: u32, replicas: u32) -> Vec<Region> {
     let system = &stores[..system_replicas(stores.len())];
     let mut all = vec![region(SYSTEM_REGION_ID, Vec::new(), Vec::new(), system)];
-    let mut cuts = cuts(regions);
-    cuts.push(Vec::new());
+    let mut boundaries = boundaries(regions);
+    boundaries.push(Vec::new());
     let mut start = Vec::new();
-    for (id, end) in (SYSTEM_REGION_ID + 1..).zip(cuts) {
-        // Region r lives on the stores r, r+1, ... counted round the list.
-        let at = |place| stores[(id as usize + place) % stores.len()];
-        let homes: Vec<_> = (0..replicas as usize).map(at).collect();
-        all.push(region(id, start, end.clone(), &homes));
+    for (id, end) in (SYSTEM_REGION_ID + 1..).zip(boundaries) {
+        // Region r is placed on the stores at positions r, r+1, ..., wrapping around.
+        let at = |position| stores[(id as usize + position) % stores.len()];
+        let store_ids: Vec<_> = (0..replicas as usize).map(at).collect();
+        all.push(region(id, start, end.clone(), &store_ids));
         start = end;
     }
     all
 }
 
 fn region(id: u64, start: Vec<u8>, end: Vec<u8>, stores: &[u64]) -> Region {
-    let peer = |(place, store_id): (usize, &u64)| Peer {
-        id: peer_id(id, place),
+    let peer = |(position, store_id): (usize, &u64)| Peer {
+        id: peer_id(id, position),
         store_id: *store_id,
         ..Peer::default()
     };
@@ -237,30 +239,30 @@ fn region(id: u64, start: Vec<u8>, end: Vec<u8>, stores: &[u64]) -> Region {
     }
 }
 
-/// Boundaries between `regions` user regions, ascending: the fixed cuts and, for the
-/// n = regions - 6 further ones, the encodings of the two bytes of i * 65536 / (n + 1).
-/// No two are equal: a further cut encodes two bytes and a fixed one four, and with
-/// n < 65536 the further cuts differ from each other.
-fn cuts(regions: u32) -> Vec<Vec<u8>> {
-    let further = u64::from(regions - REGIONS_MIN);
-    let mut cuts: Vec<_> = FIXED_CUTS
+/// Returns the boundaries between `regions` user regions in ascending order: the fixed ones, plus n
+/// = regions - 6 extra ones that encode the two bytes of `i * 65536 / (n + 1)`. All are distinct:
+/// an extra boundary encodes two bytes and a fixed one four, and the extra boundaries differ from
+/// each other because n < 65536.
+fn boundaries(regions: u32) -> Vec<Vec<u8>> {
+    let extra = u64::from(regions - REGIONS_MIN);
+    let mut boundaries: Vec<_> = FIXED_BOUNDARIES
         .iter()
-        .map(|cut| memcomparable::encode(cut))
+        .map(|key| memcomparable::encode(key))
         .collect();
-    for i in 1..=further {
-        let at = (i * 65_536 / (further + 1)) as u16;
-        cuts.push(memcomparable::encode(&at.to_be_bytes()));
+    for i in 1..=extra {
+        let at = (i * 65_536 / (extra + 1)) as u16;
+        boundaries.push(memcomparable::encode(&at.to_be_bytes()));
     }
-    cuts.sort_unstable();
-    for pair in cuts.windows(2) {
+    boundaries.sort_unstable();
+    for pair in boundaries.windows(2) {
         assert!(pair[0] < pair[1], "an empty region at {:?}", pair[0]);
     }
-    cuts
+    boundaries
 }
 
-/// FNV-1a over 64 bits, then the finalizer of MurmurHash3: a fixed function of the bytes
-/// on every machine and in every version. It tells clusters and snapshots apart; it is no
-/// defence.
+/// Computes 64-bit FNV-1a followed by the MurmurHash3 finalizer. The result is the same on every
+/// machine and in every version. It distinguishes clusters and snapshots, but is not
+/// cryptographically secure.
 pub(crate) fn hash64(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325u64;
     for byte in bytes {

@@ -1,4 +1,4 @@
-//! The layout as the interfaces page fixes it, and crashes of its writing.
+//! Tests of the initial cluster layout, and of crashes while it is written.
 
 use std::collections::BTreeSet;
 
@@ -17,17 +17,17 @@ fn spec(stores: &[u64], regions: u32, replicas: u32) -> ClusterSpec {
 }
 
 #[test]
-fn bootstrap_layout_of_the_fixed_cuts() {
+fn minimal_layout_uses_the_fixed_boundaries() {
     let layout = spec(&[3, 1, 2], 6, 3).layout();
     assert_eq!(layout.len(), 7);
     assert_eq!(layout[0].id, SYSTEM_REGION_ID);
     let stores = |r: &Region| r.peers.iter().map(|p| p.store_id).collect::<Vec<_>>();
     assert_eq!(stores(&layout[0]), [1, 2, 3]);
     assert!(layout[0].start_key.is_empty() && layout[0].end_key.is_empty());
-    let cuts: Vec<_> = layout[1..6].iter().map(|r| r.end_key.to_vec()).collect();
+    let boundaries: Vec<_> = layout[1..6].iter().map(|r| r.end_key.to_vec()).collect();
     let enc = memcomparable::encode;
     assert_eq!(
-        cuts,
+        boundaries,
         [
             enc(b"r\0\0\0"),
             enc(b"r\0\0\x01"),
@@ -36,7 +36,7 @@ fn bootstrap_layout_of_the_fixed_cuts() {
             enc(&[0xff; 4])
         ]
     );
-    // Region 2 lives on the stores in places 2, 3, 4 of the list, counted round.
+    // Region 2 is placed on the stores at positions 2, 3 and 4, wrapping around.
     assert_eq!(stores(&layout[1]), [3, 1, 2]);
     assert_eq!(stores(&layout[2]), [1, 2, 3]);
     let epoch = layout[1].region_epoch.unwrap();
@@ -55,7 +55,7 @@ fn bootstrap_layout_covers_the_key_space_with_unique_ids() {
             assert_eq!(region.id, at as u64 + 1);
             assert!(ids.insert(region.id));
             let stores: BTreeSet<_> = region.peers.iter().map(|p| p.store_id).collect();
-            assert_eq!(stores.len(), 5, "one replica a store");
+            assert_eq!(stores.len(), 5, "one replica per store");
             for peer in &region.peers {
                 assert!(ids.insert(peer.id), "peer id {} twice", peer.id);
                 assert!(peer.id < FIRST_ALLOCATED_ID);
@@ -67,19 +67,19 @@ fn bootstrap_layout_covers_the_key_space_with_unique_ids() {
                 end = region.end_key.to_vec();
             }
         }
-        assert!(end.is_empty(), "the last region ends at the end");
+        assert!(end.is_empty(), "the last region is unbounded");
     }
 }
 
 #[test]
-fn bootstrap_further_cuts_are_even() {
+fn extra_boundaries_are_evenly_spaced() {
     let layout = spec(&[1], 7, 1).layout();
-    let further = memcomparable::encode(&[0x80, 0]);
-    assert!(layout.iter().any(|region| region.end_key == further));
+    let extra = memcomparable::encode(&[0x80, 0]);
+    assert!(layout.iter().any(|region| region.end_key == extra));
 }
 
 #[test]
-fn bootstrap_cluster_id_is_a_function_of_the_command_line() {
+fn cluster_id_depends_only_on_the_bootstrap_flags() {
     let id = spec(&[1, 2, 3], 6, 3).cluster_id();
     assert_eq!(id, spec(&[3, 2, 1], 6, 3).cluster_id());
     assert_ne!(id, spec(&[1, 2, 4], 6, 3).cluster_id());
@@ -87,12 +87,12 @@ fn bootstrap_cluster_id_is_a_function_of_the_command_line() {
     assert_ne!(id, spec(&[1, 2, 3], 6, 1).cluster_id());
     let other = ClusterSpec::new(&[1, 2, 3], "other", 6, 3).unwrap();
     assert_ne!(id, other.cluster_id());
-    // Fixed for ever: nodes of different versions must agree.
+    // The hash must never change, because nodes of different versions must agree on it.
     assert_eq!(hash64(b"strata"), 0x5a4f_965e_8a9b_0ac3);
 }
 
 #[test]
-fn bootstrap_refuses_unfit_command_lines() {
+fn bootstrap_refuses_invalid_flags() {
     let refused = |stores: &[u64], regions, replicas| {
         ClusterSpec::new(stores, "", regions, replicas).unwrap_err()
     };
@@ -119,7 +119,7 @@ fn bootstrapped() -> (Engines<MemEngine>, StoreIdent) {
 }
 
 #[test]
-fn bootstrap_writes_the_share_of_one_store() {
+fn bootstrap_writes_only_this_stores_replicas() {
     let (engines, ident) = bootstrapped();
     assert_eq!(read_ident(&engines).unwrap(), Some(ident.clone()));
     let layout = layout_of_ident(&ident).unwrap();
@@ -152,14 +152,18 @@ fn bootstrap_writes_the_share_of_one_store() {
 }
 
 #[test]
-fn bootstrap_interrupted_between_its_writes_is_repeated() {
+fn interrupted_bootstrap_can_be_repeated() {
     let engines = MemEngine::new_pair();
     let first = spec(&[1, 2, 3], 10, 3);
     engines.kv.fail_next(Fault::Write);
     write_bootstrap(&engines, &first.ident(1, 7), &first.layout()).unwrap_err();
     let engines = Engines::new(engines.kv.crash_keeping(0), engines.raft.crash_keeping(0));
-    assert_eq!(read_ident(&engines).unwrap(), None, "still a new folder");
-    // With fewer regions this time: nothing of the first attempt may remain.
+    assert_eq!(
+        read_ident(&engines).unwrap(),
+        None,
+        "the directory is still new"
+    );
+    // Retry with fewer regions. Nothing from the first attempt may remain.
     let second = spec(&[1, 2, 3], 6, 3);
     write_bootstrap(&engines, &second.ident(1, 8), &second.layout()).unwrap();
     assert_eq!(read_ident(&engines).unwrap().unwrap().incarnation, 8);
@@ -169,14 +173,14 @@ fn bootstrap_interrupted_between_its_writes_is_repeated() {
 }
 
 #[test]
-fn bootstrap_is_refused_in_an_initialised_folder() {
+fn bootstrap_is_refused_in_an_initialised_dir() {
     let (engines, ident) = bootstrapped();
-    let response = write_bootstrap(&engines, &ident, &[]);
-    assert_eq!(response, Err(Error::Ident(IdentFault::NotNew)));
+    let result = write_bootstrap(&engines, &ident, &[]);
+    assert_eq!(result, Err(Error::Ident(IdentFault::NotNew)));
 }
 
 #[test]
-fn bootstrap_ident_lost_by_one_engine_is_refused() {
+fn identity_missing_from_one_engine_is_refused() {
     let missing = |engine| Err(Error::Ident(IdentFault::Missing { engine }));
     let (engines, _) = bootstrapped();
     assert!(mark_admitted(&engines).unwrap().admitted);
@@ -188,7 +192,7 @@ fn bootstrap_ident_lost_by_one_engine_is_refused() {
 }
 
 #[test]
-fn bootstrap_engines_of_different_folders_are_refused() {
+fn engines_from_different_dirs_are_refused() {
     let (first, ident) = bootstrapped();
     let second = MemEngine::new_pair();
     let other = StoreIdent {
@@ -204,7 +208,7 @@ fn bootstrap_engines_of_different_folders_are_refused() {
 }
 
 #[test]
-fn bootstrap_kv_engine_lost_beside_a_log_is_refused() {
+fn raft_log_without_a_data_engine_is_refused() {
     let (engines, _) = bootstrapped();
     let mut batch = WriteBatch::new();
     batch.put(Cf::RaftLog, keys::raft_log(1, 6), "an entry");

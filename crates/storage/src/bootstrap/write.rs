@@ -1,4 +1,4 @@
-//! Writes and reads a store's identity and first state.
+//! Writes and reads a store's identity and initial state.
 
 use std::ops::ControlFlow;
 
@@ -15,14 +15,14 @@ use crate::keys;
 use crate::record::{self, RecordKind};
 use crate::region_records::{write_apply_state, write_raft_state, write_region_state};
 
-/// Writes the identity and this store's share of `regions` into new engines. Both writes
-/// are synced, the raft engine first: a crash between them leaves a kv engine without
-/// identity, the folder still counts as new, and the call is repeated.
+/// Writes the identity and this store's replicas of `regions` to new engines. Both writes are
+/// synced, the Raft engine first. After a crash between them the data engine has no identity, so
+/// the directory is still considered new and the bootstrap is repeated.
 ///
 /// A store that joins later passes no regions.
 ///
 /// # Errors
-/// Errors of the engines; `Ident` if the engines are not those of a new folder.
+/// Engine errors, or `Ident` if the engines already have an identity.
 pub fn write_bootstrap<E: Engine>(
     engines: &Engines<E>,
     ident: &StoreIdent,
@@ -33,7 +33,7 @@ pub fn write_bootstrap<E: Engine>(
     }
     let mut raft = WriteBatch::new();
     let mut kv = WriteBatch::new();
-    // An interrupted bootstrap may have left another command line's regions.
+    // An interrupted bootstrap with different flags may have written other regions.
     let (start, end) = keys::all_region_raft_range();
     raft.delete_range(Cf::RaftLog, start, end);
     for region in regions {
@@ -48,17 +48,17 @@ pub fn write_bootstrap<E: Engine>(
     Ok(())
 }
 
-/// Records that every other initial store knows this folder's incarnation: from now on
-/// the store may vote, campaign and acknowledge. Synced in both engines.
+/// Records that every other initial store knows this directory's incarnation. From then on the
+/// store may vote, campaign and acknowledge entries. The flag is synced in both engines.
 ///
 /// # Errors
-/// Errors of the engines; `Ident` if the folder has no identity.
+/// Engine errors, or `Ident` if the directory has no identity.
 pub fn mark_admitted<E: Engine>(engines: &Engines<E>) -> Result<StoreIdent, Error> {
     let mut ident = read_ident(engines)?.ok_or(Error::Ident(IdentFault::Missing {
         engine: EngineKind::Kv,
     }))?;
     ident.admitted = true;
-    // The kv engine's flag counts; it is the last to be written.
+    // The data engine's flag is authoritative, so it is written last.
     for (engine, kind) in [
         (&engines.raft, EngineKind::Raft),
         (&engines.kv, EngineKind::Kv),
@@ -70,19 +70,19 @@ pub fn mark_admitted<E: Engine>(engines: &Engines<E>) -> Result<StoreIdent, Erro
     Ok(ident)
 }
 
-/// Reads the folder's identity from both engines; `None` for a new folder, also for one
-/// whose bootstrap was interrupted.
+/// Reads the directory's identity from both engines. Returns `None` if the directory is new or its
+/// bootstrap was interrupted.
 ///
 /// # Errors
-/// `Ident` if one engine lost it, or the two belong to different folders;
-/// `CorruptRecord`, errors of the engines.
+/// `Ident` if one engine has lost the identity, or the engines belong to different directories.
+/// Also `CorruptRecord` and engine errors.
 pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent>, Error> {
     let kv = read_one(&engines.kv, EngineKind::Kv)?;
     let raft = read_one(&engines.raft, EngineKind::Raft)?;
     match (kv, raft) {
         (None, None) => Ok(None),
-        // An interrupted bootstrap was never admitted and has no log; anything more means that the
-        // kv engine is lost.
+        // After an interrupted bootstrap, the store is not admitted and has no log. If it is
+        // admitted or has a log, the data engine was lost.
         (None, Some(ident)) if ident.admitted || has_log(&engines.raft)? => {
             Err(Error::Ident(IdentFault::Missing {
                 engine: EngineKind::Kv,
@@ -143,7 +143,7 @@ fn write_ident(batch: &mut WriteBatch, kind: EngineKind, ident: &StoreIdent) {
     record::put(batch, ident_cf(kind), keys::store_ident(), ident);
 }
 
-/// The raft state of a replica that has taken no entry and given no vote.
+/// Returns the Raft state of a replica that has neither appended an entry nor voted.
 #[must_use]
 pub fn first_raft_state() -> RaftLocalState {
     RaftLocalState {
@@ -156,7 +156,8 @@ pub fn first_raft_state() -> RaftLocalState {
     }
 }
 
-/// The apply state of a replica that has applied no entry. `region_clock_ms`: where its clock begins.
+/// Returns the apply state of a replica that has applied no entry, with its region clock starting
+/// at `region_clock_ms`.
 #[must_use]
 pub fn first_apply_state(region_clock_ms: u64) -> RaftApplyState {
     RaftApplyState {
@@ -168,7 +169,7 @@ pub fn first_apply_state(region_clock_ms: u64) -> RaftApplyState {
     }
 }
 
-/// The state of a replica that has applied nothing but the bootstrap itself.
+/// Adds the initial Raft, apply and region states of a replica to the batches.
 fn write_first_state(region: &Region, raft: &mut WriteBatch, kv: &mut WriteBatch) {
     let region_state = RegionLocalState {
         state: PeerState::Normal.into(),

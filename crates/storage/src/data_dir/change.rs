@@ -1,9 +1,9 @@
-//! Changes the raft engine of a folder whose node has stopped.
+//! Changes the Raft engine of a stopped node.
 //!
-//! All that the engine holds is copied into one of the other kind, which is closed, opened again and
-//! compared. Then `FORMAT` is replaced, in one rename: a process that is killed before the rename
-//! leaves the old engine in use, and one that is killed after it the new one. The other engine is
-//! removed, at the latest by the next start.
+//! The engine's contents are copied into an engine of the other kind, which is then closed,
+//! reopened and verified. Next, `FORMAT` is replaced by an atomic rename: if the process is killed
+//! before the rename the old engine stays in use, and otherwise the new one. The unused engine is
+//! removed, at the latest during the next startup.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -18,14 +18,14 @@ use crate::keys;
 use crate::record::{self, RecordKind};
 use crate::rocks::{EngineOptions, RaftEngineKind};
 
-/// Bytes that are copied at a time.
+/// Size of each batch that is copied.
 const COPY_BYTES: usize = 1 << 20;
 
-/// Replaces the raft engine of a stopped node's folder by one of the kind `to` with the same
-/// contents. False if it has that kind already.
+/// Replaces the Raft engine of a stopped node with an engine of kind `to` that has the same
+/// contents. Returns false if the engine is already of that kind.
 ///
 /// # Errors
-/// [`DataDirError`] says in one line why not; the node starts as before then.
+/// A [`DataDirError`]. The node can still be started afterwards.
 pub fn change_raft_engine(
     path: &Path,
     options: &EngineOptions,
@@ -34,7 +34,7 @@ pub fn change_raft_engine(
     let no_store = || DataDirError::NoStore {
         dir: path.to_owned(),
     };
-    // Opening the folder would make one.
+    // Check first, because opening would create a missing directory.
     files::read_format(path)?.ok_or_else(no_store)?;
     let dir = DataDir::open(path, options, &ExpectedIdentity::default())?;
     dir.ident().ok_or_else(no_store)?;
@@ -43,7 +43,7 @@ pub fn change_raft_engine(
         return Ok(false);
     }
     let [old, new] = [from, to].map(|kind| files::engine_dir(path, EngineKind::Raft, kind));
-    // Opening has removed the remains of an earlier attempt, if it could.
+    // Opening only made a best effort to remove the leftovers of an earlier attempt.
     files::remove_engine(&new)?;
     let options = EngineOptions {
         raft_engine: to,
@@ -51,7 +51,7 @@ pub fn change_raft_engine(
     };
     let copied = copy(&dir.engines().raft, &new, &options);
     if let Err(error) = copied.and_then(|()| files::sync_entries(path, false)) {
-        // Where this fails, too, the next start removes it.
+        // If the removal fails too, the next startup removes the copy.
         let _ = files::remove_engine(&new);
         return Err(error);
     }
@@ -67,7 +67,7 @@ pub fn change_raft_engine(
     Ok(true)
 }
 
-/// Copies an engine into a new one in `dir`, and compares what that holds when it is opened again.
+/// Copies an engine into a new one in `dir`, then reopens and verifies the copy.
 fn copy(from: &DiskEngine, dir: &Path, options: &EngineOptions) -> Result<(), DataDirError> {
     let open = || DiskEngine::open(EngineKind::Raft, dir, options);
     let to = open()?;
@@ -91,7 +91,7 @@ fn copy(from: &DiskEngine, dir: &Path, options: &EngineOptions) -> Result<(), Da
     compare(from, &open()?)
 }
 
-/// Refuses a copy that differs.
+/// Returns an error if the copy differs from the original.
 fn compare(from: &DiskEngine, to: &DiskEngine) -> Result<(), DataDirError> {
     let mut keys = 0u64;
     let mut found = Ok(true);

@@ -1,140 +1,141 @@
-//! Why a data folder was refused: each variant is one line for the user.
+//! Errors from opening a data directory. Each message is a single line for the user.
 
 use std::path::PathBuf;
 
 use crate::error::Error;
 use crate::rocks::OpenError;
 
-/// Why a data folder was refused. The folder was not touched unless the variant says so.
+/// Why a data directory was refused. The directory was not modified unless the variant says so.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataDirError {
-    /// A newer version of the program made it.
+    /// The directory was created by a newer version.
     #[error("{}: data format {found} is newer than {known}, which this version supports; use a newer version", dir.display())]
     NewerFormat {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Its version.
+        /// The directory's format version.
         found: u32,
-        /// The version of this program.
+        /// The format version that this binary supports.
         known: u32,
     },
-    /// An earlier version of the program made it.
+    /// The directory was created by an older version with an unsupported format.
     #[error("{}: data format {found} is from an earlier version, and this one supports {known}; export \
              the data with that version (strata kv export) and import it into a new directory with this \
              one (strata kv import)", dir.display())]
     OlderFormat {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Its version.
+        /// The directory's format version.
         found: u32,
-        /// The version of this program.
+        /// The format version that this binary supports.
         known: u32,
     },
-    /// `FORMAT` holds something else than a version.
+    /// `FORMAT` does not contain a valid version.
     #[error("{}: the file FORMAT contains {found:?}, not a version; is this a data directory?", dir.display())]
     UnknownFormat {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// The beginning of what the file holds.
+        /// The beginning of the file's contents.
         found: String,
     },
     /// There are engines, but no `FORMAT`.
     #[error("{}: contains {name} but no file FORMAT; is this a data directory?", dir.display())]
     FormatMissing {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// What was found.
+        /// Name of the file or subdirectory that was found.
         name: String,
     },
-    /// Another process has it open.
+    /// Another process has the directory open.
     #[error("{}: in use by another process{}; stop it or choose another directory", dir.display(), process_id.map(|id| format!(" (pid {id})")).unwrap_or_default())]
     InUse {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// The other process, if it left its id.
+        /// ID of the other process, if it is recorded in the lock file.
         process_id: Option<u32>,
     },
-    /// It cannot be written.
+    /// The directory is not writable.
     #[error("{}: read-only ({reason}); make the data directory writable, or choose another", dir.display())]
     ReadOnly {
-        /// The folder, or the first part of it that forbids writing.
+        /// The directory, or the first related path that is not writable.
         dir: PathBuf,
-        /// What forbids it.
+        /// Why it is not writable.
         reason: String,
     },
-    /// The path is not a folder.
+    /// The path is not a directory.
     #[error("{}: not a directory; choose another path", dir.display())]
     NotADirectory {
         /// The path.
         dir: PathBuf,
     },
-    /// There is no store's data, and the folder was to be read only.
+    /// The directory must belong to an existing store, but contains no store data.
     #[error("{}: contains no store data; specify the --data-dir of a node that has run before", dir.display())]
     NoStore {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
     },
-    /// The folder belongs to another store than the command line names.
+    /// The directory belongs to a different store than the command line specifies.
     #[error("{}: belongs to store {found}, not to store {asked}; use the data directory of store {asked}, \
              or the ID {found}", dir.display())]
     ForeignStore {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Store of the folder.
+        /// Store ID recorded in the directory.
         found: u64,
-        /// Store of the command line.
+        /// Store ID on the command line.
         asked: u64,
     },
-    /// The folder belongs to a cluster with another token.
+    /// The directory belongs to a cluster with a different token.
     #[error("{}: belongs to cluster {cluster_id}, which has a different cluster token; use that token, or \
              choose another directory", dir.display())]
     ForeignCluster {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Its cluster.
+        /// Cluster ID recorded in the directory.
         cluster_id: u64,
     },
-    /// The folder belongs to a cluster of other initial stores.
+    /// The directory belongs to a cluster with different initial stores.
     #[error("{}: belongs to a cluster with the initial stores {found:?}, not {asked:?}; specify those, or \
              choose another directory", dir.display())]
     ForeignStores {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Initial stores of the folder.
+        /// Initial stores recorded in the directory.
         found: Vec<u64>,
-        /// Initial stores of the command line.
+        /// Initial stores on the command line.
         asked: Vec<u64>,
     },
-    /// The folder was initialised, but its engines are empty. New files were made in it.
+    /// The directory was initialised, but its engines are empty. Opening has created new files in
+    /// it.
     #[error("{}: its engines have lost the store's identity; treat the node as lost (docs/operating.md)", dir.display())]
     EnginesLost {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
     },
-    /// The disk is full. What was made of a new folder is completed by the next start.
+    /// The disk is full. A partially created directory is completed by the next startup.
     #[error("{}: cannot {action}: {detail}; free up space on this disk and restart the node", path.display())]
     DiskFull {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// What the system reported.
+        /// The operating system's error message.
         detail: String,
     },
     /// A file operation failed.
     #[error("{}: cannot {action}: {detail}; repair or remove it and restart the node", path.display())]
     File {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// What the system reported.
+        /// The operating system's error message.
         detail: String,
     },
-    /// An engine could not be opened; its logs are as they were.
+    /// An engine could not be opened. Its logs are unchanged.
     #[error(transparent)]
     Engine(#[from] OpenError),
-    /// The engines do not hold one store's identity, or fail.
+    /// An engine failed, or the engines do not have a consistent store identity.
     #[error(transparent)]
     Storage(Error),
 }

@@ -1,7 +1,7 @@
-//! The files of a data folder beside its engines.
+//! The files of a data directory that are outside its engines.
 //!
-//! Small files are written whole: a temporary file, its sync, a rename, the folder's
-//! sync. A crash leaves the old one or the new one.
+//! Small files are replaced atomically: write a temporary file, sync it, rename it, and sync the
+//! directory. A crash leaves either the old or the new contents.
 
 use std::cmp::Ordering;
 use std::fs::{self, File, OpenOptions};
@@ -24,36 +24,37 @@ use crate::rocks::RaftEngineKind;
 const FORMAT_FILE: &str = "FORMAT";
 pub(super) const LOCK_FILE: &str = "LOCK";
 const IDENT_FILE: &str = "IDENT";
-/// The version in `FORMAT` where the raft engine is a RocksDB. All else is as in
-/// [`FORMAT_VERSION`], which the identities name in either case.
+/// The version in `FORMAT` if the Raft engine is RocksDB. Everything else is as in
+/// [`FORMAT_VERSION`], which the identities record for both engine kinds.
 const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
-/// The version in `FORMAT` where the raft engine is as in [`FORMAT_VERSION`], and may hold commands that
-/// the first release does not know: it would refuse them when it applies the log, and go on.
+/// The version in `FORMAT` if the layout is as in [`FORMAT_VERSION`], but the log may contain
+/// commands that the first release does not support. That release would reject them when it applies
+/// the log, and then continue.
 const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
-/// The versions in `FORMAT` from cluster level 4 on, for a raft engine in RocksDB and for one with a log of its own.
-/// The kv engine may then have column families that earlier versions cannot open.
+/// The versions in `FORMAT` from cluster level 4 on, for the `rocksdb` and `log` Raft engines. The
+/// data engine may then have column families that earlier versions cannot open.
 const FORMAT_VERSION_TRANSACTIONS: u32 = 7;
 const FORMAT_VERSION_TRANSACTIONS_LOG: u32 = 8;
-/// The first cluster level with transactions, and so with these formats.
+/// The first cluster level that supports transactions, and therefore requires these formats.
 pub const TRANSACTION_LEVEL: u64 = 4;
-/// Word in front of the version in `FORMAT`.
+/// The word that precedes the version in `FORMAT`.
 const FORMAT_WORD: &str = "strata";
-/// Longest `FORMAT` and `LOCK` that are read.
+/// Maximum number of bytes read from `FORMAT` and `LOCK`.
 const TEXT_BYTES_MAX: u64 = 64;
-/// Longest `IDENT` that is read: the ids of some 100,000 stores.
+/// Maximum number of bytes read from `IDENT`, enough for the IDs of about 100,000 stores.
 const IDENT_BYTES_MAX: u64 = 1 << 20;
 /// The mode of a new data directory.
 const MODE_PRIVATE: u32 = 0o700;
-/// Write permission of owner, group and others.
+/// Write permission bits for owner, group and others.
 const MODE_WRITE_ANY: u32 = 0o222;
 
-/// Holds a folder for this process; the lock ends with the value, or with the process.
+/// A lock on a data directory. It is released when this value is dropped or the process exits.
 #[derive(Debug)]
 pub(super) struct DataDirLock {
     _file: Flock<File>,
 }
 
-/// Where an engine lives, in a folder with a raft engine of the kind `raft`.
+/// Returns an engine's subdirectory, given that the Raft engine is of kind `raft`.
 pub(super) fn engine_dir(path: &Path, kind: EngineKind, raft: RaftEngineKind) -> PathBuf {
     path.join(match (kind, raft) {
         (EngineKind::Kv, _) => "kv",
@@ -62,9 +63,9 @@ pub(super) fn engine_dir(path: &Path, kind: EngineKind, raft: RaftEngineKind) ->
     })
 }
 
-/// Reads the format of a folder, which tells the kind of its raft engine, and refuses what this
-/// version does not know. A folder that does not exist, or has neither `FORMAT` nor engines, is
-/// new: `None`.
+/// Reads a directory's format and returns the kind of its Raft engine. Unsupported formats are
+/// refused. Returns `None` for a new directory: one that does not exist, or has neither `FORMAT`
+/// nor engines.
 pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, DataDirError> {
     if fs::metadata(path).is_ok_and(|found| !found.is_dir()) {
         let dir = path.to_owned();
@@ -99,7 +100,7 @@ pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, DataDir
     }
 }
 
-/// Refuses an identity that another version of the program made.
+/// Refuses an identity that has a different format version.
 pub(super) fn check_version(path: &Path, found: u32) -> Result<(), DataDirError> {
     let (dir, known) = (path.to_owned(), FORMAT_VERSION);
     match found.cmp(&known) {
@@ -121,18 +122,19 @@ fn check_no_engines(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// True if a raft engine was made in `dir`. A first start may be killed between the folder's
-/// format and its engines.
+/// Returns whether a Raft engine was created in `dir`. The first startup may be killed after
+/// writing `FORMAT` but before creating the engines.
 pub(super) fn has_raft_engine(dir: &Path, kind: RaftEngineKind) -> bool {
     match kind {
-        // A folder that cannot be listed is refused when it is opened.
+        // A directory that cannot be listed is refused when it is opened.
         RaftEngineKind::Log => raft_log::has_files(dir).unwrap_or(true),
         RaftEngineKind::RocksDb => dir.join("CURRENT").exists(),
     }
 }
 
-/// Writes the format of a folder whose raft engine is of this kind: in a new folder before any other file,
-/// in another as the step that changes its engine. `level`: the cluster's, which earlier versions may not know.
+/// Writes `FORMAT` for a Raft engine of kind `raft` at cluster level `level`, which earlier
+/// versions may not support. In a new directory this precedes the engines' files; in an existing
+/// one it is the step that switches the engine.
 pub(super) fn write_format(
     path: &Path,
     raft: RaftEngineKind,
@@ -143,20 +145,20 @@ pub(super) fn write_format(
         (RaftEngineKind::RocksDb, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
         (RaftEngineKind::Log, 0) => FORMAT_VERSION,
         (RaftEngineKind::Log, _) => FORMAT_VERSION_LATER_COMMANDS,
-        // The first release does not know this engine.
+        // The first release does not support this engine at any level.
         (RaftEngineKind::RocksDb, _) => FORMAT_VERSION_RAFT_DB,
     };
     let text = format!("{FORMAT_WORD} {version}\n");
     write_small(path, FORMAT_FILE, text.as_bytes())
 }
 
-/// Removes a raft engine that does not count. Its folder may stay: it may be the root of another
-/// disk, or a link.
+/// Removes the files of an inactive Raft engine. Its directory may remain, because it may be a
+/// mount point or a symbolic link.
 pub(super) fn remove_engine(dir: &Path) -> Result<(), DataDirError> {
     let remove = || -> io::Result<()> {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            // An engine has no folders within its own.
+            // Engines have no subdirectories.
             if !entry.file_type()?.is_dir() {
                 fs::remove_file(entry.path())?;
             }
@@ -176,7 +178,8 @@ pub(super) fn remove_engine(dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// The noted identity; `None` if there is none or it is damaged, as the engines hold it.
+/// Reads the identity in `IDENT`. Returns `None` if the file is missing or corrupt, since the
+/// engines hold the authoritative copy.
 pub(super) fn read_ident(path: &Path) -> Result<Option<StoreIdent>, DataDirError> {
     let stored = read_small(&path.join(IDENT_FILE), IDENT_BYTES_MAX)?;
     let key = IDENT_FILE.as_bytes();
@@ -184,13 +187,14 @@ pub(super) fn read_ident(path: &Path) -> Result<Option<StoreIdent>, DataDirError
         .and_then(|stored| record::decode(RecordKind::StoreIdent, key, &Bytes::from(stored)).ok()))
 }
 
-/// Notes the identity.
+/// Writes a copy of the identity to `IDENT`.
 pub(super) fn write_ident(path: &Path, ident: &StoreIdent) -> Result<(), DataDirError> {
     let stored = record::encode(IDENT_FILE.as_bytes(), ident);
     write_small(path, IDENT_FILE, &stored)
 }
 
-/// Creates the directory if there is none, makes an empty one private, and refuses one that cannot be written.
+/// Creates the directory if necessary, makes it private if it is empty, and refuses it if it is not
+/// writable.
 pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     let existing = path.ancestors().find(|part| part.exists());
     let mut parts = vec![existing.unwrap_or(Path::new(".")).to_owned()];
@@ -201,8 +205,9 @@ pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     for part in parts {
         check_writable(&part)?;
     }
-    make_durably(path).map_err(|error| file_error(path, "create the directory", &error))?;
-    // One with other files is not the node's alone. A mounted volume may belong to another user, who chooses its mode.
+    create_dir_durably(path).map_err(|error| file_error(path, "create the directory", &error))?;
+    // A non-empty directory may be shared, so its mode is kept. Errors are ignored because a
+    // mounted volume may belong to another user, who chooses its mode.
     if fs::read_dir(path).is_ok_and(|mut entries| {
         entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
     }) {
@@ -211,9 +216,9 @@ pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Makes a folder and the parents it lacks, and syncs each new entry: a power cut must
-/// not take away a folder whose contents were synced.
-fn make_durably(path: &Path) -> io::Result<()> {
+/// Creates a directory and its missing parents, and syncs each new entry. Otherwise a power cut
+/// could lose a directory whose contents were synced.
+fn create_dir_durably(path: &Path) -> io::Result<()> {
     let new: Vec<_> = path.ancestors().take_while(|part| !part.exists()).collect();
     for part in new.into_iter().rev().filter(|part| *part != Path::new("")) {
         match fs::create_dir(part) {
@@ -230,9 +235,9 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Syncs the entries of a folder whose engines are open, and of a new one (`is_new`) its own
-/// entry. The process that made them may have been killed before it came to that, and this
-/// one would take them for durable.
+/// Syncs the entries of a directory whose engines are open and, if `is_new`, its entry in the
+/// parent. The process that created them may have been killed before syncing them, and this process
+/// would wrongly assume that they are durable.
 pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), DataDirError> {
     let synced = File::open(path).and_then(|dir| dir.sync_all());
     let synced = synced.and_then(|()| if is_new { sync_parent(path) } else { Ok(()) });
@@ -241,7 +246,8 @@ pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), DataDirError
 
 fn check_writable(dir: &Path) -> Result<(), DataDirError> {
     let found = fs::metadata(dir).map_err(|error| file_error(dir, "inspect", &error))?;
-    // A file system that does not tell counts as writable; the lock file will show.
+    // If `statvfs` fails, assume the file system is writable. Opening the lock file fails if it is
+    // not.
     let read_only = statvfs(dir).is_ok_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY));
     match forbids_writing(found.permissions().mode(), read_only) {
         None => Ok(()),
@@ -252,9 +258,9 @@ fn check_writable(dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Why a folder of this mode, on a file system of this kind, is not written. The mode counts for
-/// the superuser, too, although the system would let root write: a folder without any write
-/// permission was meant to stay as it is.
+/// Returns the reason why a directory with this mode and mount flag must not be written, if any.
+/// The mode also applies to root, although the system would let root write: a directory without any
+/// write permission is meant to stay unchanged.
 pub(super) fn forbids_writing(mode: u32, read_only_mount: bool) -> Option<&'static str> {
     if read_only_mount {
         Some("the file system is mounted read-only")
@@ -265,7 +271,7 @@ pub(super) fn forbids_writing(mode: u32, read_only_mount: bool) -> Option<&'stat
     }
 }
 
-/// Locks the folder for this process.
+/// Locks the directory for this process.
 pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
     let name = path.join(LOCK_FILE);
     let file = check_is_file(&name)
@@ -280,7 +286,7 @@ pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
         .map_err(|error| file_error(&name, "open", &error))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(mut locked) => {
-            // For the message that another process will print; nothing depends on it.
+            // The process ID is only used in another process's error message.
             let _ = locked.set_len(0);
             let _ = write!(&mut *locked, "{}", std::process::id());
             Ok(DataDirLock { _file: locked })
@@ -290,11 +296,11 @@ pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
     }
 }
 
-/// Locks a folder that is only read: beside other readers, not beside a node. Writes
-/// nothing, not even the process id.
+/// Takes a shared lock, which allows other readers but excludes a running node. Writes nothing, not
+/// even the process ID.
 pub(super) fn lock_shared(path: &Path) -> Result<DataDirLock, DataDirError> {
     let name = path.join(LOCK_FILE);
-    // Not `file_error`, which asks for a folder that can be written.
+    // Avoid `file_error`, which would advise making the directory writable.
     let cannot = |action, error: io::Error| DataDirError::File {
         path: name.clone(),
         action,
@@ -310,7 +316,7 @@ pub(super) fn lock_shared(path: &Path) -> Result<DataDirLock, DataDirError> {
     }
 }
 
-/// Names the process that holds the lock, as far as the lock file tells.
+/// Returns an `InUse` error with the process ID from the lock file, if there is one.
 fn in_use(path: &Path) -> DataDirError {
     let text = read_text(&path.join(LOCK_FILE)).ok().flatten();
     DataDirError::InUse {
@@ -319,13 +325,14 @@ fn in_use(path: &Path) -> DataDirError {
     }
 }
 
-/// The beginning of a text file; `None` if there is no file.
+/// Reads the beginning of a text file. Returns `None` if the file does not exist.
 fn read_text(file: &Path) -> Result<Option<String>, DataDirError> {
     let bytes = read_small(file, TEXT_BYTES_MAX)?;
     Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// Refuses a path that is not a regular file before it is opened: a pipe would wait for its writer.
+/// Refuses a path that is not a regular file, because opening a pipe would block until it has a
+/// writer.
 fn check_is_file(path: &Path) -> io::Result<()> {
     match fs::metadata(path) {
         Ok(found) if !found.is_file() => Err(io::Error::other("it is not a regular file")),
@@ -333,7 +340,7 @@ fn check_is_file(path: &Path) -> io::Result<()> {
     }
 }
 
-/// At most `bytes_max` bytes of a file; `None` if there is none.
+/// Reads at most `bytes_max` bytes of a file. Returns `None` if the file does not exist.
 fn read_small(file: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DataDirError> {
     let mut bytes = Vec::new();
     let read = check_is_file(file)
@@ -356,14 +363,14 @@ fn write_small(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError>
         File::open(dir)?.sync_all()
     };
     write().map_err(|error: io::Error| {
-        // Whichever of the two is in the way.
+        // Report the destination if a directory is in its place, and otherwise the temporary file.
         let at = if file.is_dir() { &file } else { &temporary };
         file_error(at, "write", &error)
     })
 }
 
-/// Maps an error of the system: forbidden writes are `ReadOnly`, and a full disk is a variant of
-/// its own, because free space mends it.
+/// Converts an I/O error. Denied writes become `ReadOnly`. A full disk has its own variant, because
+/// freeing space fixes it.
 pub(super) fn file_error(path: &Path, action: &'static str, error: &io::Error) -> DataDirError {
     match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {

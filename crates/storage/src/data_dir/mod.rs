@@ -1,30 +1,29 @@
-//! A node's data folder: opened by one process, or refused in one line.
+//! A node's data directory, which only one process can open at a time.
 //!
 //! ```text
-//! DATA/FORMAT   version of this layout, as text
-//! DATA/LOCK     locked by the process that has the folder open; holds its process id
+//! DATA/FORMAT   layout version, as text
+//! DATA/LOCK     locked by the process that has the directory open; contains its process ID
 //! DATA/IDENT    copy of the store's identity, read before anything is opened
-//! DATA/kv       kv engine
-//! DATA/raft     raft engine with a log of its own: format 2, or 4 once it may hold commands that the first
-//!               release does not know, or 8 from cluster level 4 on
-//! DATA/raftdb   raft engine in RocksDB: format 3, or 7 from cluster level 4 on
+//! DATA/kv       data engine
+//! DATA/raft     Raft engine `log`: format 2; 4 once it may contain commands that the first
+//!               release does not support; 8 from cluster level 4 on
+//! DATA/raftdb   Raft engine `rocksdb`: format 3; 7 from cluster level 4 on
 //! ```
-//! Other files in the folder are left alone.
+//! Other files in the directory are ignored.
 //!
-//! Open   Checks that only read come first: format, identity against the command line, whether the
-//!        folder may be written ([`files`]). Then the lock is taken, the engines' logs are scanned
-//!        and the engines opened; last, the identities in both engines are compared.
-//! Look   [`DataDirReader`] opens the folder of a stopped node without writing to it, and
-//!        [`SalvagedDir`] one that may be damaged.
-//! Change [`change_raft_engine`] copies the raft engine into one of the other kind.
-//!        `FORMAT` alone says which one counts; the other is removed by the next start.
-//! New    A folder without identity is new: [`DataDir::bootstrap`] makes it a store's.
+//! * Opening runs the read-only checks first: the format, the identity against the command line,
+//!   and whether the directory is writable ([`files`]). It then takes the lock, scans the engines'
+//!   logs and opens the engines. Finally, it compares the identities in both engines.
+//! * [`DataDirReader`] opens the directory of a stopped node without writing to it. [`SalvagedDir`]
+//!   does the same for a directory that may be damaged.
+//! * [`change_raft_engine`] copies the Raft engine into an engine of the other kind. Only `FORMAT`
+//!   determines which engine is active; the inactive one is removed at the next startup.
+//! * A directory without an identity is new. [`DataDir::bootstrap`] assigns it to a store.
 //!
 //! Invariants
-//! * A folder that is refused for its format, its owner, its user or its mode is not
-//!   touched.
-//! * The lock is held as long as an engine of the folder is open anywhere.
-//! * The engines' identity counts; `IDENT` is a copy that is made again when it is lost.
+//! * A directory that is refused because of its format, identity, lock or mode is not modified.
+//! * The lock is held as long as any handle to one of the engines exists.
+//! * The identity in the engines is authoritative. `IDENT` is a copy that is recreated if lost.
 
 mod change;
 mod error;
@@ -52,20 +51,21 @@ pub use files::TRANSACTION_LEVEL;
 pub use reader::DataDirReader;
 pub use salvage::SalvagedDir;
 
-/// The store's identity on the command line. It must match a folder that is initialised; `None`
-/// fields are not checked.
+/// The store's identity according to the command line, which an initialised directory must match.
+/// Fields that are `None` are not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpectedIdentity {
-    /// The store's id.
+    /// The store's ID.
     pub store_id: Option<u64>,
     /// [`token_hash`](crate::bootstrap::token_hash) of the cluster token.
     pub cluster_token_hash: Option<u64>,
-    /// Ids of the initial stores, in any order.
+    /// IDs of the initial stores, in any order.
     pub initial_stores: Option<Vec<u64>>,
 }
 
 impl ExpectedIdentity {
-    /// Compares with the identity of the folder `path`, and refuses another format.
+    /// Checks that `ident`, the identity of the directory `path`, matches this one and has a
+    /// supported format.
     ///
     /// # Errors
     /// `NewerFormat`, `OlderFormat`, `ForeignStore`, `ForeignCluster`, `ForeignStores`.
@@ -104,7 +104,7 @@ impl ExpectedIdentity {
     }
 }
 
-/// An open data folder.
+/// An open data directory.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -115,11 +115,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens a node's folder, or makes it. The kind of the raft engine in `options` is that of a new
-    /// folder; another one keeps what it has.
+    /// Opens or creates a node's data directory. The Raft engine kind in `options` applies only to
+    /// a new directory; an existing one keeps its engine.
     ///
     /// # Errors
-    /// [`DataDirError`] says in one line why not; see there what was touched.
+    /// A [`DataDirError`], whose variants document whether the directory was modified.
     pub fn open(
         path: &Path,
         options: &EngineOptions,
@@ -127,13 +127,13 @@ impl DataDir {
     ) -> Result<Self, DataDirError> {
         options.validate().map_err(crate::rocks::OpenError::from)?;
         files::read_format(path)?;
-        let noted = files::read_ident(path)?;
-        if let Some(ident) = &noted {
+        let ident_copy = files::read_ident(path)?;
+        if let Some(ident) = &ident_copy {
             expected.check(path, ident)?;
         }
         files::prepare(path)?;
         let lock = Arc::new(files::lock(path)?);
-        // Until now another process may have changed it.
+        // Read the format again: another process may have changed it before we took the lock.
         let raft_engine = match files::read_format(path)? {
             Some(found) => found,
             None => {
@@ -145,8 +145,8 @@ impl DataDir {
             raft_engine,
             ..options.clone()
         };
-        let engines = open_engines(path, &options, noted.is_none(), &lock)?;
-        files::sync_entries(path, noted.is_none())?;
+        let engines = open_engines(path, &options, ident_copy.is_none(), &lock)?;
+        files::sync_entries(path, ident_copy.is_none())?;
         let ident = bootstrap::read_ident(&engines)?;
         let dir = Self {
             path: path.to_owned(),
@@ -157,18 +157,18 @@ impl DataDir {
         };
         if let Some(ident) = &dir.ident {
             expected.check(path, ident)?;
-            // The remains of an interrupted change of the raft engine. They only take space: if
-            // they cannot be removed, the next start tries again.
+            // Remove the leftovers of an interrupted Raft engine change. They only waste space, so
+            // if this fails, the next startup tries again.
             let _ = files::remove_engine(&files::engine_dir(
                 path,
                 EngineKind::Raft,
                 raft_engine.other(),
             ));
-            if noted.as_ref() != Some(ident) {
+            if ident_copy.as_ref() != Some(ident) {
                 files::write_ident(path, ident)?;
             }
-        } else if noted.is_some() {
-            // Both engines are there, without identity: not those of this folder.
+        } else if ident_copy.is_some() {
+            // The engines have no identity although `IDENT` exists, so they are not the originals.
             return Err(DataDirError::EnginesLost {
                 dir: path.to_owned(),
             });
@@ -176,26 +176,26 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// The folder's path as it was given.
+    /// Returns the path that the directory was opened with.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its engines; clones keep the folder locked.
+    /// Returns the engines. Clones of them keep the directory locked.
     #[must_use]
     pub fn engines(&self) -> &Engines<DiskEngine> {
         &self.engines
     }
 
-    /// The kind of its raft engine.
+    /// Returns the kind of the directory's Raft engine.
     #[must_use]
     pub fn raft_engine(&self) -> RaftEngineKind {
         self.raft_engine
     }
 
-    /// Where the raft log was truncated at the opening, if a crash had left a torn write behind the
-    /// synced batches. No synced data is missing.
+    /// Returns where the Raft engine's WAL was truncated during opening, if a crash had left a torn
+    /// write after the synced batches. No synced data is missing.
     #[must_use]
     pub fn truncated_at(&self) -> Option<&WalDamage> {
         match &self.engines.raft {
@@ -204,17 +204,17 @@ impl DataDir {
         }
     }
 
-    /// The store's identity; `None` while the folder is new.
+    /// Returns the store's identity, or `None` while the directory is new.
     #[must_use]
     pub fn ident(&self) -> Option<&StoreIdent> {
         self.ident.as_ref()
     }
 
-    /// Makes a new folder that of the store `ident` with its share of `regions`; see
+    /// Initialises a new directory as the store `ident`, with its replicas of `regions`. See
     /// [`bootstrap::write_bootstrap`].
     ///
     /// # Errors
-    /// Errors of the engines and of writing files; `Ident` if the folder is not new.
+    /// Engine and file errors, or `Ident` if the directory is not new.
     pub fn bootstrap(
         &mut self,
         ident: &StoreIdent,
@@ -226,19 +226,20 @@ impl DataDir {
         Ok(())
     }
 
-    /// Marks the folder so that versions that could misread it at this cluster level refuse it.
+    /// Updates `FORMAT` so that versions which could misread the directory at this cluster level
+    /// refuse to open it.
     ///
     /// # Errors
-    /// Errors of writing files.
+    /// If the file cannot be written.
     pub fn mark_level(&self, level: u64) -> Result<(), DataDirError> {
         files::write_format(&self.path, self.raft_engine, level)
     }
 
-    /// Records that the other initial stores know this folder's incarnation; see
+    /// Records that the other initial stores know this directory's incarnation; see
     /// [`bootstrap::mark_admitted`].
     ///
     /// # Errors
-    /// Errors of the engines and of writing files; `Ident` if the folder is new.
+    /// Engine and file errors, or `Ident` if the directory is new.
     pub fn mark_admitted(&mut self) -> Result<(), DataDirError> {
         let ident = bootstrap::mark_admitted(&self.engines)?;
         files::write_ident(&self.path, &ident)?;
@@ -263,7 +264,7 @@ fn open_engines(
         let dir = files::engine_dir(path, kind, options.raft_engine);
         DiskEngine::open_with(kind, &dir, options, with)
     };
-    // The raft engine first: it is the one whose damage must stop the node.
+    // Open the Raft engine first, because any damage to it must stop the node.
     let raft = open(EngineKind::Raft)?;
     let kv = open(EngineKind::Kv)?;
     Ok(Engines::new(kv, raft))
@@ -275,7 +276,5 @@ impl From<Error> for DataDirError {
     }
 }
 
-#[cfg(test)]
-mod fuzz_tests;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
-//! A stopped node's folder, opened for reading.
+//! Read-only access to a stopped node's data directory.
 //!
-//! Format and identity are checked as for a start, the lock is shared with other readers
-//! and refused beside a node. Nothing in the folder is written.
+//! The format and identity are checked as at startup. The lock is shared with other readers, and
+//! cannot be taken while a node is running. Nothing in the directory is written.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::disk::DiskReader;
 use crate::engine::{EngineKind, Engines};
 use crate::rocks::{EngineOptions, OpenWith, RaftEngineKind};
 
-/// A data folder that is only read. No node can start on it meanwhile.
+/// A data directory that is open read-only. No node can start on it while this exists.
 #[derive(Debug)]
 pub struct DataDirReader {
     engines: Engines<DiskReader>,
@@ -23,18 +23,18 @@ pub struct DataDirReader {
 }
 
 impl DataDirReader {
-    /// Opens the folder of a store whose process has stopped.
+    /// Opens the directory of a store whose process has stopped.
     ///
     /// # Errors
-    /// [`DataDirError`] says in one line why not: `InUse` beside a running node, `NoStore`
-    /// where no node ever was. Nothing is written in any case.
+    /// A [`DataDirError`], such as `InUse` if a node is running, or `NoStore` if no node has used
+    /// the directory. Nothing is written in any case.
     pub fn open(path: &Path, options: &EngineOptions) -> Result<Self, DataDirError> {
         let no_store = || DataDirError::NoStore {
             dir: path.to_owned(),
         };
         files::read_format(path)?.ok_or_else(no_store)?;
         let lock = Arc::new(files::lock_shared(path)?);
-        // Until now another process may have changed it.
+        // Read the format again: another process may have changed it before we took the lock.
         let raft_engine = files::read_format(path)?.ok_or_else(no_store)?;
         let options = &EngineOptions {
             raft_engine,
@@ -50,7 +50,7 @@ impl DataDirReader {
             let dir = files::engine_dir(path, kind, raft_engine);
             DiskReader::open(kind, &dir, options, with)
         };
-        // A first start that was killed before it came to the engines.
+        // The first startup may have been killed before it created the engines.
         let raft = files::engine_dir(path, EngineKind::Raft, raft_engine);
         if files::read_ident(path)?.is_none() && !files::has_raft_engine(&raft, raft_engine) {
             return Err(no_store());
@@ -68,19 +68,19 @@ impl DataDirReader {
         })
     }
 
-    /// Its engines, as of the opening.
+    /// Returns the engines, which reflect the state at the time of opening.
     #[must_use]
     pub fn engines(&self) -> &Engines<DiskReader> {
         &self.engines
     }
 
-    /// The kind of its raft engine.
+    /// Returns the kind of the directory's Raft engine.
     #[must_use]
     pub fn raft_engine(&self) -> RaftEngineKind {
         self.raft_engine
     }
 
-    /// The store's identity.
+    /// Returns the store's identity.
     #[must_use]
     pub fn ident(&self) -> &StoreIdent {
         &self.ident

@@ -1,14 +1,15 @@
-//! A stopped node's data directory, opened for a salvage: as much of it as can be read, without changing it.
+//! Opens a stopped node's data directory for salvage: reads as much as possible without modifying
+//! it.
 //!
-//! The data engine is a writable copy in scratch space. RocksDB never modifies a table file, so the copy has
-//! symbolic links to them, and takes space only for what is written afterwards.
+//! The data engine is a writable copy in scratch space. RocksDB never modifies table files, so the
+//! copy links to them and needs space only for new writes.
 //!
 //! | damaged or missing | consequence |
 //! |---|---|
 //! | `FORMAT`, `LOCK`, `IDENT`, `CURRENT` | none |
 //! | a table | reads of its damaged part fail |
 //! | the Raft engine | it is read up to the damage, or not at all |
-//! | a manifest | the engine has the state before the damage, if any: nothing else says which tables are current |
+//! | a manifest | the engine reverts to its state before the damage, if any, because only the manifest lists the current tables |
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -30,7 +31,7 @@ use crate::rocks::{EngineOptions, OpenError, OpenWith, Purpose, RaftEngineKind, 
 use crate::snapshot::{DiskFiles, SNAPSHOT_DIR, SnapshotManager};
 use crate::{keys, raft_db, wal};
 
-/// What can be read of a data directory. No node can start on it while this exists.
+/// The readable parts of a data directory. No node can start on it while this exists.
 pub struct SalvagedDir {
     /// The store's identity.
     pub ident: StoreIdent,
@@ -72,8 +73,8 @@ impl SalvagedDir {
             false => None,
         };
         let raft_engine = raft_engine_of(path)?;
-        let noted = files::read_ident(path).unwrap_or(None);
-        if noted.is_none() && !path.join("kv").exists() {
+        let ident_copy = files::read_ident(path).unwrap_or(None);
+        if ident_copy.is_none() && !path.join("kv").exists() {
             let dir = path.to_owned();
             return Err(DataDirError::NoStore { dir });
         }
@@ -90,12 +91,14 @@ impl SalvagedDir {
         };
         let kv = opening.open_kv()?;
         let mut raft = opening.open_raft()?;
-        let of_raft = ident_in(&*raft, Cf::RaftLog);
-        let ident = ident_in(&kv, Cf::Raft).or(noted).or(of_raft.clone());
+        let raft_ident = ident_in(&*raft, Cf::RaftLog);
+        let ident = ident_in(&kv, Cf::Raft)
+            .or(ident_copy)
+            .or(raft_ident.clone());
         let dir = path.to_owned();
         let ident = ident.ok_or(DataDirError::EnginesLost { dir })?;
         ExpectedIdentity::default().check(path, &ident)?;
-        if of_raft.is_some_and(|other| other.incarnation != ident.incarnation) {
+        if raft_ident.is_some_and(|other| other.incarnation != ident.incarnation) {
             opening.lose_logs("the Raft engine belongs to another store".into());
             raft = Box::new(MemEngine::new(EngineKind::Raft));
         }
@@ -111,7 +114,8 @@ impl SalvagedDir {
     }
 }
 
-/// The kind that `FORMAT` names, unless that is unreadable or only the other kind exists.
+/// Returns the Raft engine kind recorded in `FORMAT`, unless that file is unreadable or only the
+/// other kind exists.
 fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, DataDirError> {
     let named = match files::read_format(path) {
         Err(error @ (DataDirError::NewerFormat { .. } | DataDirError::NotADirectory { .. })) => {
@@ -136,9 +140,10 @@ fn ident_in(engine: &dyn ReadView, cf: Cf) -> Option<StoreIdent> {
 impl Opening<'_> {
     fn open_kv(&mut self) -> Result<RocksEngine, DataDirError> {
         let (kind, copy) = (EngineKind::Kv, self.copy_database("kv")?);
-        // Only this mode recovers a damaged write-ahead log up to the damage. Once it has, the log is empty.
+        // Only this mode recovers a corrupt WAL up to the point of corruption. Afterwards the WAL
+        // is empty.
         if RocksEngine::open_copy(kind, &copy, self.options, Purpose::Copy).is_err() {
-            self.cut_manifest("kv")?;
+            self.truncate_manifest("kv")?;
             for log in wal::log_files(&copy).map_err(|error| self.failure(&error))? {
                 if log.metadata().is_ok_and(|found| found.len() > 0) {
                     self.lose_logs("a write-ahead log in kv cannot be recovered".into());
@@ -159,7 +164,7 @@ impl Opening<'_> {
         };
         match DiskReader::open(kind, &dir, options, with) {
             Ok(intact) => return Ok(Box::new(intact)),
-            // A crash has torn a write that was never acknowledged.
+            // A crash tore a write that was never acknowledged, so nothing is lost.
             Err(OpenError::UnfinishedRaftLog(_)) => {}
             Err(error) => self.lose_logs(error.cause()),
         }
@@ -169,8 +174,8 @@ impl Opening<'_> {
                 .map_err(|error| OpenError::of_raft_log(&dir, error)),
             RaftEngineKind::RocksDb => {
                 let copy = self.copy_database("raftdb")?;
-                self.cut_manifest("raftdb")?;
-                raft_db::cut_at_damage(&copy, options)
+                self.truncate_manifest("raftdb")?;
+                raft_db::truncate_at_damage(&copy, options)
                     .and_then(|()| self.open_damaged(kind, "raftdb"))
                     .map(|db| Box::new(db) as _)
             }
@@ -198,7 +203,7 @@ impl Opening<'_> {
         self.lacks_logs = true;
     }
 
-    /// Copies a database, and repairs the file `CURRENT` of the copy if there is only one manifest that it can name.
+    /// Copies a database. If it has exactly one manifest, points the copy's `CURRENT` file at it.
     fn copy_database(&mut self, name: &str) -> Result<PathBuf, DataDirError> {
         let copied = self.copy_files(name, |file| !file.starts_with("LOG"))?;
         let copy = self.scratch.join(name);
@@ -211,13 +216,13 @@ impl Opening<'_> {
     }
 
     /// Truncates the manifest of a copy at its first damaged record, which leaves an earlier state of the database.
-    fn cut_manifest(&mut self, name: &str) -> Result<(), DataDirError> {
+    fn truncate_manifest(&mut self, name: &str) -> Result<(), DataDirError> {
         let copy = self.scratch.join(name);
         let current = fs::read_to_string(copy.join("CURRENT")).unwrap_or_default();
         let manifest = Path::new(current.trim_end())
             .file_name()
             .unwrap_or_default();
-        // Only a copied file may be written: a table is a link to its original.
+        // Only copied files may be written, because a table is a link to the original.
         let is_manifest = manifest
             .to_str()
             .is_some_and(|name| name.starts_with("MANIFEST-") && !name.ends_with(".sst"));
@@ -237,7 +242,7 @@ impl Opening<'_> {
         &mut self,
         kv: &RocksEngine,
     ) -> Result<SnapshotManager<DiskFiles>, DataDirError> {
-        // The caller meets the same error when it reads the states.
+        // Errors can be ignored here: the caller gets the same error when it reads the states.
         let states = read_all_region_states(kv).unwrap_or_default().into_iter();
         let installing = states.filter(|state| state.state() == PeerState::Applying);
         let prefixes = Vec::from_iter(

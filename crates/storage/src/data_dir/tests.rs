@@ -1,4 +1,6 @@
-//! Folders that are refused, and that a refusal touches nothing.
+//! Tests of opening data directories, including that a refused directory is not modified.
+
+mod fuzz;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,7 +38,7 @@ fn expected() -> ExpectedIdentity {
     }
 }
 
-/// A folder of store 1 that was bootstrapped and closed.
+/// Creates, bootstraps and closes a directory for store 1.
 fn initialised() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut open = open(dir.path(), &expected()).unwrap();
@@ -48,7 +50,7 @@ fn initialised() -> TempDir {
 
 type Listing = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
-/// Every file below a folder with its time of change and its bytes.
+/// Lists all files under a directory, with their modification times and contents.
 fn listing(dir: &Path) -> Listing {
     let mut found = Listing::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -65,9 +67,9 @@ fn listing(dir: &Path) -> Listing {
     found
 }
 
-/// The folder's own files, without those below its engines: engines that are open write to
-/// theirs whenever their threads get to it (their log, files that are no longer needed).
-fn listing_beside_engines(dir: &Path) -> Listing {
+/// Lists only the top-level files. The background threads of open engines may write or delete files
+/// in the subdirectories at any time.
+fn top_level_listing(dir: &Path) -> Listing {
     let mut found = Listing::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -83,14 +85,14 @@ fn listing_beside_engines(dir: &Path) -> Listing {
     found
 }
 
-/// Opens, expects a refusal in one line and an untouched folder.
+/// Checks that opening fails with a one-line error and does not modify the directory.
 fn refused(path: &Path, expected: &ExpectedIdentity) -> DataDirError {
     refused_as(path, expected, listing)
 }
 
-/// As [`refused`], of a folder whose engines are open.
-fn refused_beside_engines(path: &Path, expected: &ExpectedIdentity) -> DataDirError {
-    refused_as(path, expected, listing_beside_engines)
+/// Like [`refused`], for a directory whose engines are open.
+fn refused_while_open(path: &Path, expected: &ExpectedIdentity) -> DataDirError {
+    refused_as(path, expected, top_level_listing)
 }
 
 fn refused_as(
@@ -99,8 +101,8 @@ fn refused_as(
     listing: fn(&Path) -> Listing,
 ) -> DataDirError {
     let before = listing(path);
-    let error = open(path, expected).expect_err("the folder must be refused");
-    assert!(before == listing(path), "the folder was touched");
+    let error = open(path, expected).expect_err("the directory must be refused");
+    assert!(before == listing(path), "the directory was modified");
     let line = error.to_string();
     assert!(!line.contains('\n'), "{line}");
     assert!(line.starts_with(path.to_str().unwrap()), "{line}");
@@ -108,7 +110,7 @@ fn refused_as(
 }
 
 #[test]
-fn folder_opens_again_with_everything() {
+fn reopened_dir_keeps_identity_regions_and_unrelated_files() {
     let dir = initialised();
     fs::write(dir.path().join("notes.txt"), "left alone").unwrap();
     let mut first = open(dir.path(), &expected()).unwrap();
@@ -131,7 +133,7 @@ fn folder_opens_again_with_everything() {
 }
 
 #[test]
-fn folder_is_made_with_its_parents() {
+fn open_creates_missing_parent_dirs() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("a/b/data");
     drop(open(&path, &expected()).unwrap());
@@ -142,14 +144,14 @@ fn folder_is_made_with_its_parents() {
 }
 
 #[test]
-fn folder_interrupted_before_its_identity_is_new() {
+fn dir_closed_before_bootstrap_is_still_new() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path(), &expected()).unwrap());
     assert_eq!(open(dir.path(), &expected()).unwrap().ident(), None);
 }
 
 #[test]
-fn bad_input_newer_format_folder() {
+fn bad_input_newer_format_folder_is_refused() {
     let dir = initialised();
     fs::write(dir.path().join("FORMAT"), "strata 9\n").unwrap();
     let error = refused(dir.path(), &expected());
@@ -171,7 +173,7 @@ fn bad_input_newer_format_folder() {
             ..
         }
     ));
-    // A format that only the identity tells.
+    // The newer format is recorded only in the identity.
     fs::write(dir.path().join("FORMAT"), "strata 2\n").unwrap();
     let mut ident = files::read_ident(dir.path()).unwrap().unwrap();
     ident.format_version = 3;
@@ -195,13 +197,13 @@ fn bad_input_newer_format_folder() {
 }
 
 #[test]
-fn bad_input_folder_in_use() {
+fn bad_input_folder_in_use_is_refused() {
     let dir = initialised();
     let first = open(dir.path(), &expected()).unwrap();
     let engines = first.engines().clone();
     drop(first);
-    // The engines alone hold the folder.
-    let error = refused_beside_engines(dir.path(), &expected());
+    // The engine handles alone keep the directory locked.
+    let error = refused_while_open(dir.path(), &expected());
     let process_id = Some(std::process::id());
     assert_eq!(
         error,
@@ -215,12 +217,12 @@ fn bad_input_folder_in_use() {
 }
 
 #[test]
-fn bad_input_read_only_folder() {
+fn bad_input_read_only_folder_is_refused() {
     let dir = initialised();
     let mode = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     };
-    // The mode counts for the superuser, too, although the system would let root write.
+    // The mode also applies to root, although the system would let root write.
     for part in ["", "kv", "raft"] {
         let part = dir.path().join(part);
         mode(&part, 0o555);
@@ -233,7 +235,7 @@ fn bad_input_read_only_folder() {
     }
     open(dir.path(), &expected()).unwrap();
 
-    // A new folder below one that forbids it.
+    // A new directory under a read-only parent.
     let parent = tempfile::tempdir().unwrap();
     mode(parent.path(), 0o555);
     let error = open(&parent.path().join("data"), &expected()).unwrap_err();
@@ -243,10 +245,10 @@ fn bad_input_read_only_folder() {
 }
 
 #[test]
-fn bad_input_read_only_folder_by_its_file_system() {
+fn bad_input_read_only_file_system_is_detected() {
     assert!(files::forbids_writing(0o755, true).is_some());
     assert!(files::forbids_writing(0o755, false).is_none());
-    // What only the attempt to write shows.
+    // Errors that appear only when a write is attempted.
     for errno in [nix::errno::Errno::EROFS, nix::errno::Errno::EACCES] {
         let error = files::file_error(Path::new("/data"), "open", &errno.into());
         assert!(matches!(error, DataDirError::ReadOnly { .. }), "{error}");
@@ -256,7 +258,7 @@ fn bad_input_read_only_folder_by_its_file_system() {
 }
 
 #[test]
-fn bad_input_foreign_cluster_folder() {
+fn bad_input_foreign_cluster_folder_is_refused() {
     let dir = initialised();
     let other_token = ExpectedIdentity {
         cluster_token_hash: Some(token_hash("other")),
@@ -296,13 +298,13 @@ fn bad_input_foreign_cluster_folder() {
 }
 
 #[test]
-fn bad_input_foreign_cluster_folder_without_its_note() {
-    // A damaged copy of the identity is no way around: the engines hold it.
+fn bad_input_foreign_dir_is_refused_despite_a_corrupt_ident_file() {
+    // A corrupt `IDENT` file does not bypass the check, because the engines also hold the identity.
     let dir = initialised();
-    let noted = dir.path().join("IDENT");
-    let mut bytes = fs::read(&noted).unwrap();
+    let ident_file = dir.path().join("IDENT");
+    let mut bytes = fs::read(&ident_file).unwrap();
     bytes[3] ^= 4;
-    fs::write(&noted, bytes).unwrap();
+    fs::write(&ident_file, bytes).unwrap();
     let other = ExpectedIdentity {
         store_id: Some(2),
         ..ExpectedIdentity::default()
@@ -315,12 +317,12 @@ fn bad_input_foreign_cluster_folder_without_its_note() {
     drop(open(dir.path(), &expected()).unwrap());
     assert!(
         files::read_ident(dir.path()).unwrap().is_some(),
-        "made again"
+        "IDENT is recreated"
     );
 }
 
 #[test]
-fn bad_input_foreign_cluster_folder_of_mixed_engines() {
+fn bad_input_dir_with_engines_of_different_stores_is_refused() {
     let (first, second) = (initialised(), tempfile::tempdir().unwrap());
     let mut other = open(second.path(), &expected()).unwrap();
     let spec = ClusterSpec::new(&[1, 2, 3], "strata", 6, 3).unwrap();
@@ -334,7 +336,7 @@ fn bad_input_foreign_cluster_folder_of_mixed_engines() {
 }
 
 #[test]
-fn folder_without_an_engine_is_refused_not_made_again() {
+fn missing_engine_is_refused_and_not_recreated() {
     for name in ["kv", "raft"] {
         let dir = initialised();
         fs::remove_dir_all(dir.path().join(name)).unwrap();
@@ -345,7 +347,7 @@ fn folder_without_an_engine_is_refused_not_made_again() {
 }
 
 #[test]
-fn folder_that_is_a_file_is_refused() {
+fn path_of_a_regular_file_is_refused() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     fs::write(&path, "").unwrap();
@@ -354,7 +356,7 @@ fn folder_that_is_a_file_is_refused() {
 }
 
 #[test]
-fn folder_data_survive() {
+fn synced_data_survives_reopening() {
     let dir = initialised();
     let opened = open(dir.path(), &expected()).unwrap();
     let mut batch = WriteBatch::new();
@@ -371,7 +373,7 @@ fn folder_data_survive() {
 }
 
 #[test]
-fn folder_reader_sees_what_was_written_and_writes_nothing() {
+fn reader_sees_written_data_and_modifies_nothing() {
     let dir = initialised();
     let opened = open(dir.path(), &expected()).unwrap();
     let mut batch = WriteBatch::new();
@@ -385,7 +387,7 @@ fn folder_reader_sees_what_was_written_and_writes_nothing() {
         assert_eq!(reader.ident().store_id, 1);
         let found = reader.engines().kv.get(Cf::Raw2, b"zk").unwrap();
         assert_eq!(found.as_deref(), Some(&b"v"[..]), "the log is replayed");
-        // Beside other readers, not beside a node.
+        // The reader allows other readers, but excludes a node.
         DataDirReader::open(dir.path(), &options()).unwrap();
         let error = refused(dir.path(), &expected());
         assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
@@ -395,28 +397,28 @@ fn folder_reader_sees_what_was_written_and_writes_nothing() {
 }
 
 #[test]
-fn folder_reader_is_refused_beside_a_node() {
+fn reader_is_refused_while_a_node_is_running() {
     let dir = initialised();
     let opened = open(dir.path(), &expected()).unwrap();
-    let before = listing_beside_engines(dir.path());
+    let before = top_level_listing(dir.path());
     let error = DataDirReader::open(dir.path(), &options()).unwrap_err();
     let pid = std::process::id();
     assert!(
         matches!(&error, DataDirError::InUse { process_id: Some(id), .. } if *id == pid),
         "{error}"
     );
-    assert_eq!(listing_beside_engines(dir.path()), before);
+    assert_eq!(top_level_listing(dir.path()), before);
     drop(opened);
 }
 
 #[test]
-fn folder_reader_is_refused_where_no_store_is() {
+fn reader_refuses_a_dir_without_a_store() {
     let dir = tempfile::tempdir().unwrap();
     for path in [dir.path().to_owned(), dir.path().join("absent")] {
         let error = DataDirReader::open(&path, &options()).unwrap_err();
         assert!(matches!(error, DataDirError::NoStore { .. }), "{error}");
     }
-    assert!(listing(dir.path()).is_empty(), "nothing was made");
+    assert!(listing(dir.path()).is_empty(), "nothing was created");
 }
 
 const KINDS: [RaftEngineKind; 2] = [RaftEngineKind::Log, RaftEngineKind::RocksDb];
@@ -428,7 +430,7 @@ fn options_of(raft_engine: RaftEngineKind) -> EngineOptions {
     }
 }
 
-/// A store's folder with a raft engine of this kind, and a log of 3,000 entries that begins at 11.
+/// Creates a store's directory with the given Raft engine and 3,000 log entries from index 11.
 fn dir_of(kind: RaftEngineKind) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut open = DataDir::open(dir.path(), &options_of(kind), &expected()).unwrap();
@@ -447,7 +449,7 @@ fn dir_of(kind: RaftEngineKind) -> TempDir {
     dir
 }
 
-/// All that the raft engine of a folder holds, and what the engine is; read without a node.
+/// Opens a directory read-only, and returns the kind and contents of its Raft engine.
 fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     let reader = DataDirReader::open(dir, &options()).unwrap();
     let mut found = BTreeMap::new();
@@ -460,9 +462,9 @@ fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     (reader.raft_engine(), found)
 }
 
-/// The first release knows format 2 alone, and the second formats up to 4.
+/// The first release supports only format 2, and the second release supports formats up to 4.
 #[test]
-fn folder_with_later_commands_has_a_format_that_earlier_releases_refuse() {
+fn format_version_follows_the_cluster_level() {
     check_formats(1, (3, 4));
     check_formats(3, (3, 4));
     check_formats(4, (7, 8));
@@ -485,7 +487,7 @@ fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
     drop(opened);
     assert_eq!(format(), format!("strata {with_log}\n"));
     assert_eq!(open().raft_engine(), RaftEngineKind::Log);
-    // Also where the engine changes, and changes back.
+    // The format still reflects the level after the engine is changed and changed back.
     for (kind, expected) in [
         (RaftEngineKind::RocksDb, in_rocksdb),
         (RaftEngineKind::Log, with_log),
@@ -497,14 +499,14 @@ fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
 }
 
 #[test]
-fn folder_keeps_the_raft_engine_that_it_was_made_with() {
+fn dir_keeps_the_raft_engine_it_was_created_with() {
     for (kind, format) in KINDS.into_iter().zip(["strata 2\n", "strata 3\n"]) {
         let dir = dir_of(kind);
         let found = fs::read_to_string(dir.path().join("FORMAT")).unwrap();
         assert_eq!(found, format);
         let again = DataDir::open(dir.path(), &options_of(kind.other()), &expected()).unwrap();
         assert_eq!((again.raft_engine(), again.truncated_at()), (kind, None));
-        // As a node of the other kind would read it.
+        // The identity has the same format version for both engine kinds.
         assert_eq!(again.ident().unwrap().format_version, 2);
         drop(again);
         let (found, content) = raft_content(dir.path());
@@ -517,7 +519,7 @@ fn folder_keeps_the_raft_engine_that_it_was_made_with() {
 }
 
 #[test]
-fn folder_changes_its_raft_engine_both_ways_and_keeps_all() {
+fn raft_engine_change_preserves_data_in_both_directions() {
     let dir = dir_of(RaftEngineKind::Log);
     let (_, content) = raft_content(dir.path());
     for kind in [RaftEngineKind::RocksDb, RaftEngineKind::Log] {
@@ -527,7 +529,7 @@ fn folder_changes_its_raft_engine_both_ways_and_keeps_all() {
         assert_eq!(change(kind), Ok(false));
         open(dir.path(), &expected()).unwrap();
         let old = files::engine_dir(dir.path(), EngineKind::Raft, kind.other());
-        assert!(!old.exists(), "the old engine takes room");
+        assert!(!old.exists(), "the old engine still uses space");
     }
     let nowhere = dir.path().join("absent");
     let error = change_raft_engine(&nowhere, &options(), RaftEngineKind::Log).unwrap_err();
@@ -535,9 +537,9 @@ fn folder_changes_its_raft_engine_both_ways_and_keeps_all() {
     assert!(!nowhere.exists());
 }
 
-/// What a process leaves that is killed while it copies, and right after the rename of `FORMAT`.
+/// Simulates a process that is killed during the copy, and right after the rename of `FORMAT`.
 #[test]
-fn crash_rule_a_change_of_the_raft_engine_happens_whole_or_not_at_all() {
+fn crash_rule_raft_engine_change_is_atomic() {
     for kind in KINDS {
         let [dir, other] = [dir_of(kind), dir_of(kind.other())];
         let opened = open(dir.path(), &expected()).unwrap();
@@ -548,14 +550,14 @@ fn crash_rule_a_change_of_the_raft_engine_happens_whole_or_not_at_all() {
         drop(opened);
         let (_, content) = raft_content(dir.path());
         let raft = |kind| files::engine_dir(dir.path(), EngineKind::Raft, kind);
-        // A copy that is not whole, and does not count.
+        // An incomplete copy is ignored.
         let theirs = files::engine_dir(other.path(), EngineKind::Raft, kind.other());
         fs::rename(&theirs, raft(kind.other())).unwrap();
         assert!(raft_content(dir.path()) == (kind, content.clone()));
         drop(open(dir.path(), &expected()).unwrap());
-        assert!(!raft(kind.other()).exists(), "removed by the start");
+        assert!(!raft(kind.other()).exists(), "removed at startup");
         assert!(raft_content(dir.path()) == (kind, content.clone()));
-        // The old engine beside the one that counts since.
+        // The old engine still exists after the new one has become active.
         let away = dir.path().join("away");
         fs::create_dir(&away).unwrap();
         for file in fs::read_dir(raft(kind)).unwrap() {
@@ -565,24 +567,24 @@ fn crash_rule_a_change_of_the_raft_engine_happens_whole_or_not_at_all() {
         change_raft_engine(dir.path(), &options(), kind.other()).unwrap();
         fs::rename(&away, raft(kind)).unwrap();
         drop(open(dir.path(), &expected()).unwrap());
-        assert!(!raft(kind).exists(), "removed by the start");
+        assert!(!raft(kind).exists(), "removed at startup");
         assert!(raft_content(dir.path()) == (kind.other(), content));
     }
 }
 
-/// Set in the process that sees the folder on a read-only file system.
-const READ_ONLY_CHILD: &str = "STRATA_TEST_READ_ONLY_FOLDER";
-/// What the script answers where the system does not let it mount.
+/// Set in the child process that sees the directory on a read-only file system.
+const READ_ONLY_CHILD: &str = "STRATA_TEST_READ_ONLY_DIR";
+/// Exit code of the script if it is not permitted to mount.
 const CANNOT_MOUNT: i32 = 77;
 const MOUNT_SCRIPT: &str = r#"
 mount --bind "$1" "$1" && mount -o remount,ro,bind "$1" || exit 77
-exec "$2" --exact --nocapture data_dir::tests::bad_input_read_only_folder_really_mounted
+exec "$2" --exact --nocapture data_dir::tests::bad_input_dir_on_a_read_only_mount_is_refused
 "#;
 
-/// The real case, where the user may mount: a process in a mount name space of its own,
-/// in which the folder is read-only. Without that permission the test is skipped, except in CI.
+/// Runs a child process in its own mount namespace, where the directory is mounted read-only.
+/// Without permission to mount, the test is skipped, except in CI.
 #[test]
-fn bad_input_read_only_folder_really_mounted() {
+fn bad_input_dir_on_a_read_only_mount_is_refused() {
     if let Some(path) = std::env::var_os(READ_ONLY_CHILD) {
         let error = refused(Path::new(&path), &expected());
         assert!(matches!(error, DataDirError::ReadOnly { .. }), "{error}");

@@ -1,8 +1,8 @@
 //! One column family in memory, with as much history as open snapshots need.
 //!
-//! Each key holds its newest value and, behind it, older ones that an open snapshot can still see.
-//! A list of superseded values, in the order of versions, tells which may be dropped when the
-//! oldest snapshot is gone, without a search.
+//! Each key holds its newest value, plus the older values that an open snapshot can still see. A
+//! list of superseded values in version order identifies those that can be dropped when the oldest
+//! snapshot closes, so no search is needed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -11,12 +11,12 @@ use bytes::Bytes;
 
 use crate::engine::{Direction, Visitor};
 
-/// Number of batches written before; a snapshot sees all versions up to its own.
+/// The number of batches written so far. A snapshot sees all versions up to its own.
 pub(super) type Version = u64;
 
 /// The values of one key.
 struct Cell {
-    /// `None`: deleted, kept only while a snapshot sees an older value.
+    /// `None` marks a deleted key, which is kept only while a snapshot sees an older value.
     newest: Option<Bytes>,
     since: Version,
     /// Older values with the versions that wrote them, ascending.
@@ -33,11 +33,12 @@ impl Cell {
     }
 }
 
-/// An ordered map with versions.
+/// A multi-version ordered map.
 #[derive(Default)]
 pub(super) struct Family {
     cells: BTreeMap<Bytes, Cell>,
-    /// Keys with history: the version that superseded a value, ascending.
+    /// Keys that have older values, each with the version that superseded the value, in version
+    /// order.
     superseded: VecDeque<(Version, Bytes)>,
 }
 
@@ -83,8 +84,8 @@ impl Family {
         }
     }
 
-    /// Writes or deletes (`None`) a key at `version`. `newest_snapshot` is the newest
-    /// open one; what it does not see is forgotten at once.
+    /// Writes a key at `version`, or deletes it if `value` is `None`. The old value is kept only if
+    /// `newest_snapshot`, the newest open snapshot, can see it.
     pub(super) fn set(
         &mut self,
         key: &Bytes,
@@ -130,8 +131,8 @@ impl Family {
         }
     }
 
-    /// Forgets what no snapshot at `oldest` or later can see.
-    pub(super) fn forget_before(&mut self, oldest: Version) {
+    /// Drops the values that no snapshot at version `oldest` or later can see.
+    pub(super) fn prune_before(&mut self, oldest: Version) {
         while let Some((version, _)) = self.superseded.front()
             && *version <= oldest
         {
@@ -139,7 +140,7 @@ impl Family {
             let Some(cell) = self.cells.get_mut(&key) else {
                 continue;
             };
-            // Values written before `version` ended at `version` or earlier.
+            // Values written before `version` were superseded at `version` or earlier.
             cell.older.retain(|(since, _)| *since >= version);
             if cell.newest.is_none() && cell.older.is_empty() && cell.since <= oldest {
                 self.cells.remove(&key);
@@ -147,7 +148,7 @@ impl Family {
         }
     }
 
-    /// Keys held, with those that only snapshots see.
+    /// Returns the number of stored keys, including those that only snapshots can see.
     #[cfg(test)]
     pub(super) fn cells_len(&self) -> usize {
         self.cells.len()

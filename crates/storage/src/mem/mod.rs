@@ -1,18 +1,18 @@
-//! The in-memory engine of the simulator and of tests.
+//! The in-memory engine for the simulator and tests.
 //!
-//! It behaves as RocksDB does where a program can see it, and adds what a simulator
-//! needs: a power cut that keeps a random prefix of what was not synced, and faults on
-//! demand.
+//! Its observable behaviour matches RocksDB. In addition, it can inject faults and simulate a power
+//! cut that keeps a random prefix of the unsynced batches.
 //!
-//! Write   The batch enters the list of unsynced batches and the visible maps. A synced
-//!         write moves the whole list into the durable maps, as one log would.
-//! Read    The visible maps, as of now or as of a snapshot's version ([`family`]).
-//! Crash   The durable maps and a prefix of the list become the engine after the restart; handles
-//!         of the old one answer `Crashed` from then on.
+//! * A write is added to the list of unsynced batches and to the visible maps. A synced write moves
+//!   the whole list into the durable maps, as syncing a WAL would.
+//! * A read uses the visible maps, at the current version or a snapshot's version ([`family`]).
+//! * A crash creates a new engine from the durable maps and a prefix of the list. Handles to the
+//!   old engine then return `Crashed`.
 //!
 //! Invariants
 //! * Visible state = durable state + all unsynced batches, unless a write has failed.
-//! * After a failed write or sync every further write is refused (rule `failed-write-ends-the-process`).
+//! * After a failed write or sync, all further writes are refused (rule
+//!   `failed-write-ends-the-process`).
 
 mod family;
 
@@ -32,14 +32,14 @@ use crate::engine::{
 };
 use family::{Family, Version};
 
-/// Unsynced bytes beyond which the oldest batches become durable by themselves, as a
-/// memtable that is full would be flushed. Bounds the engine's memory.
+/// Above this many unsynced bytes, the oldest batches become durable automatically, as if a full
+/// memtable were flushed. This bounds the engine's memory.
 const UNSYNCED_BYTES_MAX: usize = 64 << 20;
 
 /// A fault to inject once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The next sync fails, of a synced write or of `make_durable`.
+    /// The next sync fails, whether it is from a synced write or `make_durable`.
     Sync,
     /// The next write fails, synced or not.
     Write,
@@ -49,7 +49,7 @@ pub enum Fault {
     Busy,
 }
 
-/// An engine in memory. Clones are handles of the same engine.
+/// An in-memory engine. Clones are handles to the same engine.
 #[derive(Clone)]
 pub struct MemEngine {
     shared: Arc<Shared>,
@@ -58,8 +58,8 @@ pub struct MemEngine {
 struct Shared {
     kind: EngineKind,
     state: RwLock<State>,
-    /// Open snapshots: version and how many. A lock of its own, so that a snapshot may
-    /// be dropped while a scan runs.
+    /// Number of open snapshots at each version. It has a separate lock so that a snapshot can be
+    /// dropped during a scan.
     snapshots: Mutex<BTreeMap<Version, usize>>,
     fail_sync: AtomicBool,
     fail_write: AtomicBool,
@@ -80,20 +80,20 @@ struct State {
 }
 
 impl MemEngine {
-    /// An empty engine.
+    /// Creates an empty engine.
     #[must_use]
     pub fn new(kind: EngineKind) -> Self {
         let count = kind.column_families().len();
         Self::with_state(kind, vec![BTreeMap::new(); count])
     }
 
-    /// Two empty engines of one node.
+    /// Creates an empty data engine and an empty Raft engine.
     #[must_use]
     pub fn new_pair() -> Engines<Self> {
         Engines::new(Self::new(EngineKind::Kv), Self::new(EngineKind::Raft))
     }
 
-    /// Injects `fault` once, at the next operation that it fits.
+    /// Injects `fault` once, into the next operation that it applies to.
     pub fn fail_next(&self, fault: Fault) {
         let flag = match fault {
             Fault::Sync => &self.shared.fail_sync,
@@ -104,7 +104,7 @@ impl MemEngine {
         flag.store(true, Ordering::Relaxed);
     }
 
-    /// Cancels the faults that were not injected yet.
+    /// Cancels the faults that have not been triggered yet.
     pub fn forget_faults(&self) {
         let shared = &self.shared;
         let failures = [&shared.fail_sync, &shared.fail_write, &shared.fail_read];
@@ -113,13 +113,13 @@ impl MemEngine {
         }
     }
 
-    /// Number of batches that a power cut may take away.
+    /// Returns the number of batches that a power cut could lose.
     #[must_use]
     pub fn unsynced_len(&self) -> usize {
         self.shared.state.read().unsynced.len()
     }
 
-    /// Makes the oldest `batches` durable, as an engine does that flushes a memtable by itself.
+    /// Makes the oldest `batches` batches durable, like an automatic memtable flush.
     pub fn sync_oldest(&self, batches: usize) {
         let mut state = self.shared.state.write();
         for _ in 0..batches {
@@ -127,22 +127,23 @@ impl MemEngine {
         }
     }
 
-    /// A power cut: what was synced and a random prefix of the rest is the engine that is
-    /// returned. This handle and all its clones answer `Crashed` from now on.
+    /// Simulates a power cut. Returns a new engine with the synced batches and a random prefix of
+    /// the unsynced ones. This handle and its clones then return `Crashed`.
     #[must_use]
     pub fn crash(&self, rng: &mut impl Rng) -> Self {
         let kept = rng.random_range(0..=self.unsynced_len());
         self.crash_keeping(kept)
     }
 
-    /// A process that was killed: the operating system still writes everything.
+    /// Simulates killing the process. Nothing is lost, because the operating system still writes
+    /// the unsynced data.
     #[must_use]
     pub fn kill(&self) -> Self {
         self.crash_keeping(self.unsynced_len())
     }
 
-    /// As [`MemEngine::crash`], with the number of unsynced batches kept. More than there
-    /// are keeps all.
+    /// Like [`MemEngine::crash`], but keeps the first `kept` unsynced batches, or all if there are
+    /// fewer.
     #[must_use]
     pub fn crash_keeping(&self, kept: usize) -> Self {
         let mut state = self.shared.state.write();
@@ -152,7 +153,8 @@ impl MemEngine {
             apply_plain(&mut old.durable, batch);
         }
         if planted!(AppliedAheadOfData) && self.shared.kind == EngineKind::Kv {
-            // Planted: column families are flushed together (rule `atomic-flush`).
+            // Planted fault: the column families are not flushed together (violates rule
+            // `atomic-flush`).
             let lost = old.unsynced.iter().skip(kept).flat_map(WriteBatch::changes);
             for change in lost.filter(|change| change.cf() == Cf::Raft) {
                 apply_change(&mut old.durable, change);
@@ -180,7 +182,7 @@ impl MemEngine {
         }
     }
 
-    /// The durable state as a view of its own. Injected faults do not affect it.
+    /// Returns a view of the durable state. Injected faults do not affect it.
     #[must_use]
     pub fn durable(&self) -> MemDurable<'_> {
         MemDurable { engine: self }
@@ -274,7 +276,7 @@ impl Shared {
 }
 
 impl State {
-    /// Makes the oldest unsynced batch durable; false if there is none.
+    /// Makes the oldest unsynced batch durable. Returns false if there is none.
     fn sync_oldest(&mut self) -> bool {
         let Some(batch) = self.unsynced.pop_front() else {
             return false;
@@ -296,7 +298,7 @@ impl State {
         let newest = open.keys().next_back().copied();
         self.version += 1;
         for family in &mut self.visible {
-            family.forget_before(oldest);
+            family.prune_before(oldest);
         }
         for change in batch.changes() {
             let family = &mut self.visible[change.cf().position()];
@@ -345,8 +347,8 @@ impl Engine for MemEngine {
         if shared.fail_write.swap(false, Ordering::Relaxed) {
             return Err(shared.fail(&mut state, "injected failure of a write"));
         }
-        // From here on the batch may or may not survive a power cut, also if the sync
-        // below fails.
+        // From this point the batch may or may not survive a power cut, even if the sync below
+        // fails.
         state.remember_unsynced(batch);
         if durability == Durability::Synced {
             shared.sync(&mut state)?;
@@ -369,7 +371,7 @@ impl Engine for MemEngine {
         self.shared.sync(&mut state)
     }
 
-    /// As a node's engine that has no log of its own.
+    /// Mirrors the real data engine, which has no WAL.
     fn is_durable_by_flush(&self) -> bool {
         self.shared.kind == EngineKind::Kv
     }
@@ -397,7 +399,7 @@ impl std::fmt::Debug for MemEngine {
     }
 }
 
-/// The part of a [`MemEngine`] that is synced, as of now.
+/// A view of the currently synced state of a [`MemEngine`].
 #[derive(Clone, Copy, Debug)]
 pub struct MemDurable<'a> {
     engine: &'a MemEngine,
@@ -426,7 +428,7 @@ impl ReadView for MemDurable<'_> {
     }
 }
 
-/// The state of a [`MemEngine`] at one moment.
+/// A point-in-time view of a [`MemEngine`].
 #[derive(Clone)]
 pub struct MemSnapshot {
     open: Arc<OpenSnapshot>,

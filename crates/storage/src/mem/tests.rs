@@ -1,4 +1,4 @@
-//! The in-memory engine against a plain map, its crashes and its faults.
+//! Tests of the in-memory engine: snapshots, crashes and injected faults.
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -23,7 +23,7 @@ fn all(view: &impl ReadView) -> Vec<(String, String)> {
 }
 
 #[test]
-fn mem_crash_keeps_a_prefix_of_unsynced_batches() {
+fn crash_keeps_a_prefix_of_unsynced_batches() {
     let mut seen = [false; 6];
     for seed in 0..200 {
         let engine = MemEngine::new(EngineKind::Kv);
@@ -36,29 +36,29 @@ fn mem_crash_keeps_a_prefix_of_unsynced_batches() {
         assert_eq!(engine.unsynced_len(), 10);
         let after = engine.crash(&mut ChaCha8Rng::seed_from_u64(seed));
         let found = all(&after);
-        assert_eq!(found[1], ("b".into(), "0".into()), "synced data are there");
+        assert_eq!(found[1], ("b".into(), "0".into()), "synced data survives");
         let n: usize = found[0].1.parse().unwrap();
-        // The batch of `c` directly behind may be kept or not; nothing else.
-        let behind = found.len() - 2;
-        assert!(behind == n || behind + 1 == n, "seed {seed}: {found:?}");
+        // All earlier `c` keys survive. Only the one written right after the last `a` may be lost.
+        let c_keys = found.len() - 2;
+        assert!(c_keys == n || c_keys + 1 == n, "seed {seed}: {found:?}");
         seen[n] = true;
         assert!(matches!(
             engine.get(Cf::Raw, b"a"),
             Err(EngineError::Crashed { .. })
         ));
     }
-    assert_eq!(seen, [true; 6], "every prefix comes up");
+    assert_eq!(seen, [true; 6], "every prefix occurs");
 }
 
 #[test]
-fn mem_kill_keeps_everything() {
+fn kill_keeps_unsynced_writes() {
     let engine = MemEngine::new(EngineKind::Kv);
     put(&engine, "a", "1", Durability::Unsynced);
     assert_eq!(all(&engine.kill()).len(), 1);
 }
 
 #[test]
-fn mem_make_durable_keeps_everything() {
+fn writes_survive_a_crash_after_make_durable() {
     let engine = MemEngine::new(EngineKind::Kv);
     put(&engine, "a", "1", Durability::Unsynced);
     engine.make_durable().unwrap();
@@ -66,7 +66,7 @@ fn mem_make_durable_keeps_everything() {
 }
 
 #[test]
-fn mem_snapshots_stay_and_history_is_forgotten() {
+fn old_versions_are_kept_only_while_snapshots_need_them() {
     let engine = MemEngine::new(EngineKind::Kv);
     put(&engine, "a", "1", Durability::Unsynced);
     put(&engine, "b", "1", Durability::Unsynced);
@@ -86,7 +86,7 @@ fn mem_snapshots_stay_and_history_is_forgotten() {
 }
 
 #[test]
-fn mem_failed_write_poisons_and_leaves_nothing() {
+fn failed_write_has_no_effect_and_poisons_the_engine() {
     let engine = MemEngine::new(EngineKind::Kv);
     engine.fail_next(Fault::Write);
     let mut batch = WriteBatch::new();
@@ -99,7 +99,7 @@ fn mem_failed_write_poisons_and_leaves_nothing() {
 }
 
 #[test]
-fn mem_failed_read_is_played_once() {
+fn injected_read_failure_occurs_only_once() {
     let engine = MemEngine::new(EngineKind::Kv);
     engine.fail_next(Fault::Read);
     let error = engine.get(Cf::Raw, b"a").unwrap_err();
@@ -108,7 +108,7 @@ fn mem_failed_read_is_played_once() {
 }
 
 #[test]
-fn mem_refuses_foreign_column_family() {
+fn column_family_of_the_other_engine_is_refused() {
     let engine = MemEngine::new(EngineKind::Raft);
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raw, "a", "1");
@@ -124,7 +124,7 @@ fn mem_refuses_foreign_column_family() {
 }
 
 #[test]
-fn mem_unsynced_batches_are_bounded() {
+fn size_of_unsynced_batches_is_bounded() {
     let engine = MemEngine::new(EngineKind::Kv);
     let value = "v".repeat(1 << 20);
     for n in 0..100 {

@@ -1,14 +1,15 @@
-//! Reads of old log entries on another thread, so that Raft does not wait for the disk.
+//! Reads old log entries on another thread, so that Raft does not wait for the disk.
 //!
-//! Request   A reader needs entries that the cache has evicted: a lagging follower, or this replica's own
-//!           apply. The request is noted, and the reader pauses.
-//! Fetch     The driver takes the [`LogFetch`], runs it elsewhere, and returns the [`FetchedLog`].
-//! Use       The entries serve reads until the end of that step. Then they are dropped, so a follower that
-//!           stops responding holds no memory.
+//! 1. A reader (a lagging follower, or this replica's apply) needs entries that the cache has
+//!    evicted. The request is recorded, and the reader pauses.
+//! 2. The driver takes the [`LogFetch`], runs it on another thread, and returns the [`FetchedLog`].
+//! 3. The entries serve reads until the end of that step. They are then dropped, so a follower that
+//!    stops responding holds no memory.
 //!
 //! Invariants
-//! * A reader has at most one fetch in flight, and each fetch is reported as ended.
-//! * A result is dropped if entries were replaced, or its own were compacted, after the request.
+//! * A reader has at most one fetch in flight, and the completion of every fetch is reported.
+//! * A result is discarded if, after the request, any entries were replaced or the fetched entries
+//!   were compacted.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +21,11 @@ use super::read::{other, read_entries, read_entry};
 use crate::engine::{Engine, ReadView};
 use crate::error::Error;
 
-/// Most bytes of one fetch, unless its first entry is larger. A follower catches up only if this exceeds
-/// what its leader appends meanwhile.
+/// Maximum size of one fetch, unless its first entry is larger. A follower catches up only if this
+/// exceeds the amount that the leader appends during a fetch.
 const FETCH_BYTES_MAX: u64 = 8 << 20;
 
-/// A request to read log entries from the raft engine.
+/// A request to read log entries from the Raft engine.
 #[derive(Clone, Copy, Debug)]
 pub struct LogFetch {
     /// The region.
@@ -50,13 +51,14 @@ pub struct FetchedLog {
 #[derive(Debug)]
 struct Run {
     low: u64,
-    /// Term of the entry before them, which an append names. `None` if it was deleted.
+    /// Term of the preceding entry, which an append message needs. `None` if that entry was
+    /// deleted.
     previous_term: Option<u64>,
     entries: Vec<Entry>,
 }
 
 impl LogFetch {
-    /// Reads the entries. Blocks.
+    /// Reads the entries, blocking on the disk.
     pub fn run(self, raft: &impl ReadView) -> FetchedLog {
         let (region_id, low) = (self.region_id, self.range.0);
         let result = read_entry(raft, region_id, low - 1).and_then(|previous| {
@@ -76,7 +78,7 @@ impl LogFetch {
 /// The fetches of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
-    /// Rises whenever entries of the log are replaced.
+    /// Incremented whenever log entries are replaced.
     generation: u64,
     /// Readers with a fetch that is requested or running.
     readers: BTreeSet<u64>,
@@ -90,7 +92,7 @@ impl Fetches {
         self.runs.clear();
     }
 
-    /// The fetched entries from `low` on; never empty.
+    /// Returns the fetched entries from `low` on, or `None` if there are none.
     fn starting_at(&self, low: u64) -> Option<&[Entry]> {
         self.runs.iter().find_map(|run| {
             let rest = run.entries.get(low.checked_sub(run.low)? as usize..)?;
@@ -98,7 +100,8 @@ impl Fetches {
         })
     }
 
-    /// The first entries of `[low, high)` that fit into `bytes_max`, at least one, if they are fetched.
+    /// Returns the fetched entries in `[low, high)` that fit in `bytes_max`, but at least one.
+    /// Returns `None` if `low` was not fetched.
     pub fn entries(&self, (low, high): (u64, u64), bytes_max: u64) -> Option<Vec<Entry>> {
         let mut bytes = 0;
         let fitting = self.starting_at(low)?.iter().take_while(|entry| {
@@ -117,7 +120,8 @@ impl Fetches {
 }
 
 impl<E: Engine> PeerStorage<E> {
-    /// As [`Storage::prefetch`](strata_raft::Storage::prefetch), for about `bytes` of entries.
+    /// Like [`Storage::prefetch`](strata_raft::Storage::prefetch), for about `bytes` bytes of
+    /// entries.
     pub fn request_fetch(&self, reader: u64, low: u64, bytes: u64) -> bool {
         let truncated = self.apply_state.truncated_index;
         let high = self.cache.first_index().unwrap_or(self.last_index + 1);
@@ -146,10 +150,11 @@ impl<E: Engine> PeerStorage<E> {
         requests.append(&mut fetches.requested);
     }
 
-    /// Takes the result of a fetch. Its reader must try again, whether or not the result was still valid.
+    /// Handles the result of a fetch. The reader must then retry, whether or not the result was
+    /// still valid.
     ///
     /// # Errors
-    /// Entries of the log cannot be read or are missing; the process must stop.
+    /// If log entries are unreadable or missing. The process must stop.
     ///
     /// # Panics
     /// If the fetch is not in flight.

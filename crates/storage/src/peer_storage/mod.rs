@@ -1,22 +1,24 @@
-//! One replica's log and state, as raft reads it and as the engines hold it.
+//! One replica's log and state, stored in the engines and served to the Raft core.
 //!
-//! Open      Hard state and log come from the raft engine, apply state from the kv engine;
-//!           the start check ([`start_check`]) proves that they fit together.
-//! Append    A Ready's entries and hard state go into a batch of the raft engine and at
-//!           once into memory. The log writer syncs the batch later.
-//! Persisted The writer's report moves the persisted index; cached entries may go.
-//! Applied   The apply state comes back from apply, which wrote it with the data.
-//! Read      Entries and terms from the cache, older ones from the raft engine. Long runs
-//!           of those are read on another thread first ([`fetch`]).
+//! * Opening reads the hard state and log from the Raft engine and the apply state from the data
+//!   engine. The startup check ([`start_check`]) verifies that they are consistent.
+//! * Appending adds a Ready's entries and hard state to a Raft engine batch, and immediately to
+//!   memory. The log writer syncs the batch later.
+//! * When the log writer reports the sync, the persisted index advances and cached entries can be
+//!   evicted.
+//! * The apply shard writes the apply state together with the data, and then reports it here.
+//! * Entries and terms are read from the cache, or from the Raft engine if they are older. Long
+//!   ranges of old entries are first fetched on another thread ([`fetch`]).
 //!
 //! Invariants
-//! * truncated <= applied <= persisted last index <= last index (`apply-after-sync`, `start-check`).
-//! * A batch with entries also holds the RaftLocalState that names the last of them and
-//!   deletes every older entry behind it, therefore log and last index never disagree.
-//! * Hard state and log on disk are read before anything is appended (rule `vote-read-first`).
+//! * truncated <= applied <= persisted last index <= last index (`apply-after-sync`,
+//!   `start-check`).
+//! * A batch with entries also updates the last index in the `RaftLocalState` and deletes any old
+//!   entries after it, so the log and the last index never disagree.
+//! * The stored hard state and log are read before anything is appended (rule `vote-read-first`).
 //!
-//! Elsewhere: making and installing snapshots (the region worker's), deletion of compacted
-//! entries (the log gc worker's), what is appended (`strata-raft`), when batches are written (raftstore).
+//! Other components generate and install snapshots (the region worker), delete compacted entries
+//! (the log GC worker), decide what to append (`strata-raft`) and write the batches (raftstore).
 
 mod fetch;
 mod read;
@@ -47,8 +49,7 @@ use snapshot::SnapshotState;
 /// Settings of a [`PeerStorage`].
 #[derive(Clone, Copy, Debug)]
 pub struct PeerStorageOptions {
-    /// Bytes of entries kept in memory for each replica, beyond those that are not
-    /// persisted yet.
+    /// Size limit of each replica's entry cache. Entries that are not yet persisted may exceed it.
     pub entry_cache_bytes_max: u64,
 }
 
@@ -66,28 +67,28 @@ pub struct PeerStorage<E: Engine> {
     region: Region,
     peer_id: u64,
     hard_state: HardState,
-    /// Last index of the log, written or about to be.
+    /// Last index of the log, including entries that are not yet written.
     last_index: u64,
     last_term: u64,
     apply_state: RaftApplyState,
     cache: EntryCache,
-    /// Batches with entries that are not reported as synced: number of their Ready and
-    /// their first index. Numbers ascend.
+    /// The Ready number and first index of each batch of entries that is not yet reported as
+    /// synced, in Ready order.
     unpersisted: VecDeque<(u64, u64)>,
-    /// Encoded bytes of the log.
+    /// Encoded size of the log.
     log_bytes: u64,
-    /// Raft asks through a shared reference, and the request must be noted.
+    /// In a `RefCell` because Raft requests snapshots through a shared reference.
     snapshot: RefCell<SnapshotState>,
-    /// Likewise.
+    /// In a `RefCell` because Raft requests fetches through a shared reference.
     fetches: RefCell<Fetches>,
 }
 
 impl<E: Engine> PeerStorage<E> {
-    /// Opens the replica that the kv engine knows; `None` if it knows none, or its
-    /// tombstone.
+    /// Opens a replica that is recorded in the data engine. Returns `None` if there is no record,
+    /// or only a tombstone.
     ///
     /// # Errors
-    /// As [`PeerStorage::open`].
+    /// The errors of [`PeerStorage::open`].
     pub fn load(
         engines: &Engines<E>,
         region_id: u64,
@@ -103,13 +104,13 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Opens a replica of `region`, however it is created: at a start, by a message (a region
-    /// without range and peers), by a split. Records in the raft engine under the region's id are
-    /// read, never overwritten by zeros.
+    /// Opens a replica of `region` at startup, after a split, or when a message creates it (the
+    /// region then has no range or peers). Existing Raft engine records for the region are loaded,
+    /// never reset.
     ///
     /// # Errors
-    /// `StartCheck` if something is missing (rule `start-check`), `CorruptRecord`,
-    /// `CorruptEntry`, errors of the engines. The process must not go on with the region.
+    /// `StartCheck` if state is missing (rule `start-check`), `CorruptRecord`, `CorruptEntry`, or
+    /// an engine error. The process must not continue to use the region.
     pub fn open(
         engines: &Engines<E>,
         region: Region,
@@ -133,25 +134,25 @@ impl<E: Engine> PeerStorage<E> {
         })
     }
 
-    /// The region as this replica last applied it.
+    /// Returns the region's metadata as of the applied index.
     pub fn region(&self) -> &Region {
         &self.region
     }
 
-    /// Id of the region.
+    /// Returns the region's ID.
     pub fn region_id(&self) -> u64 {
         self.region.id
     }
 
-    /// Id of this replica.
+    /// Returns this replica's peer ID.
     pub fn peer_id(&self) -> u64 {
         self.peer_id
     }
 
-    /// Takes over range, peers and epoch that were applied.
+    /// Updates the region's range, peers and epoch after a change was applied.
     ///
     /// # Panics
-    /// If it is another region, or its epoch goes back.
+    /// If the region ID differs, or the epoch decreases.
     pub fn set_region(&mut self, region: Region) {
         assert_eq!(region.id, self.region.id, "region id changed");
         let [old, new] =
@@ -164,37 +165,37 @@ impl<E: Engine> PeerStorage<E> {
         self.region = region;
     }
 
-    /// False for a replica that was created by a message and waits for a snapshot.
+    /// Returns false for a replica that was created by a message and is waiting for a snapshot.
     pub fn is_initialized(&self) -> bool {
         !self.region.peers.is_empty()
     }
 
-    /// Membership as of the applied index.
+    /// Returns the membership as of the applied index.
     pub fn conf_state(&self) -> ConfState {
         conf_state_of(&self.region)
     }
 
-    /// The engines that hold this replica.
+    /// Returns the engines that store this replica.
     pub fn engines(&self) -> &Engines<E> {
         &self.engines
     }
 
-    /// Term, vote and commit index as last appended.
+    /// Returns the most recently appended hard state.
     pub fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
 
-    /// Applied and truncated index, region clock.
+    /// Returns the apply state: the applied index, truncated index and region clock.
     pub fn apply_state(&self) -> &RaftApplyState {
         &self.apply_state
     }
 
-    /// Index of the last applied entry.
+    /// Returns the index of the last applied entry.
     pub fn applied_index(&self) -> u64 {
         self.apply_state.applied_index
     }
 
-    /// Index and term of the entry before the first one of the log.
+    /// Returns the index and term of the last truncated entry.
     pub fn truncated(&self) -> EntryId {
         EntryId {
             term: self.apply_state.truncated_term,
@@ -202,7 +203,7 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Index and term of the last entry, persisted or not.
+    /// Returns the index and term of the last entry, which may not be persisted yet.
     pub fn last(&self) -> EntryId {
         EntryId {
             term: self.last_term,
@@ -210,30 +211,30 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Highest index up to which the log is synced in this node's raft engine.
+    /// Returns the highest index up to which the log is synced in the Raft engine.
     pub fn persisted_index(&self) -> u64 {
         let first = self.unpersisted.iter().map(|(_, first)| *first).min();
         first.map_or(self.last_index, |first| first - 1)
     }
 
-    /// Bytes of entries held in memory.
+    /// Returns the size of the cached entries.
     pub fn cached_bytes(&self) -> u64 {
         self.cache.bytes()
     }
 
-    /// Index of the first entry held in memory; `None`: there is none.
+    /// Returns the index of the first cached entry, or `None` if the cache is empty.
     pub fn cached_first_index(&self) -> Option<u64> {
         self.cache.first_index()
     }
 
-    /// Adds entries and hard state of Ready `number` to a batch of the raft engine. Reads see them
-    /// from now on. Entries from the first new one on are replaced. Batches must be written in the
-    /// order of their appends.
+    /// Adds the entries and hard state of Ready `number` to a Raft engine batch, and makes them
+    /// visible to reads immediately. Existing entries from the first new index on are replaced.
+    /// Batches must be written in the order in which they were appended.
     ///
     /// # Panics
-    /// On entries with a hole, before the truncated index, or that replace applied ones;
-    /// on a hard state whose term or commit goes back, or does not fit the log; on a `number`
-    /// below the last one. The raft core promises otherwise.
+    /// If the entries have a gap or would replace applied or truncated entries, if the hard state's
+    /// term or commit index decreases or is inconsistent with the log, or if `number` decreases.
+    /// The Raft core guarantees that none of this happens.
     pub fn append(
         &mut self,
         number: u64,
@@ -256,7 +257,7 @@ impl<E: Engine> PeerStorage<E> {
             );
             self.hard_state = *new;
         }
-        // A start would refuse the region (rule `start-check`).
+        // Otherwise the next startup would refuse the region (rule `start-check`).
         assert!(
             self.hard_state.term >= self.last_term && self.hard_state.commit <= self.last_index,
             "region {}: {:?} does not fit a log that ends in {:?}",
@@ -267,8 +268,7 @@ impl<E: Engine> PeerStorage<E> {
         write_raft_state(batch, self.region.id, &self.raft_state());
     }
 
-    /// Takes the writer's report that the batches of Ready `number` and of all before it
-    /// are synced.
+    /// Handles the log writer's report that all batches up to Ready `number` are synced.
     pub fn on_persisted(&mut self, number: u64) {
         while self.unpersisted.front().is_some_and(|(n, _)| *n <= number) {
             self.unpersisted.pop_front();
@@ -282,12 +282,12 @@ impl<E: Engine> PeerStorage<E> {
         self.cache.shrink(bytes_max, applied);
     }
 
-    /// Takes over the apply state that apply has written. Truncated entries are freed from memory;
-    /// the log worker deletes them from disk.
+    /// Adopts the apply state that the apply shard has written. Truncated entries are dropped from
+    /// the cache; the log GC worker deletes them from disk.
     ///
     /// # Panics
-    /// If an index or the region's clock goes back, or applied would pass the persisted index
-    /// (rule `apply-after-sync`).
+    /// If an index or the region clock decreases, or the applied index would exceed the persisted
+    /// index (rule `apply-after-sync`).
     pub fn set_apply_state(&mut self, new: RaftApplyState) {
         let old = &self.apply_state;
         assert!(
@@ -315,12 +315,12 @@ impl<E: Engine> PeerStorage<E> {
             self.cache.compact_to(new.truncated_index);
         }
         let truncated = self.apply_state.truncated_index;
-        let gone = new.truncated_index - truncated;
-        self.shrink_log_bytes(self.last_index - truncated, gone);
+        let removed = new.truncated_index - truncated;
+        self.shrink_log_bytes(self.last_index - truncated, removed);
         self.apply_state = new;
     }
 
-    /// The RaftLocalState for the raft engine.
+    /// Returns the `RaftLocalState` to store in the Raft engine.
     pub fn raft_state(&self) -> RaftLocalState {
         RaftLocalState {
             hard_state: Some(self.hard_state),
@@ -328,9 +328,9 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Adds the removal of all records and the log of this region to batches of both
-    /// engines: when it is destroyed, the caller puts the tombstone into `kv` behind
-    /// this and syncs `kv` before `raft` (rule `tombstone-before-log`).
+    /// Adds the deletion of this region's records and log to the batches of both engines. To
+    /// destroy the peer, the caller then adds the tombstone to `kv`, and syncs `kv` before `raft`
+    /// (rule `tombstone-before-log`).
     pub fn clear_meta(&self, kv: &mut WriteBatch, raft: &mut WriteBatch) {
         let region_id = self.region.id;
         let (start, end) = keys::region_raft_range(region_id);

@@ -1,4 +1,4 @@
-//! Reads of entries and terms by raft, from the cache or the raft engine.
+//! Serves Raft's reads of entries and terms from the cache or the Raft engine.
 
 use std::ops::ControlFlow;
 
@@ -12,16 +12,16 @@ use crate::engine::{Cf, Direction, Engine, ReadView};
 use crate::error::Error;
 use crate::keys;
 
-/// Entries of one scan: it costs its whole range, and a follower that is far behind needs only a
-/// part of it.
-const ENTRIES_AT_ONCE: u64 = 256;
-/// Most bytes that one call returns of entries that are not in the cache, unless one is larger. A
-/// leader sends hundreds of messages in one step to a follower that is far behind, and full ones
-/// would overflow the connection's queue.
+/// Maximum number of entries per scan. A scan's cost depends on its whole range, and a lagging
+/// follower needs only part of the log at a time.
+const ENTRIES_PER_SCAN: u64 = 256;
+/// Maximum size of the uncached entries that one call returns, unless a single entry is larger. A
+/// leader sends hundreds of messages per step to a lagging follower, and full-size messages would
+/// overflow the connection's queue.
 const READ_BYTES_MAX: u64 = 32 << 10;
 
-/// Reads entries `[low, high)` from the raft engine, as many as fit into `bytes_max`, at
-/// least one; stops at a hole. Returns them and whether the limit was what ended it.
+/// Reads the entries in `[low, high)` from the Raft engine that fit in `bytes_max`, but at least
+/// one, stopping at a gap. Also returns whether the size limit was reached.
 pub(super) fn read_entries(
     raft: &impl ReadView,
     region_id: u64,
@@ -34,7 +34,7 @@ pub(super) fn read_entries(
     let mut corrupt = None;
     let mut from = low;
     while from < high {
-        let to = high.min(from.saturating_add(ENTRIES_AT_ONCE));
+        let to = high.min(from.saturating_add(ENTRIES_PER_SCAN));
         let mut visit = |key: &[u8], value: &[u8]| {
             let index = low + entries.len() as u64;
             if keys::parse_raft_log(key) != Some((region_id, index)) {
@@ -58,7 +58,7 @@ pub(super) fn read_entries(
         );
         let forward = Direction::Forward;
         raft.scan(Cf::RaftLog, &start, Some(&end), forward, &mut visit)?;
-        // Fewer than were asked for: the limit, a hole, or damage.
+        // The scan stopped early because of the size limit, a gap or corruption.
         if low + (entries.len() as u64) < to {
             break;
         }
@@ -70,7 +70,7 @@ pub(super) fn read_entries(
     }
 }
 
-/// Reads one entry; `None` if it is absent.
+/// Reads one entry. Returns `None` if it does not exist.
 pub(super) fn read_entry(
     raft: &impl ReadView,
     region_id: u64,
@@ -121,17 +121,18 @@ impl<E: Engine> Storage for PeerStorage<E> {
         if low >= high {
             return Ok(Vec::new());
         }
-        // Entries that are not on disk yet are in the cache, so disk is read only before.
+        // Unpersisted entries are always cached, so only entries before the cache are read from
+        // disk.
         let cached_from = self.cache.first_index().unwrap_or(u64::MAX).min(high);
         let mut entries = Vec::new();
         if low < cached_from {
             let range = (low, cached_from);
-            let most = max_bytes.min(READ_BYTES_MAX);
-            if let Some(fetched) = self.fetches.borrow().entries(range, most) {
+            let limit = max_bytes.min(READ_BYTES_MAX);
+            if let Some(fetched) = self.fetches.borrow().entries(range, limit) {
                 return Ok(fetched);
             }
             let (found, full) =
-                read_entries(&self.engines.raft, self.region.id, range, most).map_err(other)?;
+                read_entries(&self.engines.raft, self.region.id, range, limit).map_err(other)?;
             let next = low + found.len() as u64;
             if full {
                 return Ok(found);
@@ -193,7 +194,7 @@ impl<E: Engine> Storage for PeerStorage<E> {
         Ok(self.last_index)
     }
 
-    /// The snapshot that was made; without one the request is noted.
+    /// Returns the generated snapshot, or records a request if there is none.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot, StorageError> {
         self.snapshot.borrow_mut().offer(request_index, to)
     }

@@ -1,15 +1,15 @@
-//! Snapshots in a replica's storage: requested by raft, made, and offered to it; or received, and
-//! installed in place of the whole log.
+//! A replica's snapshot state. A snapshot is either requested by Raft, generated and handed to
+//! Raft, or received and installed in place of the whole log.
 //!
 //! ```text
-//! Relaxed --raft asks--> (request) --begin_generating--> Generating --> Generated --> Relaxed
+//! Relaxed --Raft asks--> (request) --begin_generating--> Generating --> Generated --> Relaxed
 //! any --restore--> Applying --finish_restore--> Relaxed
 //! ```
-//! Raft asks with [`Storage::snapshot`](strata_raft::Storage::snapshot) and is told that
-//! there is none yet; the request is noted, and whoever drives the replica has the snapshot
-//! made. Raft's next attempt takes it.
+//! Raft calls [`Storage::snapshot`](strata_raft::Storage::snapshot), which records the request and
+//! reports that no snapshot is available yet. The replica's driver then has one generated, and
+//! Raft's next call returns it.
 //!
-//! Invariant: while Applying the replica offers no snapshot and its data must not be read.
+//! Invariant: in the Applying phase, the replica offers no snapshot and its data must not be read.
 
 use prost::Message;
 use strata_proto::eraftpb::{Entry, HardState, Snapshot};
@@ -25,14 +25,14 @@ use crate::snapshot::to_raft;
 /// Progress of a replica's snapshot.
 #[derive(Debug, Default)]
 enum Phase {
-    /// There is none, and none is being made.
+    /// No snapshot exists or is being generated.
     #[default]
     Relaxed,
-    /// One is being made.
+    /// A snapshot is being generated.
     Generating,
-    /// One can be sent.
+    /// A snapshot is ready to send.
     Generated(Box<SnapshotMeta>),
-    /// One is being installed here.
+    /// A received snapshot is being installed.
     Applying,
 }
 
@@ -40,21 +40,21 @@ enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct SnapshotState {
     phase: Phase,
-    /// Raft has asked for a snapshot, and there was none.
+    /// Whether Raft requested a snapshot while none was available.
     requested: bool,
-    /// Failed attempts to make one since the last success.
+    /// Number of failed generation attempts since the last success.
     failures: u32,
 }
 
 impl SnapshotState {
-    /// Returns the snapshot to raft, or notes the request.
+    /// Returns the generated snapshot to Raft, or records the request.
     pub(super) fn offer(&mut self, request_index: u64, to: u64) -> Result<Snapshot, StorageError> {
         if let Phase::Generated(meta) = &self.phase {
-            // A snapshot made before the follower joined does not name it, and the follower would
-            // refuse it.
+            // A snapshot generated before the follower joined does not list it as a member, so the
+            // follower would refuse it.
             let members = meta.region.as_ref().map(|region| &region.peers);
-            let knows = members.is_some_and(|peers| peers.iter().any(|peer| peer.id == to));
-            if meta.index >= request_index && knows {
+            let is_member = members.is_some_and(|peers| peers.iter().any(|peer| peer.id == to));
+            if meta.index >= request_index && is_member {
                 return Ok(to_raft(meta));
             }
             self.phase = Phase::Relaxed;
@@ -67,15 +67,15 @@ impl SnapshotState {
 }
 
 impl<E: Engine> PeerStorage<E> {
-    /// True if raft has asked for a snapshot that is not being made yet.
+    /// Returns whether Raft has requested a snapshot whose generation has not started yet.
     pub fn has_snapshot_request(&self) -> bool {
         self.snapshot.borrow().requested
     }
 
-    /// Takes the request: a snapshot is being made from now on.
+    /// Clears the request and records that a snapshot is being generated.
     ///
     /// # Panics
-    /// If one is being made or installed.
+    /// If a snapshot is already being generated, ready to send or being installed.
     pub fn begin_generating(&mut self) {
         let state = self.snapshot.get_mut();
         assert!(
@@ -88,25 +88,25 @@ impl<E: Engine> PeerStorage<E> {
         state.phase = Phase::Generating;
     }
 
-    /// Ends the making of a snapshot; `None`: it failed. No effect if one is being installed by
-    /// now.
-    pub fn end_generating(&mut self, made: Option<SnapshotMeta>) {
+    /// Records the result of snapshot generation, which is `None` on failure. The result is
+    /// discarded if an installation has started in the meantime.
+    pub fn end_generating(&mut self, generated: Option<SnapshotMeta>) {
         let state = self.snapshot.get_mut();
-        state.failures = match &made {
+        state.failures = match &generated {
             Some(_) => 0,
             None => state.failures.saturating_add(1),
         };
         if matches!(state.phase, Phase::Generating) {
-            state.phase = made.map_or(Phase::Relaxed, |meta| Phase::Generated(Box::new(meta)));
+            state.phase = generated.map_or(Phase::Relaxed, |meta| Phase::Generated(Box::new(meta)));
         }
     }
 
-    /// Failed attempts to make a snapshot since the last success.
+    /// Returns the number of failed generation attempts since the last success.
     pub fn snapshot_failures(&self) -> u32 {
         self.snapshot.borrow().failures
     }
 
-    /// Index of the snapshot that can be sent.
+    /// Returns the index of the snapshot that is ready to send, if any.
     pub fn generated_index(&self) -> Option<u64> {
         match &self.snapshot.borrow().phase {
             Phase::Generated(meta) => Some(meta.index),
@@ -114,7 +114,7 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Description of the snapshot that can be sent.
+    /// Returns the metadata of the snapshot that is ready to send, if any.
     pub fn generated(&self) -> Option<SnapshotMeta> {
         match &self.snapshot.borrow().phase {
             Phase::Generated(meta) => Some((**meta).clone()),
@@ -122,7 +122,7 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Drops the snapshot that can be sent, and any request for one.
+    /// Discards the generated snapshot and any pending request.
     pub fn drop_generated(&mut self) {
         let state = self.snapshot.get_mut();
         state.requested = false;
@@ -131,23 +131,24 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// True while a snapshot is being installed here.
+    /// Returns whether a snapshot is being installed.
     pub fn is_applying(&self) -> bool {
         matches!(self.snapshot.borrow().phase, Phase::Applying)
     }
 
-    /// At a start: the region was found in Applying, its install is being repeated.
+    /// Records at startup that the region was in the Applying state, so its installation is
+    /// repeated.
     pub fn resume_applying(&mut self) {
         self.snapshot.get_mut().phase = Phase::Applying;
     }
 
-    /// Ready `number` holds a snapshot: reads see region, log and apply state of the snapshot from
-    /// now on. Entries of the same Ready follow it. The changes of the raft engine join `batch`,
-    /// behind those that empty the log.
+    /// Handles the snapshot in Ready `number`. From now on, reads see the snapshot's region, log
+    /// position and apply state, followed by the entries of the same Ready. The Raft engine changes
+    /// are added to `batch`, after those that clear the log.
     ///
     /// # Panics
-    /// If the snapshot lies at or before what is applied, if writes of the replica are
-    /// under way, or if the hard state goes back.
+    /// If the snapshot's index is not above the applied index, the replica has writes in flight, or
+    /// the hard state regresses.
     pub fn restore(
         &mut self,
         number: u64,
@@ -181,9 +182,9 @@ impl<E: Engine> PeerStorage<E> {
         self.log_bytes = 0;
         self.cache.clear();
         self.fetches.get_mut().invalidate();
-        // Not synced yet: the truncation point itself counts only with the batch.
+        // Even the truncation point is not persisted until the batch is synced.
         self.unpersisted.push_back((number, self.last_index));
-        // A start tells by the commit index whether this batch was written.
+        // Startup uses the commit index to determine whether this batch was written.
         let hard_state = HardState {
             commit: hard_state.commit.max(self.last_index),
             ..*hard_state
@@ -191,7 +192,8 @@ impl<E: Engine> PeerStorage<E> {
         self.append(number, entries, Some(&hard_state), batch);
     }
 
-    /// The install has ended: Normal is synced, and the data are those of the snapshot.
+    /// Records that the installation is complete: the Normal state is synced and the snapshot's
+    /// data is in place.
     pub fn finish_restore(&mut self) {
         let state = self.snapshot.get_mut();
         assert!(
@@ -203,21 +205,21 @@ impl<E: Engine> PeerStorage<E> {
         state.phase = Phase::Relaxed;
     }
 
-    /// Encoded bytes of the log behind the truncation point. Exact except that removed entries
-    /// (compacted, or replaced by a later leader's) count as of average size.
+    /// Returns the encoded size of the log after the truncated index. It is an estimate, because
+    /// compacted or replaced entries are assumed to be of average size.
     pub fn log_bytes(&self) -> u64 {
         self.log_bytes
     }
 
-    /// Takes `gone` entries of `before` out of the sum of bytes.
-    pub(super) fn shrink_log_bytes(&mut self, before: u64, gone: u64) {
-        if let Some(kept) = before.checked_sub(gone).filter(|_| before > 0) {
+    /// Reduces the log size after `removed` of `before` entries were removed.
+    pub(super) fn shrink_log_bytes(&mut self, before: u64, removed: u64) {
+        if let Some(kept) = before.checked_sub(removed).filter(|_| before > 0) {
             let share = u128::from(self.log_bytes) * u128::from(kept) / u128::from(before);
             self.log_bytes = share as u64;
         }
     }
 
-    /// Adds entries to the sum of bytes.
+    /// Adds the size of `entries` to the log size.
     pub(super) fn grow_log_bytes(&mut self, entries: &[Entry]) {
         let added = entries.iter().map(|entry| entry.encoded_len() as u64);
         self.log_bytes += added.sum::<u64>();

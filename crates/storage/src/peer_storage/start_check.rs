@@ -1,17 +1,17 @@
-//! The check of a region before its replica starts (rule `start-check`).
+//! Checks a region's stored state before its replica starts (rule `start-check`).
 //!
-//! The kv engine says what is applied and truncated, the raft engine what is logged. Each recovers
-//! on its own, so each may have lost its tail. `truncated <= applied <= last` must hold, with every
-//! entry in `(truncated, last]` present. If the raft engine lost more than the kv engine applied,
-//! entries were lost that this node acknowledged: going on would let it vote for a leader without
-//! them.
+//! The data engine records the applied and truncated indexes, and the Raft engine holds the log.
+//! They recover independently, so either may have lost its latest writes.
+//! `truncated <= applied <= last` must hold, and every entry in `(truncated, last]` must be
+//! present. If the log ends before the applied index, this node has lost entries that it
+//! acknowledged, and it could vote for a leader that lacks them.
 //!
-//! A region that a split has made gets its records in the kv engine with the split, and its raft state with
-//! its first vote or entry. So that may be missing, or know of a vote alone: the log begins where that of a
-//! bootstrap does.
+//! A split writes the new region's records to the data engine, but its Raft state is written only
+//! with its first vote or entry. The Raft state may therefore be missing or contain only a vote.
+//! The log then starts at the bootstrap index.
 //!
-//! The commit index is saved without a sync and may lag behind the applied index; it is
-//! raised here, because what is applied was committed.
+//! The commit index is saved without a sync and may lag behind the applied index. It is raised
+//! here, because applied entries must have been committed.
 
 use std::ops::ControlFlow;
 
@@ -27,12 +27,12 @@ use crate::error::{Error, StartFault};
 use crate::keys;
 use crate::region_records::{read_apply_state, read_raft_state};
 
-/// State of a region that has passed.
+/// The state of a region that has passed the check.
 pub(super) struct Checked {
     pub(super) hard_state: HardState,
     pub(super) apply_state: RaftApplyState,
     pub(super) last: EntryId,
-    /// Encoded bytes of the log.
+    /// Encoded size of the log.
     pub(super) log_bytes: u64,
 }
 
@@ -41,7 +41,9 @@ pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<C
     let apply_state = read_apply_state(&engines.kv, region_id)?;
     let fault = |fault| Error::StartCheck { region_id, fault };
     let raft_state = match &apply_state {
-        Some(apply) if is_fresh_part(region_id, apply) => Some(begin_log(raft_state)),
+        Some(apply) if is_fresh_split_region(region_id, apply) => {
+            Some(split_raft_state(raft_state))
+        }
         _ => raft_state,
     };
     let (raft_state, apply_state) = match (raft_state, apply_state) {
@@ -50,7 +52,7 @@ pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<C
             let applied = apply.applied_index;
             return Err(fault(StartFault::MissingRaftState { applied }));
         }
-        // A replica that a message created: it may have voted, it cannot have a log.
+        // A replica that was created by a message may have voted, but cannot have a log.
         (Some(raft), None) if raft.last_index == 0 => (raft, RaftApplyState::default()),
         (Some(raft), None) => {
             let last = raft.last_index;
@@ -91,26 +93,27 @@ pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<C
     })
 }
 
-/// Whether a region came from a split and has applied nothing since.
-fn is_fresh_part(region_id: u64, apply: &RaftApplyState) -> bool {
+/// Returns whether a region was created by a split and has applied nothing since.
+fn is_fresh_split_region(region_id: u64, apply: &RaftApplyState) -> bool {
     let first = first_apply_state(apply.region_clock_ms);
     region_id >= FIRST_ALLOCATED_ID && *apply == first
 }
 
-/// The raft state of such a region. A vote that was given before it was made here is kept.
-fn begin_log(found: Option<RaftLocalState>) -> RaftLocalState {
+/// Returns the Raft state of a fresh split region, keeping any vote that it cast before the split
+/// was applied here.
+fn split_raft_state(found: Option<RaftLocalState>) -> RaftLocalState {
     let first = first_raft_state();
     match found {
         Some(found) if found.last_index > 0 => found,
         Some(found) => {
             let voted = found.hard_state.unwrap_or_default();
-            let begins = first.hard_state.unwrap_or_default();
-            let hard_state = match voted.term > begins.term {
+            let initial = first.hard_state.unwrap_or_default();
+            let hard_state = match voted.term > initial.term {
                 true => HardState {
-                    commit: begins.commit,
+                    commit: initial.commit,
                     ..voted
                 },
-                false => begins,
+                false => initial,
             };
             RaftLocalState {
                 hard_state: Some(hard_state),
@@ -140,8 +143,8 @@ fn check_indexes(
     Ok(())
 }
 
-/// Scans the keys of the log: every index from truncated to last once, none behind. Returns the
-/// bytes of the entries.
+/// Checks that the log contains exactly the indexes in `(truncated, last]`. Returns the total size
+/// of the entries.
 fn check_log(
     raft: &impl ReadView,
     region_id: u64,
@@ -161,10 +164,10 @@ fn check_log(
             ControlFlow::Continue(())
         }
         Some((_, index)) if next > last => {
-            fault = Some(StartFault::EntryBehindLast { index, last });
+            fault = Some(StartFault::EntryAfterLast { index, last });
             ControlFlow::Break(())
         }
-        // A later index or a key of another form: `next` is missing.
+        // A later index or a malformed key means that `next` is missing.
         _ => ControlFlow::Break(()),
     };
     raft.scan(

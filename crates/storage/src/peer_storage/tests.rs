@@ -1,6 +1,6 @@
-//! One replica's storage: what raft reads, what a crash leaves, what a start refuses.
+//! Tests of `PeerStorage`: Raft's reads, crash recovery and the startup check.
 //!
-//! The tests by the names term, entries, append and clear meta follow TinyKV's.
+//! The term, entries, append and clear meta tests are ported from TinyKV.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -65,7 +65,7 @@ fn apply_state(truncated: (u64, u64), applied: (u64, u64)) -> RaftApplyState {
     }
 }
 
-/// Writes what kv knows of the region: its record and the apply state.
+/// Writes the region state and apply state to the data engine.
 fn write_kv(engines: &Engines<MemEngine>, state: &RaftApplyState) {
     let mut kv = WriteBatch::new();
     let local = RegionLocalState {
@@ -97,7 +97,7 @@ fn load(engines: &Engines<MemEngine>) -> Result<PeerStorage<MemEngine>, Error> {
     Ok(loaded.expect("the region is known"))
 }
 
-/// A replica whose log is truncated at (3, 3) and holds (4, 4) and (5, 5); everything is
+/// Returns a replica whose log is truncated at (3, 3) and holds (4, 4) and (5, 5). Everything is
 /// on disk and the cache is cold.
 fn three_four_five() -> (Engines<MemEngine>, PeerStorage<MemEngine>) {
     let engines = MemEngine::new_pair();
@@ -125,7 +125,7 @@ fn ids(entries: &[Entry]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn peer_storage_term() {
+fn peer_storage_term_is_returned_only_within_the_log() {
     let (_, storage) = three_four_five();
     assert_eq!(storage.term(2), Err(StorageError::Compacted));
     assert_eq!(storage.term(3), Ok(3));
@@ -135,7 +135,7 @@ fn peer_storage_term() {
 }
 
 #[test]
-fn peer_storage_first_and_last_index() {
+fn append_advances_only_the_last_index() {
     let (_, mut storage) = three_four_five();
     assert_eq!(
         (storage.first_index(), storage.last_index()),
@@ -149,7 +149,7 @@ fn peer_storage_first_and_last_index() {
 }
 
 #[test]
-fn peer_storage_entries() {
+fn peer_storage_entries_respect_range_and_size_limit() {
     let engines = MemEngine::new_pair();
     write_kv(&engines, &apply_state((3, 3), (3, 3)));
     write_raft(&engines, 5, hard_state(6, 0, 3), &[(4, 4), (5, 5)]);
@@ -175,27 +175,27 @@ fn peer_storage_entries() {
         (4, 7, three, Ok(vec![(4, 4), (5, 5), (6, 6)])),
     ];
     for (low, high, bytes, expected) in rows {
-        let response = storage.entries(low, high, bytes).map(|e| ids(&e));
-        assert_eq!(response, expected, "[{low}, {high}) within {bytes} bytes");
+        let result = storage.entries(low, high, bytes).map(|e| ids(&e));
+        assert_eq!(result, expected, "[{low}, {high}) within {bytes} bytes");
     }
     assert_eq!(storage.entries(4, 4, all), Ok(Vec::new()));
     assert_eq!(
         storage.entries(6, 7, all).unwrap(),
         [entry(6, 6)],
-        "data too"
+        "the entry's data is returned too"
     );
 }
 
 #[test]
-fn peer_storage_append() {
+fn peer_storage_append_replaces_conflicting_entries() {
     let start: &[(u64, u64)] = &[(4, 4), (5, 5)];
-    // What is appended and what the log is then.
+    // Each row has the appended entries and the expected log.
     type Row<'a> = (&'a [(u64, u64)], &'a [(u64, u64)]);
     let rows: [Row; 5] = [
         (&[(4, 4), (5, 5)], start),
         (&[(4, 4), (5, 6)], &[(4, 4), (5, 6)]),
         (&[(4, 4), (5, 5), (6, 5)], &[(4, 4), (5, 5), (6, 5)]),
-        // Truncates the entries behind the new last one.
+        // Deletes the entries after the new last entry.
         (&[(4, 5)], &[(4, 5)]),
         // Direct append.
         (&[(6, 5)], &[(4, 4), (5, 5), (6, 5)]),
@@ -211,29 +211,29 @@ fn peer_storage_append() {
             assert_eq!(storage.term(last.0), Ok(last.1));
         };
         check(&storage);
-        // The start check finds nothing behind the last entry.
+        // The startup check verifies that no entry remains after the last index.
         let engines = Engines::new(engines.kv.kill(), engines.raft.kill());
         check(&load(&engines).unwrap());
     }
 }
 
-/// An engine that lost an entry in the middle: reads fail rather than skip it.
+/// If the engine has lost an entry, reads fail instead of skipping it.
 #[test]
-fn peer_storage_entry_that_is_gone_from_the_disk_is_an_error() {
-    for gone in [4, 5] {
+fn reading_an_entry_missing_from_disk_is_an_error() {
+    for removed in [4, 5] {
         let (engines, storage) = three_four_five();
         let mut batch = WriteBatch::new();
-        batch.delete(Cf::RaftLog, keys::raft_log(REGION, gone));
+        batch.delete(Cf::RaftLog, keys::raft_log(REGION, removed));
         engines.raft.write(&batch, Durability::Synced).unwrap();
         let found = storage.entries(4, 6, u64::MAX);
-        let expected = format!("region 7: log entry {gone} is missing");
+        let expected = format!("region 7: log entry {removed} is missing");
         assert_eq!(found, Err(StorageError::Other(expected)));
     }
 }
 
-/// The truncation point of a snapshot counts as persisted with the batch that empties the log.
+/// A snapshot's truncation point is persisted only when the batch that clears the log is synced.
 #[test]
-fn peer_storage_restore_is_persisted_when_its_batch_is() {
+fn restored_snapshot_is_persisted_only_after_its_batch_syncs() {
     let (_, mut storage) = three_four_five();
     let mut batch = WriteBatch::new();
     let (state, hard) = (apply_state((9, 6), (9, 6)), hard_state(6, 0, 9));
@@ -244,7 +244,7 @@ fn peer_storage_restore_is_persisted_when_its_batch_is() {
 }
 
 #[test]
-fn peer_storage_append_is_read_before_it_is_written() {
+fn appended_entries_are_readable_before_they_are_written() {
     let (_, mut storage) = three_four_five();
     let mut first = WriteBatch::new();
     storage.append(1, &entries(&[(6, 5), (7, 5)]), None, &mut first);
@@ -271,7 +271,7 @@ fn peer_storage_append_is_read_before_it_is_written() {
 }
 
 #[test]
-fn peer_storage_clear_meta() {
+fn peer_storage_clear_meta_deletes_only_its_own_region() {
     let (engines, storage) = three_four_five();
     let count = |engines: &Engines<MemEngine>| {
         let mut count = (0, 0);
@@ -294,7 +294,7 @@ fn peer_storage_clear_meta() {
             .unwrap();
         count
     };
-    // A session of this region, and records of the neighbours.
+    // Add a session of this region, and records of the neighbouring regions.
     let mut kv = WriteBatch::new();
     kv.put(Cf::Raft, keys::session(REGION, &[1; 20]), "session");
     kv.put(Cf::Raft, keys::apply_state(REGION + 1), "neighbour");
@@ -314,7 +314,7 @@ fn peer_storage_clear_meta() {
 }
 
 #[test]
-fn peer_storage_apply_state_frees_truncated_entries() {
+fn new_apply_state_frees_truncated_entries() {
     let (_, mut storage) = three_four_five();
     append(
         &mut storage,
@@ -337,7 +337,7 @@ fn peer_storage_apply_state_frees_truncated_entries() {
 }
 
 #[test]
-fn peer_storage_snapshot_is_not_available_yet() {
+fn snapshot_is_temporarily_unavailable_until_generated() {
     let (_, storage) = three_four_five();
     assert_eq!(
         storage.snapshot(0, 1),
@@ -346,7 +346,7 @@ fn peer_storage_snapshot_is_not_available_yet() {
 }
 
 #[test]
-fn peer_storage_tombstone_and_unknown_region_are_none() {
+fn load_returns_none_for_a_tombstone_or_unknown_region() {
     let engines = MemEngine::new_pair();
     let options = PeerStorageOptions::default();
     let load = |engines| PeerStorage::load(engines, REGION, PEER, &options).unwrap();

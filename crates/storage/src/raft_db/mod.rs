@@ -1,20 +1,21 @@
-//! The raft engine in RocksDB.
+//! The RocksDB Raft engine.
 //!
-//! RocksDB reads its log again after a crash, and none of its recovery modes is enough for votes and
-//! entries that were synced: where the log is damaged or has a gap, a mode drops what follows, skips
-//! the damage, or refuses even a last write that a power cut tore. So this module tracks how far the
-//! log must reach, and checks it before RocksDB opens it.
+//! RocksDB replays its write-ahead log (WAL) after a crash, but none of its recovery modes is
+//! adequate for synced votes and entries. If the WAL is corrupt or has a gap, each mode either
+//! drops the rest, skips the corruption, or refuses even a last write that a power cut tore. So
+//! this module tracks how far the WAL must extend, and checks that before RocksDB opens it.
 //!
-//! Mark     Each batch ends with its number, one more than that of the batch before, and with the number of
-//!          the last batch that was synced then. Gaps in the numbers show gaps in the log; the number in the
-//!          tables shows from where on the log is needed.
-//! Marker   A small file says which batch was synced last ([synced marker](crate::raft_log::synced_marker)):
-//!          the log is synced, then the marker is written, and only then the sync is acknowledged. After a
-//!          power cut the marker may be older than the log; then the marks reach further.
-//! Opening  [`reach`] scans the logs. Damage in synced batches is refused, and nothing is changed. Behind
-//!          the last synced batch the log is truncated at the damage, so that RocksDB finds a valid one.
-//! Removal  Compaction of the raft log deletes ranges from index 0 on. If they hold few entries, these are
-//!          deleted one by one: a range tombstone slows every read until it is compacted away.
+//! * Each batch ends with a *mark*: its own consecutive number, and the number of the last batch
+//!   that was synced at the time. A gap in the numbers reveals a gap in the WAL, and the number in
+//!   the tables shows where the needed part of the WAL begins.
+//! * A small file, the [synced marker](crate::raft_log::synced_marker), records the last synced
+//!   batch. The WAL is synced, then the marker is written, and only then is the sync acknowledged.
+//!   After a power cut the marker may be stale, in which case the marks give a higher number.
+//! * On opening, [`reach`] scans the WAL files. Corruption in synced batches is refused without
+//!   changing anything. Corruption after the last synced batch is truncated, so that RocksDB finds
+//!   a valid WAL.
+//! * Raft log compaction deletes ranges that start at index 0. If a range has few entries, they are
+//!   deleted individually, because a range tombstone slows every read until it is compacted away.
 //!
 //! There is no background thread.
 
@@ -44,16 +45,16 @@ use crate::rocks::{
 use crate::wal::WalDamage;
 use reach::Reach;
 
-pub(crate) use reach::{cut_at_damage, open_read_only};
+pub(crate) use reach::{open_read_only, truncate_at_damage};
 
-/// Most entries that a batch deletes one by one.
-const SINGLE_REMOVALS_MAX: u64 = 4096;
+/// Maximum number of entries that a batch deletes individually.
+const POINT_DELETES_MAX: u64 = 4096;
 const MARK_BYTES: usize = 16;
 
-/// Number of a batch, and of the last one synced before it.
+/// The number of a batch, and of the last batch that was synced before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
-    /// The batch's number; the first one has 1.
+    /// The batch's number, starting at 1.
     number: u64,
     /// Last batch that was synced when this one was written.
     synced: u64,
@@ -70,16 +71,16 @@ impl Mark {
         (u128::from(self.number) << 64 | u128::from(self.synced)).to_be_bytes()
     }
 
-    /// `None` for a mark that this program never writes.
+    /// Returns `None` for an invalid mark.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let both = u128::from_be_bytes(bytes.try_into().ok()?);
         let (number, synced) = ((both >> 64) as u64, both as u64);
-        // The next number must fit, too.
+        // The next batch number must not overflow.
         (synced < number && number < u64::MAX).then_some(Self { number, synced })
     }
 }
 
-/// The raft engine in RocksDB. Clones are handles of the same database.
+/// The RocksDB Raft engine. Clones are handles to the same database.
 #[derive(Clone)]
 pub struct RaftDbEngine {
     db: RocksEngine,
@@ -87,13 +88,14 @@ pub struct RaftDbEngine {
 }
 
 struct Shared {
-    /// Number of the last batch. Held while one is written, so that the log has them in order.
+    /// Number of the last batch. The lock is held during a write, so that the WAL has the batches
+    /// in order.
     last: Mutex<u64>,
     /// Last batch that is known to be synced.
     synced: AtomicU64,
     /// Held by the thread that syncs.
     syncing: Mutex<Syncing>,
-    /// Bytes of all batches since the opening.
+    /// Total size of the batches written since the engine was opened.
     written_bytes: AtomicU64,
     truncated_at: Option<WalDamage>,
 }
@@ -105,7 +107,7 @@ struct Syncing {
 }
 
 impl RaftDbEngine {
-    /// Opens the engine in `dir`, or makes it there. What is found is durable when this returns.
+    /// Opens or creates the engine in `dir`. All recovered data is durable when this returns.
     pub(crate) fn open(
         dir: &Path,
         options: &EngineOptions,
@@ -117,8 +119,8 @@ impl RaftDbEngine {
         }
         let reach = Reach::of(dir, options, &with)?;
         let truncated_at = reach.repair(dir)?;
-        // The log is repaired and synced. The marker covers all of it, so that the next start also
-        // refuses it if RocksDB finds less.
+        // The WAL is now repaired and synced. Make the marker cover all of it, so that the next
+        // startup also fails if RocksDB recovers less.
         let point = SyncedPoint {
             generation: 0,
             sequence: reach.last(),
@@ -145,21 +147,21 @@ impl RaftDbEngine {
         })
     }
 
-    /// Where the log was truncated at the opening, if a crash had left a torn write behind the
-    /// synced batches.
+    /// Returns where the WAL was truncated during opening, if a crash had left a torn write after
+    /// the synced batches.
     #[must_use]
     pub fn truncated_at(&self) -> Option<&WalDamage> {
         self.shared.truncated_at.as_ref()
     }
 
-    /// Returns when the batch `number` and all before it are on disk, and the marker says so.
+    /// Blocks until all batches up to `number` are synced and recorded in the marker.
     fn sync_to(&self, number: u64) -> Result<(), EngineError> {
         let mut syncing = self.shared.syncing.lock();
         self.db.inner.check_writable()?;
         if syncing.marked >= number {
             return Ok(());
         }
-        // Read before the sync, which may miss batches that are written meanwhile.
+        // Read this before the sync, which may not cover batches that are written concurrently.
         let last = *self.shared.last.lock();
         assert!(
             last >= number,
@@ -181,12 +183,12 @@ impl RaftDbEngine {
 
     fn native_batch(&self, batch: &WriteBatch) -> Result<rocksdb::WriteBatch, EngineError> {
         let mut native = rocksdb::WriteBatch::with_capacity_bytes(batch.approximate_bytes());
-        let mut singles = SINGLE_REMOVALS_MAX;
+        let mut singles = POINT_DELETES_MAX;
         for change in batch.changes() {
             let family = self.db.inner.handle(change.cf())?;
             match change {
                 Change::Put { key, value, .. } => {
-                    // `remove` looks into the database, which lacks the puts of this batch.
+                    // `remove` reads the database, which does not contain this batch's puts yet.
                     singles = 0;
                     native.put_cf(family, key, value);
                 }
@@ -199,8 +201,9 @@ impl RaftDbEngine {
         Ok(native)
     }
 
-    /// Deletes a range: in one region's log entry by entry, as long as `singles` allows it, else by
-    /// a range tombstone. No other thread may write to that part of the log meanwhile.
+    /// Deletes a range. A range within one region's log is deleted entry by entry if the `singles`
+    /// budget allows it; otherwise a range tombstone is written. No other thread may write to the
+    /// range concurrently.
     fn remove(
         &self,
         native: &mut rocksdb::WriteBatch,
@@ -309,7 +312,7 @@ impl Engine for RaftDbEngine {
         self.sync_to(last)
     }
 
-    /// Bytes written since the opening: RocksDB does not tell how many are live.
+    /// Returns the bytes written since opening, because RocksDB does not report how many are live.
     fn held_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }

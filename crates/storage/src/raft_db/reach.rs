@@ -1,10 +1,10 @@
-//! Finds the last batch of a database, in its tables and logs, and compares it with the last synced
-//! one.
+//! Finds the last batch in a database's tables and WAL files, and compares it with the last synced
+//! batch.
 //!
-//! The tables name the last batch that they hold. From there on the logs must have every batch;
-//! earlier ones are obsolete and may be damaged or missing. If the logs break off, the marker
-//! decides: before the last synced batch the folder is refused and stays as it is; behind it the log
-//! is truncated.
+//! The tables record the last batch that they contain. The WAL must contain every later batch;
+//! earlier ones are obsolete and may be corrupt or missing. If the valid part of the WAL ends
+//! before the last synced batch, the directory is refused and left unchanged. If it ends later, the
+//! rest is truncated.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -19,22 +19,22 @@ use crate::rocks::{
 };
 use crate::wal::{WalDamage, WalFault, log_files};
 
-/// See the module.
+/// How far the valid batches in the tables and WAL files extend.
 pub(super) struct Reach {
-    /// Last batch without a gap before it.
+    /// The last batch that has no gap before it.
     last: u64,
     /// Last batch that is known to be synced.
     synced: u64,
-    /// Where the logs break off, and the files of later logs.
+    /// Where the valid part of the WAL ends, and the WAL files after that point.
     stop: Option<(WalDamage, Vec<PathBuf>)>,
 }
 
-/// Where the marker of an engine's folder is.
+/// Returns the directory that contains the engine's synced marker.
 pub(super) fn marker_dir(dir: &Path) -> DiskDir {
     DiskDir::new(dir)
 }
 
-/// The number of the last batch that a database has; 0 if there is none.
+/// Returns the number of the last batch in a database, or 0 if there is none.
 pub(super) fn last_number(db: &crate::rocks::Database) -> Result<u64, String> {
     match db.get(BATCH_NUMBER_KEY) {
         Err(error) => Err(error.into_string()),
@@ -46,14 +46,14 @@ pub(super) fn last_number(db: &crate::rocks::Database) -> Result<u64, String> {
     }
 }
 
-/// Opens the engine in `dir` for reading; nothing is written.
+/// Opens the engine in `dir` read-only.
 pub(crate) fn open_read_only(
     dir: &Path,
     options: &EngineOptions,
     with: OpenWith<'_>,
 ) -> Result<RocksReader, OpenError> {
     let reach = Reach::of(dir, options, &with)?;
-    // RocksDB might read on behind the damage, or loop for ever.
+    // RocksDB might continue reading after the corruption, or loop forever.
     if let Some((damage, _)) = reach.stop {
         return Err(OpenError::UnfinishedRaftLog(damage));
     }
@@ -63,8 +63,8 @@ pub(crate) fn open_read_only(
     Ok(RocksReader::new(inner))
 }
 
-/// Truncates the logs of a scratch copy where they break off, even within the synced batches.
-pub(crate) fn cut_at_damage(dir: &Path, options: &EngineOptions) -> Result<(), OpenError> {
+/// Truncates the WAL of a scratch copy at the first corruption, even if synced batches are lost.
+pub(crate) fn truncate_at_damage(dir: &Path, options: &EngineOptions) -> Result<(), OpenError> {
     let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
     let with = OpenWith {
         cache: &options.new_cache(),
@@ -77,11 +77,11 @@ pub(crate) fn cut_at_damage(dir: &Path, options: &EngineOptions) -> Result<(), O
         .find_map(|log| log.batches)
         .map_or(0, |(first, _)| first);
     let tables = number_in_tables(dir, options, &with).unwrap_or(first.saturating_sub(1));
-    reach(tables, 0, logs).cut(dir).map_err(unreadable)
+    reach(tables, 0, logs).truncate(dir).map_err(unreadable)
 }
 
 impl Reach {
-    /// Scans a folder, and refuses one that must not be opened.
+    /// Scans a directory, and returns an error if it must not be opened.
     pub fn of(dir: &Path, options: &EngineOptions, with: &OpenWith<'_>) -> Result<Self, OpenError> {
         let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
         let marker = read_marker(&marker_dir(dir));
@@ -100,8 +100,8 @@ impl Reach {
         }
         let tables = number_in_tables(dir, options, with)?;
         let logs = scan_logs(dir).map_err(unreadable)?;
-        // After a power cut the marker may be older than what was synced last.
-        let synced = logs.iter().fold(synced, |most, log| most.max(log.synced));
+        // After a power cut the marker may be stale, so also use the marks in the WAL.
+        let synced = logs.iter().fold(synced, |max, log| max.max(log.synced));
         let reach = reach(tables, synced, logs);
         if reach.last >= synced {
             return Ok(reach);
@@ -119,29 +119,31 @@ impl Reach {
         })
     }
 
-    /// Last batch that is there, without a gap before it.
+    /// Returns the last batch that has no gap before it.
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// Truncates the logs where they break off, and syncs the rest. Returns the place.
+    /// Truncates the WAL at the first corruption and syncs the rest. Returns the truncation point,
+    /// if any.
     pub fn repair(&self, dir: &Path) -> Result<Option<WalDamage>, OpenError> {
         let sync = || {
             for log in log_files(dir)? {
                 File::open(log)?.sync_all()?;
             }
-            // The name of a new log, too.
+            // Also sync the directory entry of any new WAL file.
             File::open(dir)?.sync_all()
         };
-        let cut = self.cut(dir);
-        let mended = cut.and_then(|()| sync());
-        mended.map_err(|error| OpenError::unreadable_logs(dir, &error))?;
+        let truncate = self.truncate(dir);
+        let repaired = truncate.and_then(|()| sync());
+        repaired.map_err(|error| OpenError::unreadable_logs(dir, &error))?;
         Ok(self.stop.as_ref().map(|(damage, _)| damage.clone()))
     }
 
-    fn cut(&self, dir: &Path) -> io::Result<()> {
+    fn truncate(&self, dir: &Path) -> io::Result<()> {
         if let Some((damage, later)) = &self.stop {
-            // The later ones first: after a crash in between, the logs break off at the same place.
+            // Remove the later files first, so that after a crash the WAL still ends at the same
+            // point.
             for file in later.iter().rev() {
                 fs::remove_file(file)?;
             }
@@ -153,7 +155,7 @@ impl Reach {
         Ok(())
     }
 
-    /// Compares with the last batch that RocksDB has found.
+    /// Checks that `found`, the last batch that RocksDB recovered, matches the scan.
     pub fn check(&self, dir: &Path, found: u64) -> Result<(), OpenError> {
         if found == self.last {
             return Ok(());
@@ -167,7 +169,7 @@ impl Reach {
     }
 }
 
-/// The last batch in tables, for which no log is needed.
+/// Returns the number of the last batch that is in the tables and so needs no WAL.
 fn number_in_tables(
     dir: &Path,
     options: &EngineOptions,
@@ -178,14 +180,14 @@ fn number_in_tables(
         create: false,
         keep: None,
     };
-    // The parent folder holds no logs itself.
+    // Use the parent as the WAL directory: it has no WAL files, so only the tables are read.
     let parent = dir.parent().filter(|parent| *parent != Path::new(""));
     let no_logs = parent.unwrap_or(Path::new("."));
     let inner = Inner::open_read_only(EngineKind::Raft, dir, Some(no_logs), options, with)?;
     last_number(&inner.db).map_err(|detail| OpenError::refused(dir, detail))
 }
 
-/// Combines tables and logs.
+/// Determines the last contiguous batch from the tables and the scanned WAL files.
 fn reach(tables: u64, synced: u64, logs: Vec<ScannedLog>) -> Reach {
     let mut last = tables;
     let mut logs = logs.into_iter().peekable();
@@ -204,9 +206,10 @@ fn reach(tables: u64, synced: u64, logs: Vec<ScannedLog>) -> Reach {
             continue;
         };
         let rest: Vec<_> = logs.clone().collect();
-        // The damaged batches are in tables if the next log continues where the tables end.
-        let goes_on = rest.iter().find_map(|next| next.batches);
-        if goes_on.is_some_and(|(first, _)| first <= last + 1) {
+        // If the next WAL file continues without a gap, the corrupt batches are already in the
+        // tables.
+        let next_batches = rest.iter().find_map(|next| next.batches);
+        if next_batches.is_some_and(|(first, _)| first <= last + 1) {
             continue;
         }
         let damage = WalDamage {
@@ -241,7 +244,7 @@ mod tests {
         }
     }
 
-    /// Last batch, and where the logs are cut.
+    /// Returns the last batch and the point where the WAL is truncated.
     fn found(tables: u64, logs: &[ScannedLog]) -> (u64, Option<(String, u64, usize)>) {
         let reach = reach(tables, 0, logs.to_vec());
         let stop = reach.stop.map(|(damage, later)| {
@@ -252,13 +255,13 @@ mod tests {
     }
 
     #[test]
-    fn logs_count_from_where_the_tables_end() {
+    fn wal_is_needed_only_after_the_last_batch_in_tables() {
         assert_eq!(found(0, &[]), (0, None));
         assert_eq!(found(7, &[log(3, None, false)]), (7, None));
         let whole = [log(3, Some((1, 10)), false), log(5, Some((11, 20)), false)];
         assert_eq!(found(0, &whole), (20, None));
         assert_eq!(found(15, &whole), (20, None));
-        // Logs that are not needed any more go in any order.
+        // Obsolete WAL files may be deleted in any order.
         let left = [log(3, Some((1, 10)), true), log(7, Some((21, 22)), false)];
         assert_eq!(found(20, &left), (22, None));
         let hole = (10, Some(("7.log".to_owned(), 0, 0)));
@@ -268,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_are_cut_where_they_break_off() {
+    fn wal_is_truncated_at_the_first_corruption() {
         let logs = [log(3, Some((1, 10)), true), log(5, Some((12, 20)), false)];
         assert_eq!(found(0, &logs), (10, Some(("3.log".to_owned(), 100, 1))));
         assert_eq!(

@@ -1,11 +1,11 @@
-//! Scans one write-ahead log: which batches it holds, and where it breaks off.
+//! Scans a WAL file to find which batches it contains and where its valid part ends.
 //!
-//! The log's form is that of [`wal`](crate::wal). A batch is one record, cut into fragments where a
-//! block ends. Its last change is its [`Mark`]; the empty batch with which RocksDB begins a log after
-//! a recovery has none.
+//! The format is described in [`wal`](crate::wal). A batch is one record, which is split into
+//! fragments at block boundaries. Its last change is its [`Mark`]. The empty batch that RocksDB
+//! writes at the start of a WAL after recovery has no mark.
 //!
-//! Behind the place where the log breaks off the scan goes on: batches there do not count, but their
-//! marks tell how far the log was synced. That tells damage to synced batches from a torn write.
+//! The scan continues after the first corruption. Later batches are not recovered, but their marks
+//! show how far the WAL was synced, which distinguishes corrupt synced batches from a torn write.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -13,34 +13,34 @@ use std::path::{Path, PathBuf};
 
 use super::{MARK_BYTES, Mark};
 use crate::rocks::BATCH_NUMBER_KEY;
-use crate::wal::{BLOCK_BYTES, HEADER_BYTES, WalFault, checksum_holds, log_files};
+use crate::wal::{BLOCK_BYTES, HEADER_BYTES, WalFault, checksum_matches, log_files};
 
-/// Record types: whole, and first, middle and last fragment.
+/// Record types: a whole record, or its first, middle or last fragment.
 const WHOLE: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// Sequence and count in front of the changes of a batch.
+/// Size of the sequence number and count that precede a batch's changes.
 const BATCH_HEADER_BYTES: usize = 12;
-/// A put into the default column family.
+/// Type tag of a put into the default column family.
 const PUT: u8 = 1;
-/// The change that is the mark: type, length of the key, key, length of the value, value.
+/// Encoded size of the change that holds the mark: type, key length, key, value length, value.
 const MARK_CHANGE_BYTES: usize = 1 + 1 + BATCH_NUMBER_KEY.len() + 1 + MARK_BYTES;
 
-/// Result of the scan of one log.
+/// The result of scanning one WAL file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ScannedLog {
     pub file: PathBuf,
-    /// Numbers of the first and the last batch; `None` without batches.
+    /// Numbers of the first and last batch, or `None` if there are no batches.
     pub batches: Option<(u64, u64)>,
-    /// Offset in bytes at which it breaks off, and why.
+    /// The byte offset at which the valid part ends, and the reason.
     pub stop: Option<(u64, WalFault)>,
-    /// Last batch that was synced when any of the batches was written, also of those behind `stop`.
+    /// The highest synced batch number in any mark, including the marks after `stop`.
     pub synced: u64,
 }
 
-/// Scans all write-ahead logs in an engine's folder, oldest first.
+/// Scans all WAL files in an engine's directory, oldest first.
 pub(super) fn scan_logs(dir: &Path) -> io::Result<Vec<ScannedLog>> {
     log_files(dir)?
         .into_iter()
@@ -59,11 +59,11 @@ pub(super) fn scan_logs(dir: &Path) -> io::Result<Vec<ScannedLog>> {
         .collect()
 }
 
-/// A batch of which some fragments were read.
+/// A batch whose fragments are still being read.
 struct Partial {
     offset: u64,
     bytes: usize,
-    /// The last bytes, as many as the mark has.
+    /// The most recent bytes, enough to hold the mark.
     end: Vec<u8>,
 }
 
@@ -84,8 +84,8 @@ impl Partial {
         self.end.drain(..surplus);
     }
 
-    /// The batch's mark; `None` for an empty batch, an error for one that this program never
-    /// writes.
+    /// Returns the batch's mark, `None` for an empty batch, or an error if the mark is missing or
+    /// invalid.
     fn mark(&self) -> Result<Option<Mark>, WalFault> {
         if self.bytes == BATCH_HEADER_BYTES {
             return Ok(None);
@@ -125,16 +125,17 @@ impl ScannedLog {
                 let Some(payload) = block.get(payload..end) else {
                     break;
                 };
-                let is_whole = checksum_holds(header, payload);
+                let is_intact = checksum_matches(header, payload);
                 let begun = partial.take();
-                if !is_whole || matches!(kind, MIDDLE | LAST) != begun.is_some() {
-                    let place = begun.as_ref().map_or(offset, |batch| batch.offset);
-                    self.stop_at(place, WalFault::Record);
+                if !is_intact || matches!(kind, MIDDLE | LAST) != begun.is_some() {
+                    let stop_offset = begun.as_ref().map_or(offset, |batch| batch.offset);
+                    self.stop_at(stop_offset, WalFault::Record);
                 }
                 let batch = match kind {
-                    WHOLE | FIRST if is_whole => Some(Partial::begin(offset)),
-                    MIDDLE | LAST if is_whole => begun,
-                    // A record with a damaged payload still has its length; unwritten space has none.
+                    WHOLE | FIRST if is_intact => Some(Partial::begin(offset)),
+                    MIDDLE | LAST if is_intact => begun,
+                    // A record with a corrupt payload can be skipped by its length; unwritten space
+                    // cannot.
                     WHOLE..=LAST => None,
                     _ => break,
                 };
@@ -148,11 +149,11 @@ impl ScannedLog {
                 at = end;
             }
             start += filled as u64;
-            // A whole block may end in less than a header, of zeros.
+            // A full block may end with zero padding that is shorter than a header.
             if at < filled && (filled < BLOCK_BYTES || filled - at >= HEADER_BYTES) {
-                let place = start - (filled - at) as u64;
-                let place = partial.take().map_or(place, |batch| batch.offset);
-                self.stop_at(place, WalFault::Record);
+                let stop_offset = start - (filled - at) as u64;
+                let stop_offset = partial.take().map_or(stop_offset, |batch| batch.offset);
+                self.stop_at(stop_offset, WalFault::Record);
             }
         }
         if let Some(batch) = partial {
@@ -161,7 +162,7 @@ impl ScannedLog {
         Ok(())
     }
 
-    /// Counts a whole batch, unless the log breaks off before it.
+    /// Records a complete batch. After a corruption, only its synced number is used.
     fn take(&mut self, batch: &Partial) {
         let mark = match batch.mark() {
             Ok(None) => return,

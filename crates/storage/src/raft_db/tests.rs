@@ -1,7 +1,7 @@
-//! The raft engine in RocksDB on real files: its answers against memory's, and what crashes and damage
-//! do to it.
+//! Tests the RocksDB Raft engine on real files: compares it with the in-memory engine, and checks
+//! its handling of crashes and corruption.
 //!
-//! A crash is played by copying the folder while the engine is open.
+//! A crash is simulated by copying the directory while the engine is open.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use crate::mem::MemEngine;
 use crate::rocks::{RaftEngineKind, image};
 use crate::wal::WalFault;
 
-/// A memtable that holds all that a test writes, and one that is flushed often.
+/// Two memtable sizes: one that holds everything a test writes, and one that is flushed often.
 const MEMTABLES: [usize; 2] = [1 << 20, 64 << 10];
 
 fn options() -> EngineOptions {
@@ -54,7 +54,7 @@ fn open(dir: &Path) -> RaftDbEngine {
     try_open(dir).unwrap_or_else(|error| panic!("refused: {error}"))
 }
 
-/// Every key with its value.
+/// Returns all keys and values.
 fn content(view: &impl ReadView) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut found = BTreeMap::new();
     let mut visit = |key: &[u8], value: &[u8]| {
@@ -66,7 +66,7 @@ fn content(view: &impl ReadView) -> BTreeMap<Vec<u8>, Vec<u8>> {
     found
 }
 
-/// Writes the entry `index` in a batch of its own.
+/// Writes the entry at `index` in its own batch.
 fn append(engine: &RaftDbEngine, index: u64, durability: Durability) {
     let mut batch = WriteBatch::new();
     batch.put(
@@ -77,7 +77,7 @@ fn append(engine: &RaftDbEngine, index: u64, durability: Durability) {
     engine.write(&batch, durability).unwrap();
 }
 
-/// How many entries a folder has after `append`s of 1, 2 and so on: they are a beginning of those.
+/// Checks that the entries are contiguous from index 1, and returns their number.
 fn entries(engine: &RaftDbEngine) -> u64 {
     let found = content(engine);
     let expected = (1..=found.len() as u64).map(|index| keys::raft_log(1, index));
@@ -87,7 +87,7 @@ fn entries(engine: &RaftDbEngine) -> u64 {
 
 const ENTRIES: u64 = 1000;
 
-/// What a crash leaves of so many entries, the first `synced` of them synced.
+/// Writes `ENTRIES` entries, syncing the first `synced`, and returns the directory after a crash.
 fn crashed(memtable: usize, synced: u64) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let engine = try_open_of(memtable, dir.path()).unwrap();
@@ -101,7 +101,7 @@ fn crashed(memtable: usize, synced: u64) -> TempDir {
     image::copy(dir.path())
 }
 
-/// The newest log.
+/// Returns the newest WAL file.
 fn log_file(dir: &Path) -> PathBuf {
     let logs = crate::wal::log_files(dir).unwrap();
     logs.into_iter().next_back().expect("there is a log")
@@ -114,7 +114,7 @@ fn change(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Expects that the folder is refused and stays as it is.
+/// Checks that opening fails and does not modify the directory.
 fn refused(dir: &Path) -> OpenError {
     let listing = || {
         let files = fs::read_dir(dir).unwrap();
@@ -123,8 +123,8 @@ fn refused(dir: &Path) -> OpenError {
         files.collect::<std::collections::BTreeSet<_>>()
     };
     let before = listing();
-    let error = try_open(dir).expect_err("the folder must be refused");
-    assert!(before == listing(), "the folder was touched");
+    let error = try_open(dir).expect_err("the directory must be refused");
+    assert!(before == listing(), "the directory was modified");
     assert!(!error.to_string().contains('\n'), "{error}");
     error
 }
@@ -137,11 +137,11 @@ fn fault(error: &OpenError) -> WalFault {
 }
 
 #[test]
-fn crash_rule_raft_db_keeps_what_was_written() {
+fn crash_rule_raft_db_keeps_all_writes_after_a_process_crash() {
     for memtable in MEMTABLES {
         let dir = crashed(memtable, ENTRIES / 2);
         for _ in 0..3 {
-            // A crash right after an opening, before anything is written.
+            // Crash right after opening, before anything is written.
             let engine = open(dir.path());
             assert_eq!(entries(&engine), ENTRIES);
             assert_eq!(engine.truncated_at(), None);
@@ -156,7 +156,7 @@ fn crash_rule_raft_db_keeps_what_was_written() {
 }
 
 #[test]
-fn bad_input_raft_db_damage_below_what_was_synced_is_refused() {
+fn bad_input_raft_db_refuses_corrupt_synced_batches() {
     for memtable in MEMTABLES {
         let original = crashed(memtable, ENTRIES);
         let log = log_file(original.path());
@@ -173,12 +173,12 @@ fn bad_input_raft_db_damage_below_what_was_synced_is_refused() {
             let name = name.to_str().unwrap();
             assert!(error.to_string().contains(name), "{error}");
         }
-        // A page that never came to the disk: RocksDB passes over it.
+        // A page that never reached the disk, which RocksDB would skip.
         let dir = image::copy(original.path());
         let hole = length / 2..length / 2 + 4096.min(length / 4);
         change(&dir.path().join(name), |bytes| bytes[hole].fill(0));
         assert_eq!(fault(&refused(dir.path())), WalFault::Record);
-        // The end, within a record and behind one.
+        // The end is missing: first part of a record, then the whole file.
         let dir = image::copy(original.path());
         change(&dir.path().join(name), |bytes| {
             bytes.truncate(bytes.len() - 3)
@@ -191,7 +191,7 @@ fn bad_input_raft_db_damage_below_what_was_synced_is_refused() {
             matches!(error, OpenError::RaftLogEnds { last, synced: ENTRIES, .. } if last < ENTRIES),
             "{error}"
         );
-        // The marker itself.
+        // The marker itself is corrupt.
         let dir = image::copy(original.path());
         change(&dir.path().join("synced"), |bytes| bytes[17] ^= 1);
         assert!(matches!(refused(dir.path()), OpenError::DamagedRaftLog(_)));
@@ -199,7 +199,7 @@ fn bad_input_raft_db_damage_below_what_was_synced_is_refused() {
 }
 
 #[test]
-fn crash_rule_raft_db_cuts_what_was_never_synced() {
+fn crash_rule_raft_db_truncates_torn_unsynced_writes() {
     const SYNCED: u64 = ENTRIES / 2;
     let original = crashed(MEMTABLES[0], SYNCED);
     let log = log_file(original.path());
@@ -215,30 +215,30 @@ fn crash_rule_raft_db_cuts_what_was_never_synced() {
         });
         let options = options();
         let cache = options.new_cache();
-        let looked = open_read_only(dir.path(), &options, with(&cache, false));
-        let looked = looked.expect_err("only a start mends it");
+        let reader = open_read_only(dir.path(), &options, with(&cache, false));
+        let reader = reader.expect_err("only a startup repairs it");
         assert!(
-            matches!(looked, OpenError::UnfinishedRaftLog(_)),
-            "{looked}"
+            matches!(reader, OpenError::UnfinishedRaftLog(_)),
+            "{reader}"
         );
         let engine = open(dir.path());
         let left = entries(&engine);
         assert!((SYNCED..ENTRIES).contains(&left), "{what}: {left}");
-        let cut = engine.truncated_at().expect("it is told");
+        let cut = engine.truncated_at().expect("the truncation is reported");
         assert_eq!(cut.file.file_name(), Some(name), "{what}");
         append(&engine, left + 1, Durability::Synced);
         drop(engine);
-        let looked = open_read_only(dir.path(), &options, with(&cache, false)).unwrap();
-        assert_eq!(content(&looked).len() as u64, left + 1);
-        drop(looked);
+        let reader = open_read_only(dir.path(), &options, with(&cache, false)).unwrap();
+        assert_eq!(content(&reader).len() as u64, left + 1);
+        drop(reader);
         let engine = open(dir.path());
         assert_eq!((entries(&engine), engine.truncated_at()), (left + 1, None));
     }
 }
 
-/// After a power cut the marker may be old. The log itself says how far it was synced.
+/// After a power cut the marker may be stale, but the marks in the WAL show how far it was synced.
 #[test]
-fn crash_rule_raft_db_damage_behind_an_old_marker_is_refused() {
+fn crash_rule_raft_db_detects_corruption_despite_a_stale_marker() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let write = |indexes: std::ops::RangeInclusive<u64>| {
@@ -260,10 +260,10 @@ fn crash_rule_raft_db_damage_behind_an_old_marker_is_refused() {
     assert_eq!(entries(&open(original.path())), ENTRIES);
 }
 
-/// Of what was never synced a power cut leaves any part: logs end anywhere behind their last sync or
-/// have holes there, new ones are gone, and the marker is any that was written.
+/// A power cut may keep any part of the unsynced data. After their last sync, WAL files may be
+/// truncated or have holes. New files may vanish, and the marker may have any earlier value.
 #[test]
-fn crash_rule_raft_db_keeps_what_was_synced_over_power_cuts() {
+fn crash_rule_raft_db_keeps_synced_writes_after_power_cuts() {
     let mut cuts = 0;
     for seed in 0..20 {
         eprintln!("seed {seed}");
@@ -316,12 +316,12 @@ fn crash_rule_raft_db_keeps_what_was_synced_over_power_cuts() {
         );
         cuts += usize::from(left < last);
     }
-    assert!(cuts > 5, "{cuts} power cuts took something");
+    assert!(cuts > 5, "{cuts} power cuts lost data");
 }
 
-/// Where many regions are compacted in one batch, too.
+/// This also holds if one batch compacts the logs of several regions.
 #[test]
-fn raft_db_removes_few_entries_one_by_one() {
+fn small_ranges_are_deleted_without_range_tombstones() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let mut batch = WriteBatch::new();
@@ -346,9 +346,9 @@ fn raft_db_removes_few_entries_one_by_one() {
     assert_eq!(content(&engine).len(), 5 * 10);
 }
 
-/// While a disk is nearly full writes are refused, and without writes RocksDB compacts nothing.
+/// A nearly full disk causes writes to be refused, and without writes RocksDB does not compact.
 #[test]
-fn room_of_a_log_that_is_gone_comes_back_without_writes() {
+fn space_of_deleted_entries_is_reclaimed_without_writes() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let mut rng = ChaCha8Rng::seed_from_u64(1);
@@ -358,7 +358,10 @@ fn room_of_a_log_that_is_gone_comes_back_without_writes() {
         batch.put(Cf::RaftLog, keys::raft_log(1, index), value);
         engine.write(&batch, Durability::Synced).unwrap();
     }
-    assert!(!engine.compact_deleted(1 << 30).unwrap(), "all is wanted");
+    assert!(
+        !engine.compact_deleted(1 << 30).unwrap(),
+        "all entries are live"
+    );
     let mut batch = WriteBatch::new();
     let (from, to) = (keys::raft_log(1, 0), keys::raft_log(1, 100));
     batch.delete_range(Cf::RaftLog, from, to);
@@ -373,10 +376,10 @@ fn room_of_a_log_that_is_gone_comes_back_without_writes() {
     assert_eq!(content(&open(dir.path())), left);
 }
 
-/// The beginning of the log goes again and again, as its worker has it, and the answers are those of
-/// the engine in memory, over flushes and openings.
+/// Repeatedly deletes the start of the log, as the log GC worker does. The contents must match the
+/// in-memory engine across flushes and restarts.
 #[test]
-fn raft_db_gives_the_answers_of_the_engine_in_memory() {
+fn raft_db_matches_the_in_memory_engine() {
     for seed in 0..8 {
         eprintln!("seed {seed}");
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -394,12 +397,12 @@ fn raft_db_gives_the_answers_of_the_engine_in_memory() {
                     disk = open(dir.path());
                 }
                 2 => {
-                    // A crash of the process keeps what was written, synced or not.
+                    // A process crash keeps all writes, whether or not they were synced.
                     let crashed = image::copy(dir.path());
                     assert_eq!(content(&open(crashed.path())), content(&memory));
                 }
                 3 | 4 => {
-                    // Some rounds remove more than is written one by one.
+                    // Some ranges exceed the limit for deleting entries individually.
                     let from = keys::raft_log(region_id, 0);
                     let to = keys::raft_log(region_id, rng.random_range(0..=*end));
                     batch.delete_range(Cf::RaftLog, from, to);
@@ -438,7 +441,7 @@ fn raft_db_gives_the_answers_of_the_engine_in_memory() {
 }
 
 #[test]
-fn raft_db_writers_and_syncs_side_by_side_lose_nothing() {
+fn concurrent_synced_writes_are_not_lost() {
     const WRITERS: u64 = 4;
     const WRITES: u64 = 200;
     let dir = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
-//! The folder of the log's files, as the rest of this module sees it.
+//! The file system interface of the log.
 //!
-//! [`DiskDir`] is a folder of the disk; tests have one in memory that loses at a crash what
-//! was not synced.
+//! [`DiskDir`] is a directory on disk. Tests use an in-memory directory that loses unsynced data in
+//! a crash.
 
 use std::fs::{File, OpenOptions};
 use std::hash::BuildHasher;
@@ -12,82 +12,83 @@ use std::path::{Path, PathBuf};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
-/// Ending of the names of the log's files.
-const ENDING: &str = "log";
-/// Ending of a file that is being made; after a crash it is made again.
-const NEW_ENDING: &str = "new";
+/// Extension of log files.
+const EXTENSION: &str = "log";
+/// Extension of a file that is being created. After a crash, it is created again.
+const NEW_EXTENSION: &str = "new";
 
-/// Name of the marker.
+/// File name of the synced marker.
 const MARKER: &str = "synced";
 
-/// Numbers of files are lower, so that there are always higher ones for new files.
+/// Exclusive upper limit for the numbers of existing files, so that new files can always get higher
+/// ones.
 const NUMBER_END: u32 = 1 << 30;
 
-/// A file that is read and written at any place.
+/// A file with random-access reads and writes.
 pub(crate) trait LogFile: Send + Sync + 'static {
-    /// Fills `into` with what is there from `offset` on; an error if the file ends before.
+    /// Fills `into` with the bytes at `offset`. Fails if the file is too short.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
 
     /// Writes all of `data`.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 
-    /// Returns when what was written survives a power cut, and the file's length with it. After the
-    /// first failure all later calls fail, also those that were waiting: the system reports a
-    /// failure only once, and then treats the lost pages as written.
+    /// Blocks until the written data and the file's length are durable. After the first failure all
+    /// calls fail, including those already waiting, because the operating system reports a failure
+    /// only once and then treats the lost pages as written.
     fn sync(&self) -> io::Result<()>;
 
-    /// Bytes of the file.
+    /// Returns the file's length in bytes.
     fn length(&self) -> io::Result<u64>;
 
-    /// Cuts the file to `length` bytes.
-    fn cut(&self, length: u64) -> io::Result<()>;
+    /// Truncates the file to `length` bytes.
+    fn truncate(&self, length: u64) -> io::Result<()>;
 }
 
-/// A folder of files with numbers as names.
+/// A directory of numbered files.
 pub(crate) trait LogDir: Send + Sync + 'static {
-    /// A file of it.
+    /// The type of an open file.
     type File: LogFile;
 
-    /// Numbers of all files, in no order. A folder that does not exist has none.
+    /// Returns the numbers of all files, in any order. A missing directory is treated as empty.
     fn list(&self) -> io::Result<Vec<u32>>;
 
-    /// Opens a file, to be written too if `write`.
+    /// Opens a file for reading, and also for writing if `write` is set.
     fn open(&self, number: u32, write: bool) -> io::Result<Self::File>;
 
-    /// Makes a file of these bytes. It survives a power cut when this returns; an earlier power cut
-    /// leaves the whole file or none.
+    /// Atomically creates a file with the given contents. It is durable when this returns; an
+    /// earlier power cut leaves either the whole file or no file.
     fn create(&self, number: u32, bytes: &[u8]) -> io::Result<Self::File>;
 
-    /// Removes a file. A power cut may bring it back.
+    /// Removes a file. The removal is not synced, so a power cut may undo it.
     fn remove(&self, number: u32) -> io::Result<()>;
 
-    /// Opens the marker, to be written too if `write`; `None` if there is none.
+    /// Opens the marker, for writing too if `write` is set. Returns `None` if it does not exist.
     fn open_marker(&self, write: bool) -> io::Result<Option<Self::File>>;
 
-    /// Makes the marker, as [`LogDir::create`] makes a file.
+    /// Creates the marker, with the same guarantees as [`LogDir::create`].
     fn create_marker(&self, bytes: &[u8]) -> io::Result<Self::File>;
 
-    /// Approximate free bytes on the disk.
+    /// Returns the approximate free space on the disk, in bytes.
     fn free_bytes(&self) -> u64;
 
-    /// Path of a file, for messages.
+    /// Returns the path of a file, for error messages.
     fn path(&self, number: u32) -> PathBuf;
 
-    /// Path of the marker, for messages.
+    /// Returns the path of the marker, for error messages.
     fn marker_path(&self) -> PathBuf;
 
-    /// An unpredictable random number.
+    /// Returns an unpredictable random number.
     fn random_number(&self) -> u64;
 }
 
-/// A folder of the disk. Files are named `000001.log`, and the marker `synced`.
+/// A directory on disk. Log files have names like `000001.log`, and the marker is named `synced`.
 #[derive(Debug)]
 pub(crate) struct DiskDir {
     path: PathBuf,
 }
 
 impl DiskDir {
-    /// The folder `path`, which is not accessed yet.
+    /// Creates a handle for `path` without accessing it.
     pub fn new(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
@@ -95,8 +96,8 @@ impl DiskDir {
     }
 
     fn create_at(&self, path: PathBuf, bytes: &[u8]) -> io::Result<DiskFile> {
-        let new = path.with_extension(NEW_ENDING);
-        let make = || {
+        let new = path.with_extension(NEW_EXTENSION);
+        let create = || {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(true).truncate(true);
             let file = options.open(&new)?;
@@ -106,7 +107,7 @@ impl DiskDir {
             File::open(&self.path)?.sync_all()?;
             Ok(file)
         };
-        match make() {
+        match create() {
             Ok(file) => Ok(DiskFile::new(file, path)),
             Err(error) => Err(named(&path, &error)),
         }
@@ -115,7 +116,7 @@ impl DiskDir {
 
 fn open_at(path: PathBuf, write: bool) -> io::Result<DiskFile> {
     let open = || {
-        // A pipe would wait for its other end.
+        // Opening a pipe would block until its other end is opened.
         if !std::fs::metadata(&path)?.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }
@@ -138,7 +139,9 @@ impl LogDir for DiskDir {
         let mut numbers = Vec::new();
         for entry in entries {
             let path = entry?.path();
-            let is_log = path.extension().is_some_and(|ending| ending == ENDING);
+            let is_log = path
+                .extension()
+                .is_some_and(|extension| extension == EXTENSION);
             let number = path
                 .file_stem()
                 .and_then(|stem| stem.to_str()?.parse().ok());
@@ -185,7 +188,7 @@ impl LogDir for DiskDir {
     }
 
     fn path(&self, number: u32) -> PathBuf {
-        self.path.join(format!("{number:06}.{ENDING}"))
+        self.path.join(format!("{number:06}.{EXTENSION}"))
     }
 
     fn marker_path(&self) -> PathBuf {
@@ -193,17 +196,17 @@ impl LogDir for DiskDir {
     }
 
     fn random_number(&self) -> u64 {
-        // The standard library's hashers have keys of the system's random numbers.
+        // The standard library seeds its hashers from the system's random source.
         std::hash::RandomState::new().hash_one(self.path.as_os_str())
     }
 }
 
-/// A file of the disk. Its errors name it.
+/// A file on disk. Its errors include its path.
 #[derive(Debug)]
 pub(crate) struct DiskFile {
     file: File,
     path: PathBuf,
-    /// Whether a sync has failed; held during each.
+    /// Whether a sync has failed. The lock is held during each sync.
     sync_failed: Mutex<bool>,
 }
 
@@ -230,7 +233,7 @@ impl LogFile for DiskFile {
         self.named(self.file.metadata().map(|found| found.len()))
     }
 
-    fn cut(&self, length: u64) -> io::Result<()> {
+    fn truncate(&self, length: u64) -> io::Result<()> {
         self.named(self.file.set_len(length))
     }
 }
@@ -244,31 +247,28 @@ impl DiskFile {
         }
     }
 
-    fn named<T>(&self, response: io::Result<T>) -> io::Result<T> {
-        response.map_err(|error| named(&self.path, &error))
+    fn named<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.map_err(|error| named(&self.path, &error))
     }
 }
 
-/// The same error, with the file that it is about.
+/// Adds the file's path to an error.
 fn named(path: &Path, error: &io::Error) -> io::Error {
-    // The log keeps all its files open.
-    let way_out = match error.raw_os_error() {
+    // The log keeps all its files open, so it can reach the open file limit.
+    let advice = match error.raw_os_error() {
         Some(nix::libc::EMFILE) => "; raise the open file limit (`ulimit -Hn`)",
         _ => "",
     };
-    io::Error::new(
-        error.kind(),
-        format!("{}: {error}{way_out}", path.display()),
-    )
+    io::Error::new(error.kind(), format!("{}: {error}{advice}", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Linux tells of a page that it could not write once, and counts it as written from then on.
+    /// Linux reports a failed page write only once, and then treats the page as written.
     #[test]
-    fn file_whose_sync_has_failed_never_says_again_that_it_is_synced() {
+    fn all_syncs_fail_after_the_first_failure() {
         // A device that cannot be synced.
         let null = File::open("/dev/null").unwrap();
         let mut file = DiskFile::new(null, PathBuf::from("000001.log"));

@@ -1,10 +1,10 @@
-//! The log's index in memory: the position of each entry, and all other records with their values.
+//! The log's in-memory index: the location of each entry, and the values of all other records.
 //!
-//! Entries of a region are contiguous, read in ranges, and deleted from the front; so each region
-//! has a queue of positions in the order of indexes. All other values (a hard state for each
-//! region, the store's identity) are small and stay in memory.
+//! A region's entries are contiguous, read in ranges and deleted from the front, so each region has
+//! a queue of locations in index order. All other values (each region's hard state, and the store's
+//! identity) are small and are kept in memory.
 //!
-//! The index counts for each file its live values.
+//! The index also counts the live values in each file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -12,23 +12,23 @@ use std::ops::Bound;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::form::{RECORD_HEADER_BYTES, StoredChange, StoredChanges, Unparsed};
+use super::codec::{RECORD_HEADER_BYTES, StoredChange, StoredChanges, Unparsed};
 use crate::keys;
 
-/// Bytes that a value is counted with beside itself: its key, and its share of a record.
+/// Bytes counted for each value in addition to its length, to cover its key and record overhead.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
 
-/// Largest ratio of a queue's capacity to its length.
-const ROOM_MAX: usize = 4;
-/// Length that a shorter queue counts with for this ratio.
-const ROOM_MIN: usize = 16;
+/// Maximum ratio of a queue's capacity to its length.
+const CAPACITY_RATIO_MAX: usize = 4;
+/// For this ratio, shorter queues are treated as having this length.
+const QUEUE_LEN_MIN: usize = 16;
 
-/// Where a value lies.
+/// The location of a value on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Location {
     /// Number of the file.
     pub file: u32,
-    /// Bytes of the value.
+    /// Length of the value.
     pub length: u32,
     /// Offset in the file.
     pub offset: u64,
@@ -36,12 +36,13 @@ pub(super) struct Place {
     pub checksum: u32,
 }
 
-impl Place {
-    /// Where a value lies that begins at `begin` in the payload of the record at `at`.
+impl Location {
+    /// Returns the location of the value at offset `begin` in the payload of the record at offset
+    /// `at`.
     pub fn of(file: u32, at: u64, begin: usize, value: &[u8]) -> Self {
         Self {
             file,
-            // A record has less than 4 GiB.
+            // A record is smaller than 4 GiB.
             length: value.len() as u32,
             offset: at + (RECORD_HEADER_BYTES + begin) as u64,
             checksum: crc32fast::hash(value),
@@ -49,24 +50,24 @@ impl Place {
     }
 }
 
-/// A value, or where it lies.
+/// A value in memory, or its location on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Held {
-    /// To be read from a file.
-    Entry(Place),
-    /// Kept in memory.
+pub(super) enum IndexedValue {
+    /// A log entry, which must be read from a file.
+    Entry(Location),
+    /// Any other value, which is kept in memory.
     Record(Bytes),
 }
 
-/// A key and its value or position.
-pub(super) type Item = (Key, Held);
+/// A key and its value or location.
+pub(super) type Item = (Key, IndexedValue);
 
-/// A key; that of an entry is built on demand.
+/// A key in the index. The bytes of an entry's key are built on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {
-    /// Region and index.
+    /// The region ID and index of a log entry.
     Entry(u64, u64),
-    /// Any other.
+    /// Any other key.
     Record(Bytes),
 }
 
@@ -85,109 +86,110 @@ impl Key {
 pub(super) struct LiveValues {
     /// Number of values.
     pub values: u64,
-    /// Their approximate bytes.
+    /// Approximate size of the values.
     pub bytes: u64,
 }
 
-/// The key of a record, inline for all keys that the store writes, so that a search follows no
-/// pointers.
+/// The key of a record. All keys that the store writes fit inline, so a search follows no pointers.
 type RecordKey = SmallVec<[u8; 24]>;
 
-/// Where the entries of a region lie.
+/// The locations of one region's entries.
 #[derive(Clone, Debug, Default)]
 struct Entries {
-    /// Index of the last of `places`, so that most appends need not look at it.
+    /// Index of the last entry, cached so that most appends need not read the queue.
     last: Option<u64>,
-    /// Ascending by index.
-    places: VecDeque<(u64, Place)>,
+    /// Index and location of each entry, in index order.
+    locations: VecDeque<(u64, Location)>,
 }
 
 impl Entries {
-    /// Sets an entry's position; returns the previous one.
-    fn put(&mut self, index: u64, place: Place) -> Option<Place> {
+    /// Sets an entry's location, and returns the previous one.
+    fn put(&mut self, index: u64, location: Location) -> Option<Location> {
         if self.last.is_none_or(|last| last < index) {
-            self.places.push_back((index, place));
+            self.locations.push_back((index, location));
             self.last = Some(index);
             return None;
         }
-        match self.places.binary_search_by_key(&index, |(at, _)| *at) {
-            Ok(found) => Some(std::mem::replace(&mut self.places[found].1, place)),
+        match self.locations.binary_search_by_key(&index, |(at, _)| *at) {
+            Ok(found) => Some(std::mem::replace(&mut self.locations[found].1, location)),
             Err(missing) => {
-                self.places.insert(missing, (index, place));
+                self.locations.insert(missing, (index, location));
                 None
             }
         }
     }
 
-    /// Positions of the entries with indexes in `[low, high)`; without `high` to the end.
+    /// Returns the queue positions of the entries in `[low, high)`. If `high` is `None`, the range
+    /// is unbounded.
     fn positions(&self, low: u64, high: Option<u64>) -> std::ops::Range<usize> {
-        let from = self.places.partition_point(|(index, _)| *index < low);
+        let from = self.locations.partition_point(|(index, _)| *index < low);
         let to = match high {
-            None => self.places.len(),
-            Some(high) => self.places.partition_point(|(index, _)| *index < high),
+            None => self.locations.len(),
+            Some(high) => self.locations.partition_point(|(index, _)| *index < high),
         };
         from..to.max(from)
     }
 
-    /// Removes the entries with indexes in `[low, high)`; returns where they lay.
-    fn remove(&mut self, low: u64, high: Option<u64>) -> Vec<Place> {
-        let gone = self.places.drain(self.positions(low, high));
-        let gone = gone.map(|(_, place)| place).collect();
-        self.last = self.places.back().map(|(index, _)| *index);
-        if self.places.capacity() > ROOM_MAX * self.places.len().max(ROOM_MIN) {
-            // Frees the memory of a log that was long once.
-            self.places.shrink_to(2 * self.places.len());
+    /// Removes the entries in `[low, high)`, and returns their locations.
+    fn remove(&mut self, low: u64, high: Option<u64>) -> Vec<Location> {
+        let removed = self.locations.drain(self.positions(low, high));
+        let removed = removed.map(|(_, location)| location).collect();
+        self.last = self.locations.back().map(|(index, _)| *index);
+        if self.locations.capacity() > CAPACITY_RATIO_MAX * self.locations.len().max(QUEUE_LEN_MIN)
+        {
+            // Release the unused capacity of a log that was once long.
+            self.locations.shrink_to(2 * self.locations.len());
         }
-        gone
+        removed
     }
 
-    fn get(&self, index: u64) -> Option<Place> {
-        // Most logs have no holes.
-        let guess = index.checked_sub(self.places.front()?.0)?;
-        match self.places.get(usize::try_from(guess).ok()?) {
-            Some((at, place)) if *at == index => Some(*place),
+    fn get(&self, index: u64) -> Option<Location> {
+        // Most logs have no gaps, so try the direct position first.
+        let guess = index.checked_sub(self.locations.front()?.0)?;
+        match self.locations.get(usize::try_from(guess).ok()?) {
+            Some((at, location)) if *at == index => Some(*location),
             _ => {
                 let found = self
-                    .places
+                    .locations
                     .binary_search_by_key(&index, |(at, _)| *at)
                     .ok()?;
-                Some(self.places[found].1)
+                Some(self.locations[found].1)
             }
         }
     }
 }
 
-/// See the module.
+/// The in-memory index of all keys in the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
     regions: BTreeMap<u64, Entries>,
-    records: BTreeMap<RecordKey, (Place, Bytes)>,
-    /// By file; files without live values are absent.
+    records: BTreeMap<RecordKey, (Location, Bytes)>,
+    /// Live values by file number. Files without live values are omitted.
     live: BTreeMap<u32, LiveValues>,
-    /// Sum over `live`.
+    /// Total size of the values in `live`.
     live_bytes: u64,
 }
 
 impl Index {
-    /// Approximate bytes of all live values.
+    /// Returns the approximate size of all live values.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    /// The live values of a file.
+    /// Returns the number and size of a file's live values.
     pub fn live_of(&self, file: u32) -> LiveValues {
         self.live.get(&file).copied().unwrap_or_default()
     }
 
-    /// Applies the changes of the record at `at` in a file.
+    /// Applies the changes of the record at offset `at` in `file`.
     ///
     /// # Errors
-    /// The payload does not parse; the changes in front of that are applied.
-    pub fn take_record(&mut self, file: u32, at: u64, payload: &[u8]) -> Result<(), Unparsed> {
+    /// If the payload cannot be parsed. The changes before the error have been applied.
+    pub fn apply_record(&mut self, file: u32, at: u64, payload: &[u8]) -> Result<(), Unparsed> {
         for change in StoredChanges::of(payload) {
             match change? {
                 StoredChange::Put(key, value, begin) => {
-                    self.put(key, value, Place::of(file, at, begin, value));
+                    self.put(key, value, Location::of(file, at, begin, value));
                 }
                 StoredChange::Delete(key) => self.delete(key),
                 StoredChange::DeleteRange(start, end) => self.delete_range(start, end),
@@ -196,16 +198,16 @@ impl Index {
         Ok(())
     }
 
-    /// Puts a value that lies at `place`.
-    pub fn put(&mut self, key: &[u8], value: &[u8], place: Place) {
+    /// Indexes a value that is stored at `location`.
+    pub fn put(&mut self, key: &[u8], value: &[u8], location: Location) {
         let before = match keys::parse_raft_log(key) {
             Some((region_id, index)) => {
                 let entries = self.regions.entry(region_id).or_default();
-                entries.put(index, place)
+                entries.put(index, location)
             }
             None => {
-                // A copy: the value would keep the whole batch in memory.
-                let held = (place, Bytes::copy_from_slice(value));
+                // Copy the value, because a slice would keep the whole batch in memory.
+                let held = (location, Bytes::copy_from_slice(value));
                 match self.records.get_mut(key) {
                     Some(found) => Some(std::mem::replace(found, held).0),
                     None => {
@@ -215,8 +217,8 @@ impl Index {
                 }
             }
         };
-        let bytes = u64::from(place.length) + VALUE_OVERHEAD_BYTES;
-        let live = self.live.entry(place.file).or_default();
+        let bytes = u64::from(location.length) + VALUE_OVERHEAD_BYTES;
+        let live = self.live.entry(location.file).or_default();
         live.values += 1;
         live.bytes += bytes;
         self.live_bytes += bytes;
@@ -227,16 +229,18 @@ impl Index {
 
     /// Removes a key; nothing happens if it is absent.
     pub fn delete(&mut self, key: &[u8]) {
-        let gone = match keys::parse_raft_log(key) {
+        let removed = match keys::parse_raft_log(key) {
             Some((region_id, index)) => self.delete_entries(region_id, index, index.checked_add(1)),
             None => self
                 .records
                 .remove(key)
                 .into_iter()
-                .map(|(place, _)| place)
+                .map(|(location, _)| location)
                 .collect(),
         };
-        gone.into_iter().for_each(|place| self.release(place));
+        removed
+            .into_iter()
+            .for_each(|location| self.release(location));
     }
 
     /// Removes all keys in `[start, end)`.
@@ -248,30 +252,32 @@ impl Index {
         let found = self.records.range::<[u8], _>(bounds);
         let records: Vec<RecordKey> = found.map(|(key, _)| key.clone()).collect();
         for key in records {
-            if let Some((place, _)) = self.records.remove(&key) {
-                self.release(place);
+            if let Some((location, _)) = self.records.remove(&key) {
+                self.release(location);
             }
         }
         for (region_id, low, high) in self.parts(start, Some(end)) {
-            let gone = self.delete_entries(region_id, low, high);
-            gone.into_iter().for_each(|place| self.release(place));
+            let removed = self.delete_entries(region_id, low, high);
+            removed
+                .into_iter()
+                .for_each(|location| self.release(location));
         }
     }
 
-    fn delete_entries(&mut self, region_id: u64, low: u64, high: Option<u64>) -> Vec<Place> {
+    fn delete_entries(&mut self, region_id: u64, low: u64, high: Option<u64>) -> Vec<Location> {
         let Some(entries) = self.regions.get_mut(&region_id) else {
             return Vec::new();
         };
-        let gone = entries.remove(low, high);
-        if entries.places.is_empty() {
+        let removed = entries.remove(low, high);
+        if entries.locations.is_empty() {
             self.regions.remove(&region_id);
         }
-        gone
+        removed
     }
 
-    fn release(&mut self, place: Place) {
-        let bytes = u64::from(place.length) + VALUE_OVERHEAD_BYTES;
-        let live = self.live.get_mut(&place.file);
+    fn release(&mut self, location: Location) {
+        let bytes = u64::from(location.length) + VALUE_OVERHEAD_BYTES;
+        let live = self.live.get_mut(&location.file);
         let live = live.expect("a value is counted for its file");
         live.values -= 1;
         live.bytes -= bytes;
@@ -279,37 +285,38 @@ impl Index {
             assert_eq!(
                 live.bytes, 0,
                 "file {} has no live values, and {} live bytes",
-                place.file, live.bytes
+                location.file, live.bytes
             );
-            self.live.remove(&place.file);
+            self.live.remove(&location.file);
         }
         self.live_bytes -= bytes;
     }
 
-    /// Where the value under a key lies, of records and entries alike.
-    pub fn place_of(&self, key: &[u8]) -> Option<Place> {
+    /// Returns the location of a key's value, whether it is an entry or another record.
+    pub fn location_of(&self, key: &[u8]) -> Option<Location> {
         match keys::parse_raft_log(key) {
             Some((region_id, index)) => self.entry(region_id, index),
-            None => self.records.get(key).map(|(place, _)| *place),
+            None => self.records.get(key).map(|(location, _)| *location),
         }
     }
 
-    /// The value under a key, or its position.
-    pub fn get(&self, key: &[u8]) -> Option<Held> {
+    /// Returns a key's value, or its location if it is an entry.
+    pub fn get(&self, key: &[u8]) -> Option<IndexedValue> {
         match keys::parse_raft_log(key) {
-            Some((region_id, index)) => self.entry(region_id, index).map(Held::Entry),
+            Some((region_id, index)) => self.entry(region_id, index).map(IndexedValue::Entry),
             None => self
                 .records
                 .get(key)
-                .map(|(_, value)| Held::Record(value.clone())),
+                .map(|(_, value)| IndexedValue::Record(value.clone())),
         }
     }
 
-    fn entry(&self, region_id: u64, index: u64) -> Option<Place> {
+    fn entry(&self, region_id: u64, index: u64) -> Option<Location> {
         self.regions.get(&region_id)?.get(index)
     }
 
-    /// Everything in `[start, end)`, or from `start` on, in the order of keys.
+    /// Returns all items in `[start, end)` in key order. If `end` is `None`, the range is
+    /// unbounded.
     pub fn range(&self, start: &[u8], end: Option<&[u8]>) -> Vec<Item> {
         if end.is_some_and(|end| end <= start) {
             return Vec::new();
@@ -319,9 +326,9 @@ impl Index {
             .records
             .range::<[u8], _>((Bound::Included(start), upper))
             .peekable();
-        let item = |(key, (_, value)): (&RecordKey, &(Place, Bytes))| {
+        let item = |(key, (_, value)): (&RecordKey, &(Location, Bytes))| {
             let key = Key::Record(Bytes::copy_from_slice(key));
-            (key, Held::Record(value.clone()))
+            (key, IndexedValue::Record(value.clone()))
         };
         let mut found = Vec::new();
         for (region_id, low, high) in self.parts(start, end) {
@@ -330,33 +337,36 @@ impl Index {
                 found.push(item(record));
             }
             let entries = &self.regions[&region_id];
-            for (index, place) in entries.places.range(entries.positions(low, high)) {
-                // No other key lies between two entries, unless it is longer than theirs.
+            for (index, location) in entries.locations.range(entries.positions(low, high)) {
+                // Another key can sort between two entries if it is longer than their keys.
                 while let Some(record) =
                     records.next_if(|(key, _)| ***key < *keys::raft_log(region_id, *index))
                 {
                     found.push(item(record));
                 }
-                found.push((Key::Entry(region_id, *index), Held::Entry(*place)));
+                found.push((
+                    Key::Entry(region_id, *index),
+                    IndexedValue::Entry(*location),
+                ));
             }
         }
         found.extend(records.map(item));
         found
     }
 
-    /// For each region with entries in `[start, end)`: their indexes `[low, high)`; `None` is the
-    /// end of the log.
+    /// Returns the index range `[low, high)` of each region's entries in `[start, end)`. A `high`
+    /// of `None` means the end of the log.
     fn parts(&self, start: &[u8], end: Option<&[u8]>) -> Vec<(u64, u64, Option<u64>)> {
         let first = keys::region_of_raft_key(start).unwrap_or(0);
         let last = end.and_then(keys::region_of_raft_key).unwrap_or(u64::MAX);
         let regions = match first <= last {
             true => self.regions.range(first..=last),
-            // The range ends before the keys of regions begin, or begins behind them.
+            // The range is entirely before or after the keys of all regions.
             false => return Vec::new(),
         };
         let parts = regions.filter_map(|(region_id, _)| {
             let prefix = keys::raft_log_range(*region_id).0;
-            // `None`: behind all entries.
+            // `None` means that `start` is after all of the region's entries.
             let low = first_index_from(&prefix, start)?;
             let high = end.and_then(|end| first_index_from(&prefix, end));
             (high != Some(0)).then_some((*region_id, low, high))
@@ -365,8 +375,8 @@ impl Index {
     }
 }
 
-/// The first index whose entry's key is not below `bound`; `None` if there is none.
-/// `prefix` is what the keys of the region's entries begin with.
+/// Returns the first index whose key is at or after `bound`, or `None` if there is none. `prefix`
+/// is the common prefix of the region's entry keys.
 fn first_index_from(prefix: &[u8], bound: &[u8]) -> Option<u64> {
     let Some(rest) = bound.strip_prefix(prefix) else {
         return (bound <= prefix).then_some(0);
@@ -375,7 +385,7 @@ fn first_index_from(prefix: &[u8], bound: &[u8]) -> Option<u64> {
     let common = rest.len().min(8);
     index[..common].copy_from_slice(&rest[..common]);
     let index = u64::from_be_bytes(index);
-    // A longer bound lies behind the entry whose key it begins with.
+    // A longer bound sorts after the entry whose key is its prefix.
     if rest.len() > 8 {
         index.checked_add(1)
     } else {

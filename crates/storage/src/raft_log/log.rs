@@ -1,15 +1,15 @@
-//! The log as several threads use it.
+//! Thread-safe access to the log.
 //!
-//! Write  Under the lock, one record is written and its values enter the index. So a read may see
-//!        data that is not synced yet.
-//! Sync   Outside the lock, one thread at a time syncs everything that was written before. Threads
-//!        that arrive meanwhile wait, and the next sync covers them all. The marker is written
-//!        before the thread returns.
-//! Read   Under the lock only the positions are looked up, all of a range at once, so that a scan
-//!        sees one state; values are read outside the lock. A file is not recycled while it is
-//!        read.
+//! * A write appends one record and updates the index under the lock. A read may therefore see data
+//!   that is not synced yet.
+//! * A sync runs outside the lock, on one thread at a time, and covers all earlier writes. Threads
+//!   that arrive meanwhile wait and share the next sync. The marker is written before a sync
+//!   returns.
+//! * A read holds the lock only to look up locations, for a whole range at once so that a scan sees
+//!   a consistent state. Values are read outside the lock. A file is not recycled while it is being
+//!   read.
 //!
-//! The first failure is kept and refuses every later write (rule `failed-write-ends-the-process`).
+//! After the first failure, all later writes are refused (rule `failed-write-ends-the-process`).
 
 use std::io;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::files::{LogDir, LogFile};
-use super::index::{Held, Index, Item, Place};
+use super::index::{Index, IndexedValue, Item, Location};
 use super::recovery::{Recovered, RecoveryError, recover};
 use super::state::{Reclaimed, SCAN_BYTES, State};
 use super::synced_marker::SyncedMarker;
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Direction, Durability, EngineError, EngineKind, Visitor};
 
-/// Most bytes that a scan reads at once, unless one value is larger.
+/// Maximum size of one read during a scan, unless a single value is larger.
 const READ_BYTES_MAX: u64 = 256 << 10;
-/// Bytes between two values that are read along with them.
+/// Maximum gap between two values that are read together.
 const GAP_BYTES_MAX: u64 = 1 << 10;
 
-/// Pieces that are reclaimed at once: 1 MiB is scanned.
-const RECLAIMED_PIECES: u64 = (1 << 20) / SCAN_BYTES;
+/// Number of steps in one call of `reclaim`, which together scan 1 MiB.
+const RECLAIM_STEPS: u64 = (1 << 20) / SCAN_BYTES;
 
-/// See the module.
+/// The log, shared between threads.
 pub(super) struct Log<D: LogDir> {
     state: Mutex<State<D>>,
     dir: Arc<D>,
@@ -44,7 +44,7 @@ pub(super) struct Log<D: LogDir> {
 
 /// State of the thread that syncs.
 struct Syncing<F> {
-    /// `None` for a log that is only read.
+    /// `None` if the log is read-only.
     marker: Option<SyncedMarker<F>>,
     /// Last record that the marker covers.
     marked: u64,
@@ -57,14 +57,14 @@ pub(super) struct LogView<D: LogDir> {
 }
 
 impl<D: LogDir> Log<D> {
-    /// Reads the log in `dir`. With `write` its contents are made durable, and it can be written
-    /// to.
+    /// Opens the log in `dir`. If `write` is set, the log is writable and its recovered contents
+    /// are made durable.
     pub fn open(dir: D, file_bytes: u64, write: bool) -> Result<Self, RecoveryError> {
         let found = recover(&dir, write)?;
         Self::from_recovered(dir, file_bytes, write, found)
     }
 
-    /// As [`Log::open`], after the files were read.
+    /// Like [`Log::open`], for files that have already been recovered.
     pub fn from_recovered(
         dir: D,
         file_bytes: u64,
@@ -89,7 +89,7 @@ impl<D: LogDir> Log<D> {
         })
     }
 
-    /// As [`Engine::write`](crate::Engine::write).
+    /// Implements [`Engine::write`](crate::Engine::write).
     pub fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
         self.check_writable()?;
         if let Some(change) = batch
@@ -117,13 +117,13 @@ impl<D: LogDir> Log<D> {
         }
     }
 
-    /// As [`Engine::make_durable`](crate::Engine::make_durable).
+    /// Implements [`Engine::make_durable`](crate::Engine::make_durable).
     pub fn make_durable(&self) -> Result<(), EngineError> {
         let last = self.state.lock().last_sequence();
         self.sync_to(last)
     }
 
-    /// Returns when the record `sequence` and all before it are on disk, and the marker says so.
+    /// Blocks until all records up to `sequence` are synced and covered by the marker.
     pub(super) fn sync_to(&self, sequence: u64) -> Result<(), EngineError> {
         let mut syncing = self.syncing.lock();
         self.check_writable()?;
@@ -133,8 +133,8 @@ impl<D: LogDir> Log<D> {
         let (unsynced, point) = {
             let mut state = self.state.lock();
             if state.synced() >= sequence {
-                // A thread that began a generation meanwhile has synced it, without writing the
-                // marker.
+                // Another thread synced the record when it started a generation, but did not write
+                // the marker.
                 (None, state.synced_point())
             } else {
                 let newest = state.newest().map_err(|error| self.fail(&error))?;
@@ -153,28 +153,28 @@ impl<D: LogDir> Log<D> {
             marker.write(point).map_err(|error| self.fail(&error))?;
         }
         let mut state = self.state.lock();
-        // A new generation may have begun meanwhile, with a sync of the same file that failed.
+        // Another thread may have started a generation meanwhile, and failed to sync the same file.
         self.check_writable()?;
         state.on_synced(point.sequence);
         syncing.marked = point.sequence;
         Ok(())
     }
 
-    /// As [`Engine::held_bytes`](crate::Engine::held_bytes).
+    /// Implements [`Engine::held_bytes`](crate::Engine::held_bytes).
     pub fn held_bytes(&self) -> u64 {
         self.state.lock().index.live_bytes()
     }
 
-    /// As [`Engine::reclaim`](crate::Engine::reclaim): in pieces, so that a writer waits for one of
-    /// them at most.
+    /// Implements [`Engine::reclaim`](crate::Engine::reclaim) in small steps, so that a writer
+    /// waits for at most one step.
     pub fn reclaim(&self) -> Result<bool, EngineError> {
         let (mut number, mut is_more, mut has_scanned) = (None, true, false);
-        for _ in 0..RECLAIMED_PIECES {
+        for _ in 0..RECLAIM_STEPS {
             let mut state = self.state.lock();
             self.check_writable()?;
-            let piece = state.reclaim().map_err(|error| self.fail(&error))?;
+            let step = state.reclaim().map_err(|error| self.fail(&error))?;
             MutexGuard::unlock_fair(state);
-            match piece {
+            match step {
                 Reclaimed::Scanned => {
                     has_scanned = true;
                     continue;
@@ -185,10 +185,11 @@ impl<D: LogDir> Log<D> {
             break;
         }
         if has_scanned {
-            // Else the next writer's sync would have to write all of it.
+            // Otherwise the next writer's sync would have to flush all the copied values.
             self.make_durable()?;
         }
-        // Outside the lock, and one at a time: a removal may keep the disk busy for long.
+        // Remove one file at a time and outside the lock, because a removal may keep the disk busy
+        // for long.
         if let Some(number) = number {
             let removed = self.dir.remove(number);
             removed.map_err(|error| self.fail(&error))?;
@@ -196,21 +197,21 @@ impl<D: LogDir> Log<D> {
         Ok(is_more)
     }
 
-    /// As [`ReadView::get`](crate::ReadView::get).
+    /// Implements [`ReadView::get`](crate::ReadView::get).
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         check_family(cf)?;
-        let (place, file) = {
+        let (location, file) = {
             let state = self.state.lock();
             match state.index.get(key) {
                 None => return Ok(None),
-                Some(Held::Record(value)) => return Ok(Some(value)),
-                Some(Held::Entry(place)) => (place, state.file(place.file)),
+                Some(IndexedValue::Record(value)) => return Ok(Some(value)),
+                Some(IndexedValue::Entry(location)) => (location, state.file(location.file)),
             }
         };
-        read_value(&*file, place).map(Some)
+        read_value(&*file, location).map(Some)
     }
 
-    /// As [`ReadView::scan`](crate::ReadView::scan).
+    /// Implements [`ReadView::scan`](crate::ReadView::scan).
     pub fn scan(
         &self,
         cf: Cf,
@@ -231,7 +232,7 @@ impl<D: LogDir> Log<D> {
         visit_all(items, &files, direction, visit)
     }
 
-    /// All of it as of now. Copies the index; nothing but tests and tools takes one.
+    /// Takes a snapshot of the log. This copies the index, so only tests and tools use it.
     pub fn view(&self) -> LogView<D> {
         let state = self.state.lock();
         LogView {
@@ -240,7 +241,7 @@ impl<D: LogDir> Log<D> {
         }
     }
 
-    /// Bytes of all files whose records count.
+    /// Returns the size of all files in use.
     #[cfg(test)]
     pub fn used_bytes(&self) -> u64 {
         self.state.lock().used_bytes()
@@ -256,7 +257,7 @@ impl<D: LogDir> Log<D> {
         }
     }
 
-    /// Keeps the first failure.
+    /// Converts an I/O error, and records it if it is the first failure.
     fn fail(&self, error: &io::Error) -> EngineError {
         let detail = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -273,19 +274,19 @@ impl<D: LogDir> Log<D> {
 }
 
 impl<D: LogDir> LogView<D> {
-    /// As [`ReadView::get`](crate::ReadView::get).
+    /// Implements [`ReadView::get`](crate::ReadView::get).
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         check_family(cf)?;
         match self.index.get(key) {
             None => Ok(None),
-            Some(Held::Record(value)) => Ok(Some(value)),
-            Some(Held::Entry(place)) => {
-                read_value(file_in(&self.files, place.file), place).map(Some)
+            Some(IndexedValue::Record(value)) => Ok(Some(value)),
+            Some(IndexedValue::Entry(location)) => {
+                read_value(file_in(&self.files, location.file), location).map(Some)
             }
         }
     }
 
-    /// As [`ReadView::scan`](crate::ReadView::scan).
+    /// Implements [`ReadView::scan`](crate::ReadView::scan).
     pub fn scan(
         &self,
         cf: Cf,
@@ -300,8 +301,8 @@ impl<D: LogDir> LogView<D> {
 
 fn file_of(item: &Item) -> Option<u32> {
     match &item.1 {
-        Held::Entry(place) => Some(place.file),
-        Held::Record(_) => None,
+        IndexedValue::Entry(location) => Some(location.file),
+        IndexedValue::Record(_) => None,
     }
 }
 
@@ -321,52 +322,55 @@ fn visit_all<F: LogFile>(
     if direction == Direction::Backward {
         items.reverse();
     }
-    let mut piece = Piece::default();
+    let mut buffer = ReadAhead::default();
     for at in 0..items.len() {
         let (key, held) = &items[at];
-        let response = match held {
-            Held::Record(value) => key.with(|key| visit(key, value)),
-            Held::Entry(place) => {
-                let value = piece.value(*place, &items[at + 1..], files)?;
+        let flow = match held {
+            IndexedValue::Record(value) => key.with(|key| visit(key, value)),
+            IndexedValue::Entry(location) => {
+                let value = buffer.value(*location, &items[at + 1..], files)?;
                 key.with(|key| visit(key, value))
             }
         };
-        if response.is_break() {
+        if flow.is_break() {
             return Ok(());
         }
     }
     Ok(())
 }
 
-/// A piece of a file with several values: entries of a log lie near each other.
+/// A read-ahead buffer. A log's entries are usually close together, so one read covers several.
 #[derive(Default)]
-struct Piece {
+struct ReadAhead {
     file: Option<u32>,
     start: u64,
     bytes: Vec<u8>,
-    /// Most bytes of the next piece; it begins small, for scans that end soon.
+    /// Size limit of the last read. It starts small, because many scans end early, and then grows.
     limit: u64,
 }
 
-impl Piece {
-    /// The value at `place`, read with as many of `following` as lie behind it.
+impl ReadAhead {
+    /// Returns the value at `location`, reading ahead the `following` values that are stored
+    /// nearby.
     fn value<F: LogFile>(
         &mut self,
-        place: Place,
+        location: Location,
         following: &[Item],
         files: &[(u32, Arc<F>)],
     ) -> Result<&[u8], EngineError> {
         let held = self.start..self.start + self.bytes.len() as u64;
-        let value = place.offset..place.offset + u64::from(place.length);
+        let value = location.offset..location.offset + u64::from(location.length);
         let is_held =
-            self.file == Some(place.file) && held.start <= value.start && value.end <= held.end;
+            self.file == Some(location.file) && held.start <= value.start && value.end <= held.end;
         if !is_held {
             self.limit = (4 * self.limit).clamp(16 << 10, READ_BYTES_MAX);
             let mut end = value.end;
             for (_, next) in following {
-                let Held::Entry(next) = next else { break };
+                let IndexedValue::Entry(next) = next else {
+                    break;
+                };
                 let next_end = next.offset + u64::from(next.length);
-                let is_near = next.file == place.file
+                let is_near = next.file == location.file
                     && (end..=end + GAP_BYTES_MAX).contains(&next.offset)
                     && next_end - value.start <= self.limit;
                 if !is_near {
@@ -377,35 +381,35 @@ impl Piece {
             self.bytes.resize((end - value.start) as usize, 0);
             // Invalid until the read succeeds.
             self.file = None;
-            let file = file_in(files, place.file);
+            let file = file_in(files, location.file);
             file.read_at(value.start, &mut self.bytes)
                 .map_err(|error| read_failed(&error))?;
-            (self.file, self.start) = (Some(place.file), value.start);
+            (self.file, self.start) = (Some(location.file), value.start);
         }
         let begin = (value.start - self.start) as usize;
-        let bytes = &self.bytes[begin..begin + place.length as usize];
-        check_value(bytes, place)?;
+        let bytes = &self.bytes[begin..begin + location.length as usize];
+        check_value(bytes, location)?;
         Ok(bytes)
     }
 }
 
-fn read_value(file: &impl LogFile, place: Place) -> Result<Bytes, EngineError> {
-    let mut value = vec![0; place.length as usize];
-    file.read_at(place.offset, &mut value)
+fn read_value(file: &impl LogFile, location: Location) -> Result<Bytes, EngineError> {
+    let mut value = vec![0; location.length as usize];
+    file.read_at(location.offset, &mut value)
         .map_err(|error| read_failed(&error))?;
-    check_value(&value, place)?;
+    check_value(&value, location)?;
     Ok(value.into())
 }
 
-fn check_value(value: &[u8], place: Place) -> Result<(), EngineError> {
-    if crc32fast::hash(value) == place.checksum {
+fn check_value(value: &[u8], location: Location) -> Result<(), EngineError> {
+    if crc32fast::hash(value) == location.checksum {
         return Ok(());
     }
     Err(EngineError::Corruption {
         engine: EngineKind::Raft,
         detail: format!(
             "{} bytes at offset {} of file {:06}.log differ from what was written",
-            place.length, place.offset, place.file
+            location.length, location.offset, location.file
         ),
     })
 }

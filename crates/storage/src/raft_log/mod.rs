@@ -1,32 +1,32 @@
-//! The raft engine: a log in recycled files, with an index in memory.
+//! The `log` Raft engine: a log in recycled files, with an in-memory index.
 //!
-//! Why      Peers answer only when their entries and votes are synced here. A general engine
-//!          appends to a growing log, so that each sync also updates the file's metadata; it writes
-//!          the same entries into memtables and often into tables, and deletes them soon after.
-//!          Here an entry is written once, into a file whose length and blocks exist already
-//!          ([decision](../../../../docs/decisions/raft-log-files.md)).
-//! In       [`Log::write`](log::Log::write) makes one record of a batch ([`form`]), [`state`] puts
-//!          it at the end of the newest file and into the [`index`], and copies the live
-//!          values of the oldest.
-//! Out      The index says where an entry lies, `log` reads it and checks it; small records are
-//!          kept in memory.
-//! Opening  [`recovery`] reads all files into the index, and refuses what a torn write cannot
-//!          explain. The [`synced_marker`] says how far the log must reach.
-//! Files    [`files`]: a folder of the disk, or of memory in tests.
+//! Peers respond only after their entries and votes are synced here. A general-purpose engine
+//! appends to a growing WAL, so each sync also updates the file's metadata. It also writes the same
+//! entries to memtables and often to tables, only to delete them soon after. This engine writes an
+//! entry once, into a preallocated file ([decision](../../../../docs/decisions/raft-log-files.md)).
 //!
-//! There is no background thread: garbage is collected by the threads that write, and by callers of
+//! * Writing: [`Log::write`](log::Log::write) encodes a batch as one record ([`codec`]). [`state`]
+//!   appends it to the newest file, updates the [`index`], and copies the live values out of the
+//!   oldest file.
+//! * Reading: the index gives an entry's location, and `log` reads and verifies it. Small records
+//!   are kept in memory.
+//! * Opening: [`recovery`] rebuilds the index from all files, and refuses corruption that a torn
+//!   write cannot explain. The [`synced_marker`] records how far the log must extend.
+//! * Files: [`files`] abstracts the directory, which is in memory in tests.
+//!
+//! There is no background thread. Garbage is collected by the writing threads, and by callers of
 //! `reclaim` after large deletions.
 //!
 //! Invariants
-//! * A crash leaves a prefix of the batches in the order they were written, with all that were
-//!   synced. All that an opened log holds is on disk.
-//! * A file is recycled only when it has no live values, their copies are on disk, and no reader uses
-//!   it.
-//! * At most about half of the bytes are dead, apart from a few files. For that, writes scan at most
-//!   three times the bytes that they write; `reclaim` scans the whole log once.
+//! * A crash preserves a prefix of the batches that includes all synced ones. After opening, all
+//!   contents of the log are durable.
+//! * A file is recycled only when it has no live values, their copies are durable, and no reader is
+//!   using it.
+//! * Apart from a few files, at most about half of the bytes are garbage. To ensure this, writes
+//!   scan at most three times as many bytes as they write, and `reclaim` scans the whole log once.
 
+mod codec;
 mod files;
-mod form;
 mod index;
 mod log;
 mod recovery;
@@ -52,35 +52,35 @@ pub(crate) use recovery::read_marker;
 pub use recovery::{LogDamage, LogFault};
 pub(crate) use synced_marker::{SyncedMarker, SyncedPoint};
 
-/// Whether a folder holds files of a log.
+/// Returns whether a directory contains log files.
 pub(crate) fn has_files(dir: &Path) -> std::io::Result<bool> {
     Ok(!DiskDir::new(dir).list()?.is_empty())
 }
 
-/// The raft engine on disk. Clones are handles of the same log.
+/// The `log` Raft engine. Clones are handles to the same log.
 #[derive(Clone)]
 pub struct RaftLogEngine {
     log: Arc<Log<DiskDir>>,
-    /// Dropped after the log, such as the lock of its folder.
+    /// A resource that must outlive the log, such as the directory lock.
     _keep: Option<Arc<dyn Send + Sync>>,
 }
 
-/// The state of a [`RaftLogEngine`] at one moment. It holds the index as a copy.
+/// A point-in-time view of a [`RaftLogEngine`], which holds a copy of the index.
 #[derive(Clone)]
 pub struct RaftLogSnapshot {
     view: Arc<LogView<DiskDir>>,
 }
 
 impl RaftLogEngine {
-    /// Opens the log in `dir`, which is made if there is none, or in which one begins. Files
-    /// have `file_bytes`. What is found is durable when this returns.
+    /// Opens the log in `dir`, creating the directory and the log if necessary. New files have a
+    /// size of `file_bytes`. All recovered data is durable when this returns.
     pub(crate) fn open(
         dir: &Path,
         file_bytes: u64,
         keep: Option<Arc<dyn Send + Sync>>,
     ) -> Result<Self, RecoveryError> {
         std::fs::create_dir_all(dir)?;
-        // A process that was killed may have made a file whose name is not on disk yet.
+        // A killed process may have created a file without syncing its directory entry.
         std::fs::File::open(dir)?.sync_all()?;
         Ok(Self {
             log: Arc::new(Log::open(DiskDir::new(dir), file_bytes, true)?),
@@ -88,7 +88,7 @@ impl RaftLogEngine {
         })
     }
 
-    /// Opens the log in `dir` for reading its present contents; nothing is written.
+    /// Opens the log in `dir` read-only.
     pub(crate) fn open_read_only(
         dir: &Path,
         keep: Option<Arc<dyn Send + Sync>>,
@@ -99,7 +99,8 @@ impl RaftLogEngine {
         })
     }
 
-    /// As [`RaftLogEngine::open_read_only`], with the records that precede any damage.
+    /// Like [`RaftLogEngine::open_read_only`], but recovers the records before any corruption
+    /// instead of failing.
     pub(crate) fn open_until_damage(dir: &Path) -> Result<Self, RecoveryError> {
         let dir = DiskDir::new(dir);
         let found = recovery::recover_until_damage(&dir)?;
@@ -112,7 +113,7 @@ impl RaftLogEngine {
 
 #[cfg(test)]
 impl RaftLogEngine {
-    /// Bytes of the files whose records count.
+    /// Returns the size of the files that are in use.
     fn used_bytes(&self) -> u64 {
         self.log.used_bytes()
     }

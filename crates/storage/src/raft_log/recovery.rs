@@ -1,18 +1,18 @@
-//! Reading the log's files when it is opened. Nothing is written here.
+//! Recovers the log from its files when it is opened. This module does not write.
 //!
-//! Headers   Of all files. The newest one names the oldest generation in use. No generation from there on
-//!           may be missing, nor the one that the marker names.
-//! Records   Of each file from the oldest generation on, into the index. A file is whole if its records
-//!           reach to the first of the next generation, as a generation begins only when the one before is
-//!           synced to its end.
-//! Tail      The records of the newest generation end where one does not check. That is a torn write,
-//!           unless a record behind it, or the [`synced_marker`], says that it was synced (rule
-//!           `damage-stops-the-node`). After a power cut the marker may be older than the last sync:
-//!           damage to records of that sync then counts as a torn write, and the start check of the
-//!           regions finds what is missing.
+//! 1. The headers of all files are read. The newest one gives the oldest generation in use. All
+//!    generations from there on must exist, including the one in the marker.
+//! 2. The records of each file are added to the index, oldest generation first. A file's records
+//!    must extend to the first record of the next generation, because a generation starts only
+//!    after the previous one is fully synced.
+//! 3. The newest generation ends at its first invalid record. This is treated as a torn write,
+//!    unless a later record or the [`synced_marker`] shows that the record was synced (rule
+//!    `damage-stops-the-node`). After a power cut the marker may predate the last sync. Corruption
+//!    in the records of that sync is then treated as a torn write, and the regions' startup check
+//!    detects what is missing.
 //!
-//! The log continues in a new generation, never behind a torn tail, whose remains could be taken for
-//! records later. Before that, records that nothing proves to be synced are written again
+//! The log continues in a new generation, never after a torn tail, whose remains could later be
+//! mistaken for records. Before that, the records that are not proven to be synced are rewritten
 //! ([`state`](super::state)).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,29 +20,29 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::codec::{FILE_HEADER_BYTES, FileHeader, RECORD_HEADER_BYTES, RecordHeader};
 use super::files::{LogDir, LogFile};
-use super::form::{FILE_HEADER_BYTES, FileHeader, RECORD_HEADER_BYTES, RecordHeader};
 use super::index::Index;
 use super::synced_marker::{self, SyncedPoint};
 
-/// Bytes that are read at once when the log is opened.
+/// Size of each read during recovery.
 const READ_BYTES: usize = 1 << 20;
 
-/// What is wrong with the log.
+/// How the log is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogFault {
-    /// A file begins with something else than a header.
+    /// A file does not start with a valid header.
     #[error("damaged header at offset 0")]
     Header,
     /// A synced record fails its checksum.
     #[error("damaged record at offset {0}")]
     Record(u64),
-    /// The payload of a valid record does not parse: it is of another version.
+    /// A record has a valid checksum but cannot be parsed, so it is from another version.
     #[error("cannot parse the record at offset {0}")]
-    Form(u64),
+    Unparsable(u64),
     /// Two files have the same generation.
     #[error("another file also has generation {0}")]
-    Twin(u64),
+    DuplicateGeneration(u64),
     /// A file is missing; the error names the next one.
     #[error("the preceding file, of generation {0}, is missing")]
     Missing(u64),
@@ -54,18 +54,18 @@ pub enum LogFault {
     SyncedMarker,
 }
 
-/// Damage in the log.
+/// Corruption in one of the log's files.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {fault}", file.display())]
 pub struct LogDamage {
-    /// The file.
+    /// Path of the corrupt file.
     pub file: PathBuf,
-    /// What is wrong.
+    /// How the file is corrupt.
     pub fault: LogFault,
 }
 
 impl LogDamage {
-    /// What to do about it.
+    /// Returns advice for the operator.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self.fault {
@@ -78,10 +78,10 @@ impl LogDamage {
 /// Why the log could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoveryError {
-    /// It is damaged.
+    /// The log is corrupt.
     #[error(transparent)]
     Damage(#[from] LogDamage),
-    /// The system failed.
+    /// An I/O operation failed.
     #[error(transparent)]
     System(#[from] io::Error),
 }
@@ -91,37 +91,37 @@ pub(crate) enum RecoveryError {
 pub(super) struct LiveFile<F> {
     pub number: u32,
     pub file: Arc<F>,
-    /// Number of this use of it.
+    /// The generation of the file's current contents.
     pub generation: u64,
-    /// The mark of its records.
+    /// The mark in this generation's records.
     pub mark: u64,
-    /// Where its records end.
+    /// Offset at which the records end.
     pub end: u64,
-    /// Bytes that were ever written to it, with those behind `end`.
+    /// Length of the file, including any bytes after `end`.
     pub length: u64,
 }
 
-/// Where the records of a file end.
+/// The result of scanning one file.
 struct Scanned {
     end: u64,
-    /// The sequence after the last.
+    /// The sequence number after the last record.
     next_sequence: u64,
-    /// Where the records begin that no later record proves to be synced.
+    /// Offset of the first record that no later record proves to be synced.
     unproven: u64,
 }
 
-/// The log as it was found.
+/// The recovered state of the log.
 pub(super) struct Recovered<F> {
     pub index: Index,
-    /// By generation.
+    /// Files in use, in generation order.
     pub live: Vec<LiveFile<F>>,
     /// Files that are not in use, each with its generation.
     pub spare: Vec<(u32, F, u64)>,
-    /// The generation after the newest.
+    /// The generation after the newest one.
     pub next_generation: u64,
-    /// The sequence after the last.
+    /// The sequence number after the last record.
     pub next_sequence: u64,
-    /// Where in the newest file the records begin that no later record proves to be synced.
+    /// Offset in the newest file of the first record that no later record proves to be synced.
     pub unproven: u64,
 }
 
@@ -138,7 +138,7 @@ impl<F> Recovered<F> {
     }
 }
 
-/// Reads all files of `dir`, to write to them later if `write`.
+/// Recovers the log in `dir`. If `write` is set, its files are opened for writing.
 pub(super) fn recover<D: LogDir>(
     dir: &D,
     write: bool,
@@ -160,7 +160,7 @@ pub(super) fn recover<D: LogDir>(
                     .insert(generation, (number, file, header))
                     .is_some()
                 {
-                    return Err(damage(number, LogFault::Twin(generation)).into());
+                    return Err(damage(number, LogFault::DuplicateGeneration(generation)).into());
                 }
             }
         }
@@ -178,9 +178,9 @@ pub(super) fn recover<D: LogDir>(
         };
         return Err(damage.into());
     }
-    let counting = by_generation.split_off(&oldest);
-    // Before any is read: a file in front of a gap would seem to end too early.
-    for (expected, (generation, (number, ..))) in (oldest..).zip(&counting) {
+    let live_files = by_generation.split_off(&oldest);
+    // Check for gaps before scanning, because the file before a gap would appear to be truncated.
+    for (expected, (generation, (number, ..))) in (oldest..).zip(&live_files) {
         if *generation != expected {
             return Err(damage(*number, LogFault::Missing(expected)).into());
         }
@@ -188,7 +188,7 @@ pub(super) fn recover<D: LogDir>(
     let old = by_generation.into_iter();
     let spare = old.map(|(generation, (number, file, _))| (number, file, generation));
     let mut found = Recovered::new(spare.collect());
-    let mut files = counting.into_iter().peekable();
+    let mut files = live_files.into_iter().peekable();
     while let Some((generation, (number, file, header))) = files.next() {
         let until = files.peek().map(|(_, (_, _, next))| next.first_sequence);
         let scan = FileScan {
@@ -215,7 +215,7 @@ pub(super) fn recover<D: LogDir>(
     Ok(found)
 }
 
-/// Reads the records up to the first that is damaged or missing. The result must not be written to.
+/// Recovers the records before the first corrupt or missing one. The result must not be written to.
 pub(super) fn recover_until_damage<D: LogDir>(dir: &D) -> io::Result<Recovered<D::File>> {
     let mut by_generation = BTreeMap::new();
     for number in dir.list()? {
@@ -256,7 +256,7 @@ pub(super) fn recover_until_damage<D: LogDir>(dir: &D) -> io::Result<Recovered<D
     Ok(found)
 }
 
-/// Reads the marker of a folder.
+/// Reads a directory's synced marker.
 pub(crate) fn read_marker<D: LogDir>(dir: &D) -> Result<SyncedPoint, RecoveryError> {
     synced_marker::read(dir)?.map_err(|synced_marker::Damaged| {
         let damage = LogDamage {
@@ -274,25 +274,25 @@ fn read_header(file: &impl LogFile) -> io::Result<Option<FileHeader>> {
     Ok(FileHeader::decode(&bytes))
 }
 
-/// The scan over one file.
+/// A scan of one file.
 struct FileScan<'a, D: LogDir> {
     dir: &'a D,
     number: u32,
     file: &'a D::File,
     header: FileHeader,
     length: u64,
-    /// Last record that the marker says was synced.
+    /// The last synced sequence number according to the marker.
     marked: u64,
 }
 
 impl<D: LogDir> FileScan<'_, D> {
-    /// Applies all records to the index, up to the sequence `until` if another generation begins
-    /// with it.
+    /// Applies the file's records to the index. `until` is the first sequence number of the next
+    /// generation, if there is one.
     fn run(&self, until: Option<u64>, index: &mut Index) -> Result<Scanned, RecoveryError> {
         let mut window = Window::new(self.file, self.length, READ_BYTES);
         let mut sequence = self.header.first_sequence;
         let mut at = FILE_HEADER_BYTES;
-        // Sequences and places.
+        // Sequence number and offset of each record that is not yet proven to be synced.
         let mut unproven: VecDeque<(u64, u64)> = VecDeque::new();
         while until.is_none_or(|until| sequence < until) {
             let Some((header, record)) = window.record(at)? else {
@@ -302,8 +302,8 @@ impl<D: LogDir> FileScan<'_, D> {
                 break;
             }
             let payload = &record[RECORD_HEADER_BYTES..];
-            let taken = index.take_record(self.number, at, payload);
-            taken.map_err(|_| self.damage(LogFault::Form(at)))?;
+            let applied = index.apply_record(self.number, at, payload);
+            applied.map_err(|_| self.damage(LogFault::Unparsable(at)))?;
             while unproven.front().is_some_and(|(of, _)| *of <= header.synced) {
                 unproven.pop_front();
             }
@@ -324,12 +324,13 @@ impl<D: LogDir> FileScan<'_, D> {
         Ok(Scanned {
             end: at,
             next_sequence: sequence,
-            unproven: unproven.front().map_or(at, |(_, place)| *place),
+            unproven: unproven.front().map_or(at, |(_, offset)| *offset),
         })
     }
 
-    /// True if a record behind `at`, where the valid records end, proves that the record `sequence`
-    /// was synced. Where a record's length is damaged the next may begin anywhere.
+    /// Returns whether a record after offset `at`, where the valid records end, proves that record
+    /// `sequence` was synced. If a record's length is corrupt, the next record may start at any
+    /// offset.
     fn was_synced(
         &self,
         window: &mut Window<'_, D::File>,
@@ -339,7 +340,7 @@ impl<D: LogDir> FileScan<'_, D> {
         let mut from = at + 1;
         while from + RECORD_HEADER_BYTES as u64 <= self.length {
             let bytes = window.bytes(from, RECORD_HEADER_BYTES)?;
-            // Searches every offset for the mark, which no foreign data can contain.
+            // Search every offset for the mark, which other data cannot contain.
             let mark = self.header.mark.to_le_bytes();
             let Some(hit) = bytes.windows(8).skip(8).position(|found| found == mark) else {
                 from += (bytes.len() - RECORD_HEADER_BYTES + 1) as u64;
@@ -366,19 +367,19 @@ impl<D: LogDir> FileScan<'_, D> {
     }
 }
 
-/// A piece of a file in memory that moves on as it is read.
+/// A buffered window that slides over a file as it is read.
 pub(super) struct Window<'a, F> {
     file: &'a F,
-    /// Bytes of the file.
+    /// Length of the file.
     length: u64,
-    /// Bytes that are read at once, unless one record is larger.
+    /// Size of each read, unless a single record is larger.
     read_bytes: usize,
     start: u64,
     bytes: Vec<u8>,
 }
 
 impl<'a, F: LogFile> Window<'a, F> {
-    /// Of a file with `length` bytes, of which `read_bytes` are read at once.
+    /// Creates a window over a file of `length` bytes that reads `read_bytes` at a time.
     pub fn new(file: &'a F, length: u64, read_bytes: usize) -> Self {
         Self {
             file,
@@ -389,13 +390,14 @@ impl<'a, F: LogFile> Window<'a, F> {
         }
     }
 
-    /// The bytes from `at` on that are in memory, at least `least` unless the file ends before.
-    fn bytes(&mut self, at: u64, least: usize) -> io::Result<&[u8]> {
+    /// Returns the buffered bytes from offset `at`: at least `min_bytes`, unless the file ends
+    /// earlier.
+    fn bytes(&mut self, at: u64, min_bytes: usize) -> io::Result<&[u8]> {
         let end = self.start + self.bytes.len() as u64;
-        let needed = at.saturating_add(least as u64).min(self.length);
+        let needed = at.saturating_add(min_bytes as u64).min(self.length);
         if at < self.start || needed > end {
             let length = self.length.saturating_sub(at);
-            let length = length.min(least.max(self.read_bytes) as u64) as usize;
+            let length = length.min(min_bytes.max(self.read_bytes) as u64) as usize;
             self.bytes.resize(length, 0);
             self.file.read_at(at, &mut self.bytes)?;
             self.start = at;
@@ -403,7 +405,7 @@ impl<'a, F: LogFile> Window<'a, F> {
         Ok(&self.bytes[(at - self.start) as usize..])
     }
 
-    /// The record at `at`; `None` if what is there is none.
+    /// Returns the record at offset `at`, or `None` if there is no valid record.
     pub fn record(&mut self, at: u64) -> io::Result<Option<(RecordHeader, &[u8])>> {
         let Some(header) = RecordHeader::decode(self.bytes(at, RECORD_HEADER_BYTES)?) else {
             return Ok(None);
@@ -413,6 +415,6 @@ impl<'a, F: LogFile> Window<'a, F> {
             return Ok(None);
         }
         let record = &self.bytes(at, total)?[..total];
-        Ok(header.holds(record).then_some((header, record)))
+        Ok(header.checksum_matches(record).then_some((header, record)))
     }
 }

@@ -1,83 +1,85 @@
 //! Writes the log, rotates its files and collects garbage.
 //!
-//! Each use of a file is a *generation*; generations are numbered across all files. The header of the newest
-//! file names the oldest generation that still counts. A value is *live* while the index points to it.
+//! Each use of a file is a *generation*, and generations are numbered across all files. The header
+//! of the newest file records the oldest generation still in use. A value is *live* while the index
+//! points to it.
 //!
-//! Append   A batch becomes one record behind the last one of the newest generation, then enters the index.
-//!          A record never spans files: one that does not fit begins the next generation, and one that is
-//!          larger than a file makes its file longer.
-//! Rotate   1. The newest file is synced to its end; the next generation's header implies that.
-//!          2. A header with the next generation is written to a spare file, or a new one, and synced.
-//!          3. Records follow.
-//!          From step 2 on the records of the spare file's earlier generation no longer count.
-//! Collect  When the files hold more than twice the live bytes, each append also scans a piece of the oldest
-//!          file and writes its live values again. A file without live values becomes a spare one. It is
-//!          always the oldest file: a deletion must outlive the puts in front of it, and behind the oldest
-//!          file there are none.
-//! Reclaim  The same without an append, until nothing is left to scan; then spare files above a limit are
-//!          removed. Their records count on disk until a header says otherwise, so a new generation begins
-//!          before the first of them is removed.
-//! Open     All that was found is synced before anyone reads it. The newest header, and the records that no
-//!          later record proves to be synced, are written again first: after a sync that failed under an
-//!          earlier process the page cache may hold them as clean although the disk does not.
-//! Fill     A new file is extended by zeros ahead of its records, and a spare one is mostly written
-//!          already: a sync then changes neither length nor blocks of the file, and writes data only.
+//! * Append: a batch is written as one record at the end of the newest generation, and then
+//!   indexed. A record never spans files. If it does not fit, it starts the next generation, and if
+//!   it is larger than a file, it extends the file.
+//! * Rotate: first the newest file is fully synced, which the next header implies. Then a header
+//!   with the next generation is written to a spare or new file and synced, which invalidates that
+//!   file's old records. Only then are records added.
+//! * Collect: when the files hold more than twice the live bytes, each append also scans part of
+//!   the oldest file and rewrites its live values. A file without live values becomes a spare. Only
+//!   the oldest file is collected, because a deletion must outlive the puts that precede it, and no
+//!   puts precede the oldest file.
+//! * Reclaim: collects without an append until nothing is left to scan, and then removes the spare
+//!   files above a limit. Their records remain valid on disk until a header excludes them, so a new
+//!   generation starts before the first removal.
+//! * Open: all recovered data is synced before it is read. The newest header, and the records that
+//!   no later record proves to be synced, are rewritten first. If a sync failed in an earlier
+//!   process, the page cache may hold them as clean pages although they are not on disk.
+//! * Preallocate: a new file is extended with zeros ahead of its records, and a spare file is
+//!   mostly allocated already. A sync then writes only data, and no file length or block
+//!   allocation.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use super::files::{LogDir, LogFile};
-use super::form::{
+use super::codec::{
     FILE_HEADER_BYTES, FILE_HEADER_FIELDS_BYTES, FileHeader, RECORD_HEADER_BYTES, RecordBuilder,
     StoredChange, StoredChanges,
 };
+use super::files::{LogDir, LogFile};
 use super::index::Index;
 use super::recovery::{LiveFile, Recovered, Window};
 use super::synced_marker::{SyncedMarker, SyncedPoint};
 use crate::batch::WriteBatch;
 
-/// Files below which nothing is collected.
+/// No garbage is collected until the log exceeds this many files.
 const FILES_MIN: u64 = 4;
-/// Bytes that are scanned for each byte written, while too much of the files is dead.
+/// Bytes scanned per byte written while the files hold too much garbage.
 const SCANNED_PER_WRITTEN: u64 = 3;
-/// Bytes that are scanned at once, unless the batch is large.
+/// Bytes scanned per step, unless the batch is large.
 pub(super) const SCAN_BYTES: u64 = 64 << 10;
-/// Bytes by which a new file grows.
-const FILL_BYTES: u64 = 256 << 10;
-/// Most spare files that are kept; others are removed. As many files as fill up before the data
-/// engine flushes what they hold: recycling a file is cheaper than making one, and on a file system
-/// that discards free space each removal delays all syncs.
+/// A new file is preallocated in steps of this size.
+const PREALLOCATE_BYTES: u64 = 256 << 10;
+/// Maximum number of spare files; the rest are removed. This is about as many as fill up before the
+/// data engine flushes their entries. Recycling a file is cheaper than creating one, and on a file
+/// system that discards freed blocks, each removal delays all syncs.
 pub(super) const SPARE_MAX: usize = 8;
-/// Free space, in files, below which no new file is made just to remove others.
+/// Free space, measured in files, below which reclaiming does not create a new file.
 const FREE_FILES_MIN: u64 = 4;
-/// Most files removed when a generation begins, because the writer waits for that.
+/// Maximum number of files removed when a generation starts, because the writer waits for that.
 const REMOVED_MAX: usize = 4;
 
 /// A file whose records are obsolete.
 struct SpareFile<F> {
     number: u32,
     file: Arc<F>,
-    /// Of its records.
+    /// The generation of the obsolete records.
     generation: u64,
 }
 
 impl<F> SpareFile<F> {
-    /// Whether no reader uses it.
+    /// Returns whether no reader is using the file.
     fn is_free(&self) -> bool {
         Arc::strong_count(&self.file) == 1
     }
 }
 
-/// See the module.
+/// The mutable state of the log: its files, index and garbage collection progress.
 pub(super) struct State<D: LogDir> {
     dir: Arc<D>,
-    /// Bytes of a file, unless one record is larger.
+    /// Size of a file, unless a single record is larger.
     file_bytes: u64,
     pub index: Index,
-    /// By generation; at least one once something was written.
+    /// Files in use, in generation order. Not empty once something has been written.
     live: VecDeque<LiveFile<D::File>>,
-    /// Whether the newest file was begun since the log was opened: only then may it grow.
+    /// Whether the newest generation was started since the log was opened. Only then may records be
+    /// appended to it.
     writing: bool,
     spare: Vec<SpareFile<D::File>>,
     /// The oldest generation in use according to the newest header on disk.
@@ -87,11 +89,11 @@ pub(super) struct State<D: LogDir> {
     next_number: u32,
     /// The last record that is known to be on disk.
     synced: u64,
-    /// Where in the newest file the records begin that must be written again.
+    /// Offset in the newest file of the recovered records that must be rewritten.
     unproven: Option<u64>,
-    /// How far the oldest file was scanned.
+    /// Offset up to which the oldest file has been scanned.
     scanned_to: u64,
-    /// Bytes that may be scanned.
+    /// Remaining scan budget, in bytes.
     scan_credit: u64,
     /// The generation at which reclaiming ends, so that it scans the log at most once.
     reclaim_to: Option<u64>,
@@ -102,15 +104,15 @@ pub(super) struct State<D: LogDir> {
 pub(super) enum Reclaimed {
     /// There is nothing left to do.
     Nothing,
-    /// A piece of the oldest file was scanned, or a generation begun.
+    /// Part of the oldest file was scanned, or a generation was started.
     Scanned,
-    /// The file of this number is to be removed.
+    /// The caller should remove the file with this number.
     Spare(u32),
 }
 
 impl<D: LogDir> State<D> {
-    /// Continues the log behind `found`. Its contents may not be durable before
-    /// [`State::sync_newest`].
+    /// Continues the recovered log `found`. Its contents may not be durable until
+    /// [`State::sync_newest`] is called.
     pub fn new(dir: Arc<D>, file_bytes: u64, found: Recovered<D::File>) -> Self {
         let live = found.live.iter().map(|live| live.number);
         let spare = found.spare.iter().map(|(number, ..)| *number);
@@ -138,17 +140,19 @@ impl<D: LogDir> State<D> {
             synced: 0,
             unproven: Some(found.unproven),
             scanned_to: FILE_HEADER_BYTES,
-            // The first write begins a file, however little it is: that pays for an old one.
-            scan_credit: SCANNED_PER_WRITTEN * FILL_BYTES,
+            // The first write starts a file however small it is, so grant credit to collect an old
+            // one.
+            scan_credit: SCANNED_PER_WRITTEN * PREALLOCATE_BYTES,
             reclaim_to: None,
         }
     }
 
-    /// Makes the recovered log durable: an earlier process may have written it and been killed
-    /// before the sync. Readers take it for durable.
+    /// Syncs the newest file, which makes all records durable. After recovery this is required
+    /// because an earlier process may have been killed before syncing, and readers assume
+    /// durability.
     ///
     /// # Errors
-    /// The log must not be used.
+    /// If a write or sync fails. The log must not be used afterwards.
     pub fn sync_newest(&mut self) -> io::Result<()> {
         if let Some(newest) = self.newest()? {
             newest.sync()?;
@@ -160,13 +164,13 @@ impl<D: LogDir> State<D> {
     /// Syncs the log when it is opened, then writes the marker.
     ///
     /// # Errors
-    /// The log must not be used.
+    /// If a write or sync fails. The log must not be used afterwards.
     pub fn begin_marker(&mut self) -> io::Result<SyncedMarker<D::File>> {
         self.sync_newest()?;
         SyncedMarker::open(&*self.dir, self.newest_point())
     }
 
-    /// The marker for a sync of the newest file as it is now.
+    /// Returns the marker contents that will be valid after the newest file is synced.
     pub fn newest_point(&self) -> SyncedPoint {
         SyncedPoint {
             generation: self.next_generation - 1,
@@ -174,7 +178,7 @@ impl<D: LogDir> State<D> {
         }
     }
 
-    /// The marker for the records that are synced now.
+    /// Returns the marker contents for the records that are already synced.
     pub fn synced_point(&self) -> SyncedPoint {
         SyncedPoint {
             sequence: self.synced,
@@ -182,45 +186,44 @@ impl<D: LogDir> State<D> {
         }
     }
 
-    /// Sequence of the last record.
+    /// Returns the sequence number of the last record.
     pub fn last_sequence(&self) -> u64 {
         self.next_sequence - 1
     }
 
-    /// The newest file: to sync it makes all records durable.
+    /// Returns the newest file. Syncing it makes all records durable.
     ///
     /// # Errors
-    /// The records of an earlier process cannot be written again.
+    /// If the records of an earlier process cannot be rewritten.
     pub fn newest(&mut self) -> io::Result<Option<Arc<D::File>>> {
         self.write_unproven()?;
         Ok(self.live.back().map(|live| live.file.clone()))
     }
 
-    /// Writes again the header and the records of an earlier process that may be in the page cache
-    /// only.
+    /// Rewrites the header and records of an earlier process that may exist only in the page cache.
     fn write_unproven(&mut self) -> io::Result<()> {
         let (Some(mut at), Some(newest)) = (self.unproven.take(), self.live.back()) else {
             return Ok(());
         };
-        let mut piece = vec![0; SCAN_BYTES as usize];
-        let header = &mut piece[..FILE_HEADER_FIELDS_BYTES];
+        let mut buffer = vec![0; SCAN_BYTES as usize];
+        let header = &mut buffer[..FILE_HEADER_FIELDS_BYTES];
         newest.file.read_at(0, header)?;
         newest.file.write_at(0, header)?;
         while at < newest.end {
             let length = (newest.end - at).min(SCAN_BYTES) as usize;
-            newest.file.read_at(at, &mut piece[..length])?;
-            newest.file.write_at(at, &piece[..length])?;
+            newest.file.read_at(at, &mut buffer[..length])?;
+            newest.file.write_at(at, &buffer[..length])?;
             at += length as u64;
         }
         Ok(())
     }
 
-    /// The last record that is known to be on disk.
+    /// Returns the sequence number of the last record that is known to be on disk.
     pub fn synced(&self) -> u64 {
         self.synced
     }
 
-    /// All records up to `sequence` are on disk.
+    /// Notes that all records up to `sequence` are on disk.
     pub fn on_synced(&mut self, sequence: u64) {
         let last = self.last_sequence();
         assert!(
@@ -230,17 +233,17 @@ impl<D: LogDir> State<D> {
         self.synced = self.synced.max(sequence);
     }
 
-    /// The file of this number.
+    /// Returns the file with this number.
     ///
     /// # Panics
-    /// If it is not in use.
+    /// If the file is not in use.
     pub fn file(&self, number: u32) -> Arc<D::File> {
         let live = self.live.iter().find(|live| live.number == number);
         let live = live.unwrap_or_else(|| panic!("file {number} is in the index but not in use"));
         live.file.clone()
     }
 
-    /// All files in use.
+    /// Returns all files in use.
     pub fn files(&self) -> Vec<(u32, Arc<D::File>)> {
         let files = self
             .live
@@ -249,45 +252,45 @@ impl<D: LogDir> State<D> {
         files.collect()
     }
 
-    /// Bytes of all files in use.
+    /// Returns the size of all files in use.
     #[cfg(test)]
     pub fn used_bytes(&self) -> u64 {
         self.live.iter().map(|live| live.length).sum()
     }
 
-    /// Writes a batch as one record, which survives a power cut when the newest file is synced.
-    /// Returns its sequence.
+    /// Writes a batch as one record, and returns its sequence number. The record is durable once
+    /// the newest file is synced.
     ///
     /// # Errors
-    /// The record may be there or not: nothing may be written any more.
+    /// After an error the record may or may not exist, and nothing more may be written.
     pub fn write(&mut self, batch: &WriteBatch) -> io::Result<u64> {
         let mut builder = RecordBuilder::with_capacity(batch.approximate_bytes());
-        // Copies of live values come first, so that the batch wins over them.
+        // Copies of live values come first, so that the batch's changes override them.
         self.collect(&mut builder, batch.approximate_bytes() as u64)?;
         builder.changes(batch);
         self.append(builder)
     }
 
-    /// Writes a record. Returns its sequence.
+    /// Writes a record and returns its sequence number.
     fn append(&mut self, mut builder: RecordBuilder) -> io::Result<u64> {
-        self.make_room(builder.len() as u64)?;
+        self.reserve_space(builder.len() as u64)?;
         let sequence = self.next_sequence;
         let current = self.live.back_mut().expect("space was reserved in a file");
         let record = builder.finish(current.mark, sequence, self.synced);
         let at = current.end;
         current.file.write_at(at, record)?;
         current.end += record.len() as u64;
-        fill(current, self.file_bytes);
+        preallocate(current, self.file_bytes);
         let payload = &record[RECORD_HEADER_BYTES..];
-        let taken = self.index.take_record(current.number, at, payload);
-        taken.expect("a record that was just built");
+        let applied = self.index.apply_record(current.number, at, payload);
+        applied.expect("a record that was just built");
         self.next_sequence += 1;
         self.scan_credit += SCANNED_PER_WRITTEN * record.len() as u64;
         Ok(sequence)
     }
 
-    /// Begins a new generation if the newest file cannot take `bytes`.
-    fn make_room(&mut self, bytes: u64) -> io::Result<()> {
+    /// Starts a new generation if the newest file has no space for `bytes`.
+    fn reserve_space(&mut self, bytes: u64) -> io::Result<()> {
         if self.writing
             && let Some(newest) = self.live.back()
             && (newest.end + bytes <= self.file_bytes || newest.end == FILE_HEADER_BYTES)
@@ -304,7 +307,7 @@ impl<D: LogDir> State<D> {
         Ok(())
     }
 
-    /// Begins a new generation.
+    /// Starts a new generation.
     fn begin_generation(&mut self) -> io::Result<()> {
         if let Some(newest) = self.live.back() {
             assert_eq!(
@@ -341,20 +344,20 @@ impl<D: LogDir> State<D> {
         Ok(())
     }
 
-    /// Takes a spare file that the newest header on disk excludes, too: it may be removed.
+    /// Takes a spare file that is safe to remove, because the newest header on disk excludes it.
     fn take_spare(&mut self) -> Option<u32> {
-        let goes = |spare: &SpareFile<_>| spare.generation < self.oldest_on_disk;
-        let found = self.spare.iter().position(goes)?;
+        let is_removable = |spare: &SpareFile<_>| spare.generation < self.oldest_on_disk;
+        let found = self.spare.iter().position(is_removable)?;
         Some(self.spare.remove(found).number)
     }
 
     /// Runs one bounded step of garbage collection.
     ///
     /// # Errors
-    /// Nothing may be written any more.
+    /// After an error, nothing more may be written.
     pub fn reclaim(&mut self) -> io::Result<Reclaimed> {
         let to = *self.reclaim_to.get_or_insert(self.next_generation);
-        if self.is_overfull() && self.has_room() {
+        if self.is_overfull() && self.has_space() {
             let credit = self.scan_credit;
             self.scan_credit = credit.max(SCAN_BYTES);
             let mut builder = RecordBuilder::with_capacity(0);
@@ -362,7 +365,7 @@ impl<D: LogDir> State<D> {
             if builder.len() > RECORD_HEADER_BYTES {
                 self.append(builder)?;
             }
-            // The credit of appends stays as it was.
+            // Restore the scan budget of appends.
             self.scan_credit = credit;
             let oldest = self.live.front().map_or(to, |oldest| oldest.generation);
             // A single file cannot be removed.
@@ -374,7 +377,7 @@ impl<D: LogDir> State<D> {
             if let Some(number) = self.take_spare() {
                 return Ok(Reclaimed::Spare(number));
             }
-            if self.has_free_spare() || self.is_disk_roomy() {
+            if self.has_free_spare() || self.has_free_disk_space() {
                 self.begin_generation()?;
                 return Ok(Reclaimed::Scanned);
             }
@@ -383,27 +386,28 @@ impl<D: LogDir> State<D> {
         Ok(Reclaimed::Nothing)
     }
 
-    /// Whether there is room for the live values of one step: a write that fails for a full disk would end
-    /// the node, which only meant to free space.
-    fn has_room(&mut self) -> bool {
+    /// Returns whether there is space for the live values of one step. A write that fails on a full
+    /// disk would stop the node, although it was only meant to free space.
+    fn has_space(&mut self) -> bool {
         self.retire();
-        let taken = (2 * SCAN_BYTES).min(self.file_bytes / 8);
+        let needed = (2 * SCAN_BYTES).min(self.file_bytes / 8);
         let newest = self.live.back().filter(|_| self.writing);
-        self.is_disk_roomy() || newest.is_some_and(|newest| newest.end + taken <= newest.length)
+        self.has_free_disk_space()
+            || newest.is_some_and(|newest| newest.end + needed <= newest.length)
     }
 
     fn has_free_spare(&self) -> bool {
         self.spare.iter().any(SpareFile::is_free)
     }
 
-    fn is_disk_roomy(&self) -> bool {
+    fn has_free_disk_space(&self) -> bool {
         self.dir.free_bytes() >= FREE_FILES_MIN * self.file_bytes
     }
 
-    /// Whether more than half of what the files hold is dead.
+    /// Returns whether more than half of the files' contents is garbage.
     fn is_overfull(&self) -> bool {
         let kept = 2 * (self.index.live_bytes() + self.file_bytes);
-        // A file that is shorter counts with the full size: there may be many of them.
+        // A shorter file counts at full size, because there may be many of them.
         let held = self
             .live
             .iter()
@@ -426,9 +430,9 @@ impl<D: LogDir> State<D> {
             );
             file.write_at(0, &header.encode())?;
             file.sync()?;
-            // Not before the sync: until then its old records were in use on disk.
+            // Truncate only after the sync, because until then the old records were valid on disk.
             if file.length()? > self.file_bytes {
-                file.cut(self.file_bytes)?;
+                file.truncate(self.file_bytes)?;
             }
             return Ok((number, file));
         }
@@ -455,8 +459,8 @@ impl<D: LogDir> State<D> {
         }
     }
 
-    /// Scans a piece of the oldest file if too much is dead, and adds its live values to `builder`.
-    /// `batch_bytes` is the size of the batch that goes into the same record.
+    /// If there is too much garbage, scans part of the oldest file and adds its live values to
+    /// `builder`. `batch_bytes` is the size of the batch that shares the record.
     fn collect(&mut self, builder: &mut RecordBuilder, batch_bytes: u64) -> io::Result<()> {
         if !self.is_overfull() {
             self.scan_credit = 0;
@@ -477,10 +481,10 @@ impl<D: LogDir> State<D> {
             self.scanned_to,
             oldest.end
         );
-        // Rewritten live values give credit, too; without a limit one write could scan a whole file.
-        let most = SCAN_BYTES.max(SCANNED_PER_WRITTEN * batch_bytes);
-        let until = oldest.end.min(self.scanned_to + self.scan_credit.min(most));
-        // No more than is scanned: the next write reads again.
+        // Rewritten values also earn credit, so without a limit one write could scan a whole file.
+        let max = SCAN_BYTES.max(SCANNED_PER_WRITTEN * batch_bytes);
+        let until = oldest.end.min(self.scanned_to + self.scan_credit.min(max));
+        // Read only the part that is scanned, because the next write uses a new buffer.
         let read_bytes = (until - self.scanned_to) as usize;
         let mut window = Window::new(&*oldest.file, oldest.end, read_bytes);
         let mut at = self.scanned_to;
@@ -498,8 +502,8 @@ impl<D: LogDir> State<D> {
                     continue;
                 };
                 let offset = at + (RECORD_HEADER_BYTES + begin) as u64;
-                let place = self.index.place_of(key);
-                if place.is_some_and(|at| (at.file, at.offset) == (oldest.number, offset)) {
+                let location = self.index.location_of(key);
+                if location.is_some_and(|at| (at.file, at.offset) == (oldest.number, offset)) {
                     builder.put(key, value);
                 }
             }
@@ -511,14 +515,14 @@ impl<D: LogDir> State<D> {
     }
 }
 
-/// Writes zeros behind the records of a file that has just grown, so that the next records do not
-/// make it grow. If there is no space for them, writing the records will fail.
-fn fill<F: LogFile>(file: &mut LiveFile<F>, file_bytes: u64) {
+/// Writes zeros after the records of a file that has just grown, so that the next records do not
+/// extend it. A failure is ignored: if there is no space, writing the records will fail too.
+fn preallocate<F: LogFile>(file: &mut LiveFile<F>, file_bytes: u64) {
     if file.end <= file.length {
         return;
     }
     file.length = file.end;
-    let until = file.end.next_multiple_of(FILL_BYTES).min(file_bytes);
+    let until = file.end.next_multiple_of(PREALLOCATE_BYTES).min(file_bytes);
     if file.end < until {
         let zeros = vec![0; (until - file.end) as usize];
         if file.file.write_at(file.end, &zeros).is_ok() {

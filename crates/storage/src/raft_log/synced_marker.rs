@@ -1,21 +1,22 @@
-//! The synced marker: a small file that says up to where the log was synced.
+//! The synced marker: a small file that records how far the log has been synced.
 //!
-//! Why    Each record says how far the log was synced when it was written, but nothing says so of
-//!        the last records, nor which file is the newest. If they were damaged or cut off, that
-//!        would look like a write torn by a power cut.
-//! Order  The log is synced, then the marker is written, unsynced, and only then the sync is
-//!        acknowledged.
-//! After  a kill the marker is as it was written: a log that ends before it has lost synced data. A
-//!        power cut may leave an older marker, which covers less, but never one ahead of the log on
-//!        disk. It fits into one sector, which a disk writes as a whole or not at all.
-//! Absent in a folder of a version that wrote none: nothing is checked then.
+//! Each record stores how far the log was synced when it was written. But no record can show that
+//! the last records were synced, or which file is the newest. If these were corrupted or truncated,
+//! it would look like a write torn by a power cut.
+//!
+//! The log is synced first, then the marker is written without a sync, and only then is the sync
+//! acknowledged. After a process crash the marker is up to date, so a log that ends earlier has
+//! lost synced data. A power cut may leave a stale marker, but never one that is ahead of the log
+//! on disk. The marker fits in one sector, which a disk writes atomically.
+//!
+//! Directories from older versions have no marker, in which case the check is skipped.
 //!
 //! | bytes | |
 //! |---|---|
 //! | 0..8 | `STRATAW1` |
 //! | 8..16 | generation of the newest file |
-//! | 16..24 | sequence of the last record that was synced, 0 if there is none |
-//! | 24..28 | CRC-32 of these |
+//! | 16..24 | sequence number of the last synced record, or 0 if there is none |
+//! | 24..28 | CRC-32 of the preceding fields |
 //!
 //! Integers are little-endian.
 
@@ -25,7 +26,7 @@ use super::files::{LogDir, LogFile};
 
 const MAGIC: [u8; 8] = *b"STRATAW1";
 const BYTES: usize = 28;
-/// Bytes that the checksum covers.
+/// Number of bytes that the checksum covers.
 const SUMMED_BYTES: usize = 24;
 
 /// Contents of a marker.
@@ -33,7 +34,7 @@ const SUMMED_BYTES: usize = 24;
 pub(crate) struct SyncedPoint {
     /// Generation of the newest file.
     pub generation: u64,
-    /// Last record that was synced; those begin with 1.
+    /// Sequence number of the last synced record. Sequence numbers start at 1.
     pub sequence: u64,
 }
 
@@ -65,7 +66,7 @@ impl SyncedPoint {
     }
 }
 
-/// Reads the marker of `dir`; zeros if there is none.
+/// Reads the marker in `dir`. Returns a zero point if there is no marker.
 pub(crate) fn read(dir: &impl LogDir) -> io::Result<Result<SyncedPoint, Damaged>> {
     let Some(file) = dir.open_marker(false)? else {
         return Ok(Ok(SyncedPoint::default()));
@@ -85,8 +86,8 @@ pub(crate) struct SyncedMarker<F> {
 }
 
 impl<F: LogFile> SyncedMarker<F> {
-    /// Opens or creates the marker of `dir` and writes `point`, which is synced in the log
-    /// already.
+    /// Opens or creates the marker in `dir` and writes `point`. The log must already be synced up
+    /// to that point.
     pub fn open<D: LogDir<File = F>>(dir: &D, point: SyncedPoint) -> io::Result<Self> {
         let file = match dir.open_marker(true)? {
             Some(file) => {
@@ -98,12 +99,12 @@ impl<F: LogFile> SyncedMarker<F> {
         Ok(Self { file })
     }
 
-    /// Returns when the marker survives a power cut.
+    /// Blocks until the marker is durable.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync()
     }
 
-    /// Writes the marker, unsynced. The log is synced up to `point` already.
+    /// Writes the marker without syncing it. The log must already be synced up to `point`.
     pub fn write(&self, point: SyncedPoint) -> io::Result<()> {
         self.file.write_at(0, &point.encode())
     }
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marker_is_read_as_it_was_written_and_every_flipped_bit_is_found() {
+    fn marker_round_trips_and_detects_every_flipped_bit() {
         let point = SyncedPoint {
             generation: 7,
             sequence: 1 << 40,

@@ -1,15 +1,15 @@
-//! The raft engine's log against a plain map: its answers, crashes, damage, threads and bounds.
+//! Tests of the `log` Raft engine: reads, crashes, corruption, concurrency and space bounds.
 //!
-//! All of it works on a folder in memory ([`mem_dir`]) but for a few tests of the disk's own.
-//! Random tests are played from seeds, and name the seed that failed.
+//! Most tests use an in-memory directory ([`mem_dir`]); a few use the real disk. Random tests are
+//! seeded and report the seed that failed.
 
 mod bounds;
 mod crash;
 mod damage;
 mod disk;
 mod failure;
+mod generator;
 mod index;
-mod maker;
 mod mem_dir;
 mod model;
 mod threads;
@@ -24,10 +24,10 @@ use crate::engine::{Cf, Direction, Durability, EngineError};
 use crate::keys;
 use mem_dir::MemDir;
 
-/// Bytes of a file, so few that files change all the time.
+/// File size, small enough that files rotate constantly.
 const FILE_BYTES: u64 = 16 << 10;
 
-/// What the log should hold.
+/// The expected contents of the log.
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(dir: &MemDir) -> Log<MemDir> {
@@ -42,11 +42,11 @@ fn try_open(dir: &MemDir, file_bytes: u64) -> Result<Log<MemDir>, RecoveryError>
     Log::open(dir.clone(), file_bytes, true)
 }
 
-/// The file and the fault for which the log is refused.
+/// Checks that opening the log fails, and returns the number of the corrupt file and the error.
 fn refusal(dir: &MemDir) -> (u32, LogFault) {
     match try_open(dir, FILE_BYTES) {
         Ok(_) => panic!("the log is damaged and was opened"),
-        Err(RecoveryError::System(error)) => panic!("no damage is named: {error}"),
+        Err(RecoveryError::System(error)) => panic!("expected corruption, got {error}"),
         Err(RecoveryError::Damage(damage)) => {
             let number = damage.file.file_stem().unwrap().to_str().unwrap();
             (number.parse().unwrap(), damage.fault)
@@ -54,7 +54,7 @@ fn refusal(dir: &MemDir) -> (u32, LogFault) {
     }
 }
 
-/// Makes a batch's changes to a plain map.
+/// Applies a batch to a plain map.
 fn change(content: &mut Content, batch: &WriteBatch) {
     for change in batch.changes() {
         match change {
@@ -71,7 +71,7 @@ fn change(content: &mut Content, batch: &WriteBatch) {
     }
 }
 
-/// Everything that the log holds.
+/// Returns all keys and values in the log.
 fn all(log: &Log<MemDir>) -> Content {
     let mut found = Content::new();
     let visit = &mut |key: &[u8], value: &[u8]| {
@@ -94,7 +94,7 @@ fn put_record(key: impl Into<Vec<u8>>, value: &[u8]) -> WriteBatch {
     batch
 }
 
-/// Removes the entries of a region with indexes `[low, high)`.
+/// Returns a batch that deletes a region's entries in `[low, high)`.
 fn delete_entries(region_id: u64, low: u64, high: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
     let (low, high) = (

@@ -1,8 +1,8 @@
 //! Opens a scratch copy of a database whose tables may be damaged or missing.
 //!
-//! Every iterator opens all tables of level 0, so one unreadable table would fail every scan of its column family.
-//! To leave it out would revive the values that it overwrote or deleted. So it is replaced by a stand-in, which
-//! fails exactly the reads within the table's key range.
+//! Every iterator opens all level 0 tables, so one unreadable table would fail every scan of its
+//! column family. Omitting the table would resurrect the values that it overwrote or deleted.
+//! Instead it is replaced by a stand-in, which fails only the reads within the table's key range.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,9 +20,9 @@ use crate::engine::{Direction, Engine as _, EngineKind, first_of};
 
 /// The last table format whose footer does not depend on its position in the file.
 const STAND_IN_FORMAT: i32 = 5;
-/// The size of that footer.
+/// The size of the footer in that format.
 const FOOTER_BYTES: usize = 53;
-/// The value in the block of a stand-in that is then corrupted.
+/// The value stored in a stand-in's last block, used to find the byte to corrupt.
 const MARKER: &[u8] = b"this table is lost";
 
 impl RocksEngine {
@@ -38,7 +38,7 @@ impl RocksEngine {
             let engine = Self::open_copy(kind, dir, options, Purpose::DamagedCopy)?;
             let mut tables = engine.inner.db.live_files().unwrap_or_default();
             tables.retain(|table| !replaced.contains(&name_of(table)) && engine.is_lost(table));
-            // A table without a stand-in fails more reads than it must.
+            // If no stand-in can be written, keep the table, although more reads will fail.
             tables.retain(|table| write_stand_in(dir, table).is_ok());
             if tables.is_empty() {
                 return Ok((engine, replaced));
@@ -62,8 +62,8 @@ impl RocksEngine {
         Self::open_for(kind, dir, options, with, purpose)
     }
 
-    /// Whether a table is unreadable, or hides more data than it holds. If its first block is damaged, every seek
-    /// to an earlier key fails.
+    /// Returns whether a table is unreadable, or blocks access to more data than it holds. If its
+    /// first block is corrupt, every seek to an earlier key fails.
     fn is_lost(&self, table: &LiveFile) -> bool {
         let mut families = self.kind().column_families().iter();
         let cf = families.find(|cf| cf.name() == table.column_family_name);
@@ -88,7 +88,8 @@ fn name_of(table: &LiveFile) -> String {
     table.name.trim_start_matches('/').to_owned()
 }
 
-/// A stand-in has two blocks: a tombstone just before the table's range, and a corrupt block with its last key.
+/// Writes a stand-in with two blocks: a tombstone just before the table's range, and a corrupt
+/// block with the table's last key.
 fn write_stand_in(dir: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error::Error>> {
     let mut format = BlockBasedOptions::default();
     format.set_format_version(STAND_IN_FORMAT);
@@ -114,11 +115,11 @@ fn write_stand_in(dir: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error
     let file = File::create(&path)?;
     file.write_all_at(blocks, 0)?;
     file.write_all_at(footer, (table.size - FOOTER_BYTES) as u64)?;
-    // This replaces the link, not the table that it leads to.
+    // This replaces the link, not the original table.
     Ok(fs::rename(path, dir.join(name_of(table)))?)
 }
 
-/// A smaller key, with hardly any other between the two.
+/// Returns a key just before `key`, with almost no other keys in between.
 fn just_before(mut key: Vec<u8>) -> Vec<u8> {
     if let Some(last @ 1..) = key.pop() {
         key.push(last - 1);

@@ -1,10 +1,11 @@
-//! Opening and writing a RocksDB: the kv engine, and what a raft engine in one is made of.
+//! Opens and writes a RocksDB database: the data engine, or the base of the RocksDB Raft engine.
 //!
-//! Open   Logs are scanned first ([`wal`](crate::wal)), then RocksDB recovers.
-//! Write  One RocksDB batch; synced where asked, which is a flush of all column families where the engine
-//!        has no log. The first failure is kept and refuses everything after it (rule
-//!        `failed-write-ends-the-process`): RocksDB itself may clear some errors in the background, and then
-//!        go on although the kernel has dropped the failed pages.
+//! Opening first scans the WAL files ([`wal`](crate::wal)), and then lets RocksDB recover.
+//!
+//! Each write is one RocksDB batch. In an engine without a WAL, a synced write flushes all column
+//! families. After the first failure, all later writes are refused (rule
+//! `failed-write-ends-the-process`). RocksDB itself may clear some errors in the background and
+//! continue, although the kernel has dropped the failed pages.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ use rocksdb::{
 
 use super::families::{Database, Families, Family, to_open};
 use super::flush::FlushNumber;
-use super::opening::{OpenError, advised, check_current, check_logs};
+use super::opening::{OpenError, check_current, check_logs, with_advice};
 use super::options::EngineOptions;
-use super::reclaim::{LeftGroups, Surveys};
+use super::reclaim::{SkippedGroups, Surveys};
 use super::snapshot::RocksSnapshot;
 use super::tombstones::{EmptyRanges, deletes_data_range};
 use crate::batch::{Change, WriteBatch};
@@ -30,16 +31,17 @@ use crate::engine::{
 };
 use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
 
-/// Key of the number of the last batch, for a raft engine in RocksDB. It sorts behind all other
-/// keys and is hidden from callers.
+/// The key under which the RocksDB Raft engine stores the last batch's number. It sorts after all
+/// other keys and is hidden from callers.
 pub(crate) const BATCH_NUMBER_KEY: [u8; 16] = [0xff; 16];
 
-/// Options with which a table fails when it is read instead of when the database opens, and may be a stand-in.
+/// Options that allow stand-in tables, and make a corrupt table fail on reads instead of on
+/// opening.
 const TOLERATE_DAMAGE: &str = "paranoid_checks=false;verify_sst_unique_id_in_manifest=false";
 
 /// Why a table was not ingested.
 pub(super) enum IngestError {
-    /// It is damaged or no table; nothing was changed.
+    /// The file is corrupt or is not a table. Nothing was changed.
     Table(String),
     /// The engine failed.
     Engine(EngineError),
@@ -51,8 +53,8 @@ impl From<EngineError> for IngestError {
     }
 }
 
-/// An engine in RocksDB: the kv engine, unless it was opened as the raft engine. Clones are handles
-/// of the same database.
+/// A RocksDB engine. It is the data engine unless it was opened as the Raft engine. Clones are
+/// handles to the same database.
 #[derive(Clone)]
 pub struct RocksEngine {
     pub(crate) inner: Arc<Inner>,
@@ -62,7 +64,7 @@ pub(crate) struct Inner {
     /// Declared before `db`, so that it is dropped first.
     pub(super) families: Families,
     pub(crate) db: Database,
-    /// For column families that are created later.
+    /// Settings for column families that are created later.
     settings: (EngineOptions, Cache),
     pub(super) kind: EngineKind,
     pub(super) wal: bool,
@@ -70,42 +72,42 @@ pub(crate) struct Inner {
     pub(super) flush_number: FlushNumber,
     /// The first failed write.
     failure: Mutex<Option<String>>,
-    /// Operations under way for which RocksDB blocks all writers until the disk has finished.
+    /// Number of operations in progress during which RocksDB blocks all writers on disk I/O.
     holds: AtomicUsize,
-    pub(super) left_groups: LeftGroups,
+    pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
     pub(super) empty_ranges: EmptyRanges,
-    /// Dropped after the database, such as the lock of its folder.
+    /// A resource that must outlive the database, such as the directory lock.
     _keep: Option<Arc<dyn Send + Sync>>,
 }
 
-/// How an engine is opened, beside its settings.
+/// Parameters for opening an engine, in addition to its settings.
 pub(crate) struct OpenWith<'a> {
     /// Block cache, shared with the other engine.
     pub(crate) cache: &'a Cache,
-    /// Whether a database may be made where there is none.
+    /// Whether to create the database if it does not exist.
     pub(crate) create: bool,
-    /// Dropped after the database.
+    /// A resource that must outlive the database.
     pub(crate) keep: Option<Arc<dyn Send + Sync>>,
 }
 
-/// What a database is opened for.
+/// The purpose for which a database is opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Node,
-    /// A scratch copy. It is not compacted, so that a range that could be read stays readable.
+    /// A scratch copy. Compaction is disabled, so that readable ranges stay readable.
     Copy,
-    /// The same, and it opens although tables are damaged.
+    /// Like `Copy`, but opens even if tables are corrupt.
     DamagedCopy,
 }
 
 impl RocksEngine {
-    /// Opens the engine in `dir`, or makes it there. Most callers open a whole
+    /// Opens or creates the data engine in `dir`. Most callers open a whole
     /// [`DataDir`](crate::DataDir) instead.
     ///
     /// # Errors
-    /// If the settings, the logs or RocksDB refuse; nothing is changed then by the first
-    /// two.
+    /// If the options are invalid, the WAL is corrupt or RocksDB fails. In the first two cases
+    /// nothing is modified.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, OpenError> {
         let with = OpenWith {
             cache: &options.new_cache(),
@@ -145,7 +147,7 @@ impl RocksEngine {
         let refused = |error| OpenError::Refused {
             engine: kind,
             dir: dir.to_owned(),
-            detail: advised(error),
+            detail: with_advice(error),
         };
         options.start_threads().map_err(refused)?;
         let mut database = options.database(kind, with.create);
@@ -171,7 +173,7 @@ impl RocksEngine {
                 clocks,
                 failure: Mutex::new(None),
                 holds: AtomicUsize::new(0),
-                left_groups: LeftGroups::default(),
+                skipped_groups: SkippedGroups::default(),
                 surveys: Surveys::default(),
                 empty_ranges: EmptyRanges::default(),
                 _keep: with.keep,
@@ -179,33 +181,33 @@ impl RocksEngine {
         })
     }
 
-    /// Clocks by which compaction drops expired values, and the open snapshots.
+    /// Returns the registry of expiry clocks and open snapshots that the compaction filter uses.
     #[must_use]
     pub fn expiry_clocks(&self) -> &ExpiryClocks {
         &self.inner.clocks
     }
 
-    /// The guard that a synced write holds while it waits for the disk.
+    /// Returns the guard that a synced write holds while it waits for the disk.
     #[cfg(test)]
     pub(super) fn inner_hold(&self) -> impl Drop {
         self.inner.hold()
     }
 
-    /// Blocks writers while there is a table on level 0, or no longer.
+    /// If `stall` is set, stalls writes while level 0 has any table. Otherwise lifts the stall.
     #[cfg(test)]
-    pub(super) fn hold_writers_up(&self, cf: Cf, hold: bool) {
-        let tables = if hold { "1" } else { "1000" };
+    pub(super) fn stall_writes(&self, cf: Cf, stall: bool) {
+        let tables = if stall { "1" } else { "1000" };
         let options = [
             ("level0_file_num_compaction_trigger", "1000"),
             ("level0_slowdown_writes_trigger", tables),
             ("level0_stop_writes_trigger", tables),
         ];
-        let handle = self.inner.handle(cf).expect("opened with it");
+        let handle = self.inner.handle(cf).expect("the column family exists");
         let set = self.inner.db.set_options_cf(handle, &options);
         set.expect("options that RocksDB knows");
     }
 
-    /// Bytes in the block cache.
+    /// Returns the block cache usage in bytes.
     #[cfg(test)]
     pub(super) fn cached_bytes(&self, cf: Cf) -> u64 {
         let handle = self.inner.handle(cf).expect("a family of this engine");
@@ -216,7 +218,7 @@ impl RocksEngine {
         usage.ok().flatten().expect("there is a block cache")
     }
 
-    /// Compacts one column family whole, and waits for it. Its compaction filter runs.
+    /// Compacts a whole column family, running its compaction filter, and waits for completion.
     ///
     /// # Errors
     /// `ForeignColumnFamily`.
@@ -229,8 +231,8 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Ingests a sorted table by moving it (its name goes) or by copy. Its contents are durable
-    /// when this returns. Its keys hide earlier writes.
+    /// Ingests an SST file by moving or copying it. Its contents are durable when this returns, and
+    /// its keys override earlier writes.
     pub(super) fn ingest(&self, cf: Cf, path: &Path, by_move: bool) -> Result<(), IngestError> {
         self.inner.check_writable()?;
         let handle = self.inner.existing_or_new(cf)?;
@@ -238,11 +240,11 @@ impl RocksEngine {
         options.set_move_files(by_move);
         let _hold = self.inner.hold();
         let _writer = self.inner.empty_ranges.begin_ingest(cf);
-        let taken = self
+        let ingested = self
             .inner
             .db
             .ingest_external_file_cf_opts(handle, &options, vec![path]);
-        taken.map_err(|error| match error.kind() {
+        ingested.map_err(|error| match error.kind() {
             // Nothing was ingested. RocksDB reports corruption in the preceding flush in the same way.
             ErrorKind::Corruption => IngestError::Table(format!(
                 "{} (in the table, or in the data that was flushed before it)",
@@ -255,7 +257,7 @@ impl RocksEngine {
         })
     }
 
-    /// Bytes of the engine's data files, without logs.
+    /// Returns the size of the engine's SST files.
     #[cfg(test)]
     pub(crate) fn data_bytes(&self) -> Result<u64, EngineError> {
         let mut sum = 0;
@@ -273,8 +275,8 @@ impl RocksEngine {
 }
 
 impl Inner {
-    /// Opens a database without writing to its folder; its logs are replayed into memory only.
-    /// `logs` is another folder in which to look for these.
+    /// Opens a database read-only, replaying its WAL only into memory. `logs` overrides the
+    /// directory that is searched for WAL files.
     pub(crate) fn open_read_only(
         kind: EngineKind,
         dir: &Path,
@@ -300,7 +302,7 @@ impl Inner {
         let db = db.map_err(|error| OpenError::Refused {
             engine: kind,
             dir: dir.to_owned(),
-            detail: advised(error),
+            detail: with_advice(error),
         })?;
         Ok(Self {
             // SAFETY: both are fields of `Inner`, which drops the families first.
@@ -313,7 +315,7 @@ impl Inner {
             flush_number: FlushNumber::default(),
             failure: Mutex::new(None),
             holds: AtomicUsize::new(0),
-            left_groups: LeftGroups::default(),
+            skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),
             empty_ranges: EmptyRanges::default(),
             _keep: with.keep,
@@ -321,7 +323,7 @@ impl Inner {
     }
 }
 
-/// While this exists, [`Engine::write_at_once`] writes nothing.
+/// While this guard exists, [`Engine::write_at_once`] declines to write.
 struct Hold<'a>(&'a AtomicUsize);
 
 impl Drop for Hold<'_> {
@@ -336,14 +338,14 @@ impl Inner {
         Hold(&self.holds)
     }
 
-    /// A column family that is known to exist.
+    /// Returns the handle of a column family that is known to exist.
     pub(crate) fn handle(&self, cf: Cf) -> Result<&Family, EngineError> {
         let engine = self.kind;
         self.existing(cf)?
             .ok_or(EngineError::ForeignColumnFamily { engine, cf })
     }
 
-    /// `None`: the column family is empty, as it has not been created yet.
+    /// Returns a column family's handle, or `None` if it has not been created yet and so is empty.
     pub(super) fn existing(&self, cf: Cf) -> Result<Option<&Family>, EngineError> {
         let engine = self.kind;
         match cf.engine() == engine {
@@ -352,7 +354,7 @@ impl Inner {
         }
     }
 
-    /// May wait for the disk.
+    /// Returns a column family's handle, creating the family if necessary. May block on the disk.
     fn existing_or_new(&self, cf: Cf) -> Result<&Family, EngineError> {
         if let Some(handle) = self.existing(cf)? {
             return Ok(handle);
@@ -380,9 +382,9 @@ impl Inner {
         }
     }
 
-    /// Keeps the first failure.
+    /// Converts a write error, and records it if it is the first failure.
     pub(crate) fn fail(&self, error: impl Into<String>) -> EngineError {
-        let detail = advised(error.into());
+        let detail = with_advice(error.into());
         self.failure.lock().get_or_insert_with(|| detail.clone());
         EngineError::WriteFailed {
             engine: self.kind,
@@ -397,7 +399,7 @@ impl Inner {
                 engine,
                 detail: error.into_string(),
             },
-            // From a scan that may skip a limited number of keys.
+            // Returned by a scan that exceeded its limit on skipped keys.
             ErrorKind::Incomplete => EngineError::TooManyDeleted { engine },
             _ => EngineError::ReadFailed {
                 engine,
@@ -469,8 +471,8 @@ impl Engine for RocksEngine {
         let native = self.inner.native_batch(batch)?;
         let mut options = WriteOptions::default();
         options.disable_wal(!self.inner.wal);
-        // With this option RocksDB refuses writes that it would throttle. Others may still block:
-        // behind a flush for an ingested table, or in a write group that syncs.
+        // With this option, RocksDB rejects writes that it would throttle. A write can still block
+        // on a flush for an ingested table, or in a write group that syncs.
         options.set_no_slowdown(true);
         if self.inner.holds.load(Ordering::SeqCst) > 0 {
             return Ok(false);
@@ -497,7 +499,7 @@ impl Engine for RocksEngine {
         !self.inner.wal
     }
 
-    /// Counts tables only.
+    /// Counts only SST files, not memtables.
     fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         let Some(handle) = self.inner.existing(cf)?.filter(|_| start < end) else {
             return Ok(0);
@@ -530,7 +532,8 @@ impl Engine for RocksEngine {
         self.inner.db.cancel_all_background_work(false);
     }
 
-    /// Reads tables only. `None` with a log, as nothing tells which part of that was synced.
+    /// Reads only SST files. With a WAL it returns `None`, because the synced part of the WAL is
+    /// unknown.
     fn get_durable(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let Some(handle) = self.inner.existing(cf)?.filter(|_| !self.inner.wal) else {
             return Ok(None);

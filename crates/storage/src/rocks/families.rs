@@ -1,11 +1,11 @@
-//! The column families of a database, some of which are created with their first key.
+//! The column families of a database. Some are created only when their first key is written.
 //!
-//! Earlier releases cannot open a database with a column family that they do not know. Nothing is written to
-//! such a family below its cluster level, so a node can be rolled back until then. A family that does not exist
-//! yet reads as empty.
+//! Earlier releases cannot open a database with an unknown column family. Nothing is written to
+//! such a family until the cluster reaches the level that introduces it, so a node can be rolled
+//! back until then. A family that does not exist yet reads as empty.
 //!
-//! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). So none is created between the
-//! listing of the families for a flush and its end.
+//! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). So no family is
+//! created between listing the families for a flush and the end of that flush.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -21,15 +21,16 @@ pub(crate) type Database = DBWithThreadMode<MultiThreaded>;
 /// A column family. It must not outlive its database.
 pub(crate) type Family = Arc<BoundColumnFamily<'static>>;
 
-/// Handles by [`Cf::position`]. RocksDB's own map would take a lock for each access.
+/// Column family handles, indexed by [`Cf::position`]. RocksDB's own map takes a lock for each
+/// access.
 pub(super) struct Families {
     handles: Vec<OnceLock<Family>>,
     creation: RwLock<()>,
 }
 
-/// The column families with which to open the database in `dir`.
+/// Returns the column families to open the database in `dir` with.
 pub(super) fn to_open(kind: EngineKind, dir: &Path) -> impl Iterator<Item = Cf> + use<> {
-    // If they cannot be listed, the database is new, or opening it reports why.
+    // If listing fails, either the database is new or opening it will report the error.
     let existing = match kind {
         EngineKind::Kv => Database::list_cf(&Options::default(), dir).unwrap_or_default(),
         EngineKind::Raft => Vec::new(),
@@ -41,7 +42,7 @@ pub(super) fn to_open(kind: EngineKind, dir: &Path) -> impl Iterator<Item = Cf> 
 }
 
 impl Families {
-    /// The handles of an open database.
+    /// Collects the handles of an open database.
     ///
     /// # Safety
     /// The result must be dropped before `db`, and be used with no other database.
@@ -57,24 +58,25 @@ impl Families {
 
     fn adopt(&self, db: &Database, cf: Cf) {
         if let Some(handle) = db.cf_handle(cf.name()) {
-            // SAFETY: the handle points into RocksDB's heap, not into `db`, and the contract of `of` drops it first.
+            // SAFETY: the handle points into RocksDB's heap, not into `db`, and the contract of
+            // `of` requires that it is dropped first.
             let handle =
                 unsafe { std::mem::transmute::<Arc<BoundColumnFamily<'_>>, Family>(handle) };
             self.handles[cf.position()].get_or_init(|| handle);
         }
     }
 
-    /// `None`: it has not been created.
+    /// Returns a family's handle, or `None` if it has not been created.
     pub(super) fn get(&self, cf: Cf) -> Option<&Family> {
         self.handles[cf.position()].get()
     }
 
-    /// The families that exist.
+    /// Returns the handles of all existing families.
     pub(super) fn existing(&self) -> impl Iterator<Item = &Family> {
         self.handles.iter().filter_map(OnceLock::get)
     }
 
-    /// No family is created while the guard lives.
+    /// Prevents families from being created while the guard is held.
     pub(super) fn freeze(&self) -> RwLockReadGuard<'_, ()> {
         self.creation.read()
     }

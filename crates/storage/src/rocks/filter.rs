@@ -1,8 +1,7 @@
 //! Compaction filters that drop expired raw values.
 //!
-//! Each compaction takes the clocks that are usable when it begins ([`ExpiryClocks`]).
-//! RocksDB turns a dropped value into a tombstone, so that no older value of the key
-//! comes to light.
+//! Each compaction uses the clocks that are usable when it starts ([`ExpiryClocks`]). RocksDB turns
+//! a dropped value into a tombstone, so no older value of the key is resurrected.
 
 use std::ffi::CStr;
 use std::sync::Arc;

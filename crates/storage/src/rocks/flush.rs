@@ -1,15 +1,16 @@
-//! Flushes that have certainly ended.
+//! Flushes that are guaranteed to be complete when they return.
 //!
-//! In an engine without a log only tables are durable: a synced write is followed by an atomic flush of
-//! all column families. RocksDB (up to 11.8 at least) may return from that too early where another
-//! flush is under way: it looks for the memtable of one column family by the number of another's.
+//! In an engine without a WAL only SST files are durable, so a synced write is followed by an
+//! atomic flush of all column families. RocksDB (at least up to 11.8) may return from that flush
+//! too early if another flush is in progress, because it looks up one column family's memtable by
+//! another's ID. The workaround:
 //!
-//! Number  Before each flush its number is written, after all data that the flush must cover.
-//! Flush   RocksDB flushes, and this thread waits.
-//! Look    If the number is not in the tables yet, the flush is repeated. Each return means that some flush
-//!         has ended, so this does not spin.
+//! 1. Write a flush number after all the data that the flush must cover.
+//! 2. Ask RocksDB to flush, and wait.
+//! 3. If the number is not in the SST files yet, flush again. Each return means that some flush has
+//!    finished, so this does not spin.
 //!
-//! The number is in the column family `raft`. Flushes are atomic, so it covers the others.
+//! The number is in the `raft` column family. Flushes are atomic, so it also covers the others.
 
 use parking_lot::Mutex;
 use rocksdb::{FlushOptions, WriteOptions};
@@ -19,12 +20,12 @@ use super::families::Database;
 use crate::engine::{Cf, Engine, EngineError};
 use crate::keys;
 
-/// Number of the last flush that was asked for.
+/// Number of the last requested flush.
 #[derive(Default)]
 pub(super) struct FlushNumber(Mutex<u64>);
 
 impl FlushNumber {
-    /// Reads the number in a database; 0 if there is none.
+    /// Reads the flush number from a database, or 0 if there is none.
     pub(super) fn in_database(db: &Database) -> Result<Self, rocksdb::Error> {
         let raft = db.cf_handle(Cf::Raft.name());
         let stored = raft.map(|raft| db.get_cf(&raft, keys::FLUSH_NUMBER));
@@ -33,15 +34,15 @@ impl FlushNumber {
     }
 }
 
-/// A number as it is stored; 0 where there is none.
+/// Decodes a stored flush number, or returns 0 if there is none.
 fn number_of(stored: Option<impl AsRef<[u8]>>) -> u64 {
     let stored = stored.and_then(|bytes| bytes.as_ref().try_into().ok());
     stored.map_or(0, u64::from_be_bytes)
 }
 
 impl RocksEngine {
-    /// Writes the memtables of all column families to files, at one moment if the
-    /// settings ask for atomic flush. Waits for it.
+    /// Flushes the memtables of all column families, atomically if atomic flush is enabled, and
+    /// waits for completion.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned`, both fatal.
@@ -62,7 +63,7 @@ impl RocksEngine {
 
 impl Inner {
     fn number_flush(&self) -> Result<u64, EngineError> {
-        // Held over the write: a later number must not be overwritten.
+        // Hold the lock during the write, so that a lower number never overwrites a higher one.
         let mut number = self.flush_number.0.lock();
         *number += 1;
         let mut options = WriteOptions::default();

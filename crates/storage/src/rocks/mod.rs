@@ -1,12 +1,16 @@
-//! The engine on disk: RocksDB.
+//! The RocksDB engine.
 //!
-//! [`options`] says how the two engines are tuned and refuses what would lose data, [`opening`] checks a
-//! directory before RocksDB opens it, [`engine`] opens and writes, [`read`] reads, [`snapshot`] reads an
-//! earlier state, [`flush`] makes writes durable, [`tombstones`] keeps deletions cheap, [`reclaim`] frees the
-//! space of deleted and expired values, [`filter`] drops expired raw values in compaction, [`table`] writes
-//! and ingests the sorted tables of snapshots, [`reader`] opens without writing, and [`damaged`] opens a
-//! copy for a salvage.
-//! Only RocksDB has threads here, for flushes and compaction.
+//! * [`options`] tunes the two engines and refuses settings that could lose data.
+//! * [`opening`] checks a directory before RocksDB opens it.
+//! * [`engine`] opens and writes a database, and [`flush`] makes writes durable.
+//! * [`read`] reads the latest state, and [`snapshot`] reads an earlier one.
+//! * [`tombstones`] keeps deletions cheap, and [`reclaim`] frees the space of deleted and expired
+//!   values.
+//! * [`filter`] drops expired raw values during compaction.
+//! * [`table`] writes and ingests the SST files of region snapshots.
+//! * [`reader`] opens a database read-only, and [`damaged`] opens a copy for salvage.
+//!
+//! The only background threads are RocksDB's own, for flushes and compactions.
 
 mod damaged;
 mod engine;

@@ -1,9 +1,10 @@
-//! Checks a folder before RocksDB opens it, and the reasons to refuse one.
+//! Checks a directory before RocksDB opens it. A directory is refused if:
 //!
-//! Current  Data without the file `CURRENT`, which names the live ones: opened as a new database,
-//!          they would be deleted.
-//! Logs     Damage where no torn write can be ([`wal`](crate::wal)): RocksDB would cut the log there.
-//! Refusal  An [`OpenError`] is one line, with what to do about it.
+//! * It has data files but no `CURRENT` file. RocksDB would create a new database and delete them.
+//! * Its WAL has corruption that a torn write cannot explain ([`wal`](crate::wal)). RocksDB would
+//!   truncate the WAL there.
+//!
+//! Each [`OpenError`] is a single line that includes advice.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -19,14 +20,14 @@ pub enum OpenError {
     /// The settings could lose data.
     #[error(transparent)]
     Options(#[from] OptionsError),
-    /// A write-ahead log is damaged where no torn write can be.
+    /// A write-ahead log has corruption that a torn write cannot explain.
     #[error(
         "{engine} engine: damaged write-ahead log: {damage}; restore the file, or treat the node as lost (docs/operating.md)"
     )]
     DamagedWal {
         /// The engine.
         engine: EngineKind,
-        /// File, offset and fault.
+        /// The location and kind of the corruption.
         damage: WalDamage,
     },
     /// A write-ahead log cannot be read.
@@ -34,73 +35,74 @@ pub enum OpenError {
     UnreadableWal {
         /// The engine.
         engine: EngineKind,
-        /// The engine's folder.
+        /// The engine's directory.
         dir: PathBuf,
-        /// What the system reported.
+        /// The operating system's error message.
         detail: String,
     },
-    /// The raft log is damaged where no torn write can be.
+    /// The Raft log has corruption that a torn write cannot explain.
     #[error("raft engine: damaged log: {damage}; {advice}", damage = .0, advice = .0.advice())]
     DamagedRaftLog(LogDamage),
-    /// The raft log cannot be read.
+    /// The Raft log cannot be read.
     #[error("raft engine: cannot open the log in {}: {detail}; {advice}", dir.display())]
     UnreadableRaftLog {
-        /// The engine's folder.
+        /// The engine's directory.
         dir: PathBuf,
-        /// What the system reported.
+        /// The operating system's error message.
         detail: String,
-        /// What to do.
+        /// Advice for the operator.
         advice: &'static str,
     },
-    /// There is no raft log, and there should be one.
+    /// The Raft log should exist, but is missing.
     #[error("raft engine: {} contains no log; restore the directory, or treat the node as lost (docs/operating.md)", .0.display())]
     RaftLogMissing(PathBuf),
-    /// The logs of a raft engine in RocksDB end before what was synced.
+    /// The RocksDB Raft engine's WAL ends before the last synced batch.
     #[error("raft engine: the logs in {} end with batch {last}, but batch {synced} was synced: a file is \
              missing or truncated; restore the directory, or treat the node as lost (docs/operating.md)", dir.display())]
     RaftLogEnds {
-        /// The engine's folder.
+        /// The engine's directory.
         dir: PathBuf,
-        /// Last batch that is there.
+        /// The last batch that was found.
         last: u64,
-        /// Last batch that must be there.
+        /// The last batch that was synced.
         synced: u64,
     },
-    /// The raft engine in RocksDB was left by a crash in a state that only a start mends. All
-    /// synced data is there.
+    /// A crash left a torn write in the RocksDB Raft engine, which only a node startup repairs. No
+    /// synced data is missing.
     #[error(
         "raft engine: the log ends in an incomplete write ({0}); start the node once to truncate it"
     )]
     UnfinishedRaftLog(WalDamage),
-    /// The raft engine is a database, as versions before format 2 had it.
+    /// The Raft log directory contains a RocksDB database, as used before format 2.
     #[error("raft engine: {} contains a database from an earlier version; restore the directory, or treat \
              the node as lost (docs/operating.md)", .0.display())]
     ForeignRaftEngine(PathBuf),
-    /// There are data files but no `CURRENT`. To open this as a new database would delete them.
+    /// There are data files but no `CURRENT`. Opening the directory as a new database would delete
+    /// them.
     #[error("{engine} engine: {} contains {data} but no file CURRENT; restore the directory, or treat the \
              node as lost (docs/operating.md)", dir.display())]
     CurrentMissing {
         /// The engine.
         engine: EngineKind,
-        /// The engine's folder.
+        /// The engine's directory.
         dir: PathBuf,
-        /// The first file of data that was found.
+        /// Name of the first data file that was found.
         data: String,
     },
-    /// RocksDB refused.
+    /// RocksDB failed to open the database.
     #[error("{engine} engine: cannot open {}: {detail}", dir.display())]
     Refused {
         /// The engine.
         engine: EngineKind,
-        /// The engine's folder.
+        /// The engine's directory.
         dir: PathBuf,
-        /// What RocksDB reported.
+        /// RocksDB's error message.
         detail: String,
     },
 }
 
 impl OpenError {
-    /// The message without its advice, which is for starting a node.
+    /// Returns the message without its advice, which only applies to starting a node.
     #[must_use]
     pub fn cause(&self) -> String {
         let message = self.to_string();
@@ -110,16 +112,17 @@ impl OpenError {
             .to_owned()
     }
 
-    /// The raft engine in `dir`, a RocksDB, is not as its logs say, or RocksDB refuses.
+    /// Returns the error for a RocksDB Raft engine that fails to open or is inconsistent with its
+    /// WAL.
     pub(crate) fn refused(dir: &Path, detail: String) -> Self {
         Self::Refused {
             engine: EngineKind::Raft,
             dir: dir.to_owned(),
-            detail: advised(detail),
+            detail: with_advice(detail),
         }
     }
 
-    /// The logs of the raft engine in `dir`, a RocksDB, cannot be read or cut.
+    /// Returns the error for a RocksDB Raft engine whose WAL cannot be read or truncated.
     pub(crate) fn unreadable_logs(dir: &Path, error: &std::io::Error) -> Self {
         Self::UnreadableWal {
             engine: EngineKind::Raft,
@@ -128,7 +131,7 @@ impl OpenError {
         }
     }
 
-    /// Why the raft log in `dir` could not be opened.
+    /// Converts an error from recovering the Raft log in `dir`.
     pub(crate) fn of_raft_log(dir: &Path, error: RecoveryError) -> Self {
         match error {
             RecoveryError::Damage(damage) => Self::DamagedRaftLog(damage),
@@ -146,34 +149,34 @@ impl OpenError {
     }
 }
 
-/// Refuses a folder for the raft log that holds a database, whose files have similar names, and one
-/// without a log unless `create` is set.
+/// Refuses a Raft log directory that contains a RocksDB database, whose WAL files have similar
+/// names. Unless `create` is set, also refuses a directory without a log.
 pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> {
     if dir.join("CURRENT").exists() {
         return Err(OpenError::ForeignRaftEngine(dir.to_owned()));
     }
-    // A folder that cannot be listed is refused when it is opened.
+    // A directory that cannot be listed is refused when it is opened.
     if create || raft_log::has_files(dir).unwrap_or(true) {
         return Ok(());
     }
     Err(OpenError::RaftLogMissing(dir.to_owned()))
 }
 
-/// Refuses a folder without `CURRENT` that holds logs or tables. A database whose creation was
-/// interrupted has neither, and is completed. RocksDB would make a new database in either case, and
-/// remove the files that do not belong to it.
+/// Refuses a directory that has WAL or SST files but no `CURRENT`, because RocksDB would create a
+/// new database and delete them. A database whose creation was interrupted has no such files, and
+/// its creation is completed.
 pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenError> {
     if let Some(name) = find_pipe(dir) {
         return Err(OpenError::Refused {
             engine: kind,
             dir: dir.to_owned(),
-            detail: advised(format!("{name} is not a regular file")),
+            detail: with_advice(format!("{name} is not a regular file")),
         });
     }
     if dir.join("CURRENT").exists() {
         return Ok(());
     }
-    // A folder that cannot be listed is refused with its logs.
+    // A directory that cannot be listed is refused later, when its WAL files are checked.
     let mut names: Vec<_> = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
@@ -192,7 +195,7 @@ pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenErro
     }
 }
 
-/// Finds a pipe, socket or device in an engine's folder: RocksDB would wait for the writer of a pipe.
+/// Finds a pipe, socket or device in an engine's directory. RocksDB would block on opening a pipe.
 fn find_pipe(dir: &Path) -> Option<String> {
     let entries = std::fs::read_dir(dir).ok()?.flatten();
     let odd = |entry: &std::fs::DirEntry| {
@@ -205,7 +208,7 @@ fn find_pipe(dir: &Path) -> Option<String> {
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
 }
 
-/// Scans the logs of the kv engine; [`raft_db`](crate::raft_db) scans those of the raft engine.
+/// Checks the data engine's WAL files. [`raft_db`](crate::raft_db) checks those of the Raft engine.
 pub(super) fn check_logs(dir: &Path) -> Result<(), OpenError> {
     match wal::check_dir(dir) {
         Ok(Ok(())) => Ok(()),
@@ -221,9 +224,9 @@ pub(super) fn check_logs(dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Adds advice to an error of RocksDB. It is told by the text, as RocksDB does not pass on the
-/// system's error number.
-pub(super) fn advised(detail: impl Into<String>) -> String {
+/// Adds advice to a RocksDB error. The cause is recognised by its text, because RocksDB does not
+/// expose the operating system's error code.
+pub(super) fn with_advice(detail: impl Into<String>) -> String {
     let detail = detail.into();
     if detail.contains("No space left") || detail.contains("quota exceeded") {
         return format!("{detail}; free up space on this disk and restart the node");

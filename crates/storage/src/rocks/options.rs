@@ -1,14 +1,14 @@
-//! Settings of the engines on disk.
+//! Settings of the on-disk engines.
 //!
-//! Raft engine   A log in files of one size ([`raft_log`](crate::raft_log)), or RocksDB with one column
-//!               family and a log that is always on ([`raft_db`](crate::raft_db)).
-//! kv engine     RocksDB, with column families that are flushed together or in one log. Writes lost in a crash
-//!               are replayed from the raft logs, and the start check finds any that cannot be; so its
-//!               own log may be recovered up to the point of damage.
+//! * The Raft engine is either a log in fixed-size files ([`raft_log`](crate::raft_log)), or
+//!   RocksDB with one column family and a WAL that is always on ([`raft_db`](crate::raft_db)).
+//! * The data engine is RocksDB, whose column families are flushed atomically or share one WAL.
+//!   Writes lost in a crash are replayed from the Raft logs, and the startup check detects any that
+//!   cannot be. Its WAL can therefore be recovered up to the first corruption.
 //!
-//! Memory: one block cache, with indexes and filters charged to it; memtables bounded over all
-//! column families. An idle node holds little of either. Indexes and filters are partitioned, so a get reads
-//! a few small blocks, whatever the sizes of table and cache.
+//! Memory: there is one block cache, which also holds indexes and filters, and one memtable limit
+//! for all column families. An idle node uses little of either. Indexes and filters are
+//! partitioned, so a get reads a few small blocks regardless of the table and cache sizes.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType,
@@ -23,19 +23,19 @@ use crate::priority::lower_thread_priority;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
-/// Bits of the bloom filters for each key; about 1 % false positives.
+/// Bloom filter bits per key, which gives about 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
-/// Size of a memtable's bloom filter, as a share of the memtable's.
+/// Size of a memtable's bloom filter, as a fraction of the memtable's size.
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 
-/// Bytes of a data block of the kv engine before compression. A get that misses the cache decompresses one.
+/// Uncompressed block size of the data engine. A get that misses the cache decompresses one block.
 const KV_BLOCK_BYTES: usize = 8 * KIB;
-/// The same for the raft engine, which is read in ranges.
+/// Block size of the Raft engine, which is read in ranges.
 const RAFT_BLOCK_BYTES: usize = 16 * KIB;
-/// Smallest shard of the block cache. A block that exceeds its shard is never cached, and a large value is
-/// one block.
+/// Minimum size of a block cache shard. A block that is larger than its shard is never cached, and
+/// a large value is a single block.
 const CACHE_SHARD_BYTES_MIN: usize = 16 * MIB;
-/// The block cache has at most 64 shards, as by RocksDB's default.
+/// The block cache has at most 64 shards, which is RocksDB's default.
 const CACHE_SHARD_BITS_MAX: u32 = 6;
 
 /// A memtable is flushed at this many range tombstones. After each new one, the next read sorts all of them
@@ -45,34 +45,34 @@ const RANGE_TOMBSTONES_MAX: &str = "memtable_max_range_deletions=256";
 const TOMBSTONES_MAX: usize = 32 * KIB;
 const TOMBSTONE_WINDOW: usize = 2 * TOMBSTONES_MAX;
 
-/// Compactions on a small disk are limited to about the disk's size divided by this.
+/// On a small disk, compactions are limited to about the disk's size divided by this number.
 const SMALL_DISK_PARTS: u64 = 16;
 
-/// How RocksDB finds the place of a new key in the memtables with records of regions: for each
-/// first 11 bytes, which for most is a region and a kind of record (`keys`), it remembers where
-/// the last one went. RocksDB uses it for single keys only, not for ranges that are deleted.
-/// Entries of a log follow each other, and states replace each other, so most inserts of many
-/// regions then begin where they end, and not at the top of the skip list.
+/// Insert hints for the memtables that hold region records. For each 11-byte key prefix, which is
+/// usually a region and record kind (`keys`), RocksDB remembers the position of the last insert.
+/// Log entries are consecutive and states overwrite each other, so most inserts start at their
+/// final position instead of the top of the skip list, even with many regions. Range deletions do
+/// not use the hints.
 const REGION_RECORD_HINTS: &str =
     "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.11";
 
-/// From what age on, in seconds, a table at the bottom is written anew when a snapshot of the
-/// engine is released that hid from an earlier compaction what could go. RocksDB asks only whether
-/// the table holds sequence numbers, as most do that were never compacted with others: so without
-/// an age each end of a snapshot of the smallest region has all of them written anew.
+/// Minimum age in seconds before a bottommost table is rewritten because a snapshot was released.
+/// RocksDB only checks whether the table still has sequence numbers, as most do that were never
+/// merged with others. Without this delay, releasing a snapshot of even the smallest region would
+/// rewrite all such tables.
 const BOTTOMMOST_AGE: &str = "bottommost_file_compaction_delay=86400";
 
-/// Settings that were refused.
+/// Why engine settings are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
-    /// Rule `atomic-flush`: without a log, the column families of the kv engine would be flushed
-    /// each at its own time, and a crash would leave data and apply state of different
-    /// moments.
+    /// Rule `atomic-flush`: without a WAL or atomic flush, the data engine's column families would
+    /// be flushed independently, and a crash could leave the data inconsistent with the apply
+    /// state.
     #[error("the kv engine's write-ahead log may be off only with atomic flush")]
     KvWalOffWithoutAtomicFlush,
 }
 
-/// Kind of a node's raft engine. A folder keeps the kind that it was made with.
+/// The kind of a node's Raft engine. A data directory keeps the kind that it was created with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftEngineKind {
     /// A log in recycled files.
@@ -83,7 +83,7 @@ pub enum RaftEngineKind {
 }
 
 impl RaftEngineKind {
-    /// The other kind.
+    /// Returns the other kind.
     pub(crate) fn other(self) -> Self {
         match self {
             Self::Log => Self::RocksDb,
@@ -93,7 +93,7 @@ impl RaftEngineKind {
 }
 
 impl std::fmt::Display for RaftEngineKind {
-    /// As the setting `storage.raft-engine` names it.
+    /// Writes the value used in the `storage.raft-engine` setting.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Log => "log",
@@ -105,30 +105,30 @@ impl std::fmt::Display for RaftEngineKind {
 /// Settings of a node's two engines.
 #[derive(Clone, Debug)]
 pub struct EngineOptions {
-    /// Whether the kv engine writes a write-ahead log. Without one, as it is by default, its writes
-    /// survive only a flush; what is lost is replayed from the raft logs.
+    /// Whether the data engine uses a write-ahead log. By default it does not: writes become
+    /// durable only when flushed, and lost writes are replayed from the Raft logs.
     pub kv_wal: bool,
-    /// Whether all column families of the kv engine are flushed at one moment, as they are by default.
+    /// Whether the data engine flushes all column families atomically. Enabled by default.
     pub kv_atomic_flush: bool,
-    /// Bytes of the block cache.
+    /// Size of the block cache.
     pub block_cache_bytes: usize,
-    /// Bytes of one memtable of the kv engine.
+    /// Size of one data engine memtable.
     pub kv_memtable_bytes: usize,
-    /// Bytes of all memtables of the kv engine together.
+    /// Maximum total size of the data engine's memtables.
     pub kv_memtables_bytes_max: usize,
-    /// Kind of the raft engine in a new folder.
+    /// The Raft engine to use for a new data directory.
     pub raft_engine: RaftEngineKind,
-    /// Bytes of one memtable of a raft engine in RocksDB.
+    /// Size of one memtable of the RocksDB Raft engine.
     pub raft_memtable_bytes: usize,
-    /// Bytes of one file of the raft engine's log; only a record that is larger makes a file
-    /// larger. Means nothing to a raft engine in RocksDB.
+    /// Size of each file of the `log` Raft engine, unless a single record is larger. The RocksDB
+    /// Raft engine ignores it.
     pub log_file_bytes: usize,
-    /// Files that the kv engine keeps open.
+    /// Maximum number of files that the data engine keeps open.
     pub open_files_max: i32,
-    /// Flushes and compactions at a time.
+    /// Maximum number of concurrent flushes and compactions.
     pub background_jobs: i32,
-    /// Size of a small disk, to which compactions are limited: they need space for their output
-    /// beside their input. `None`: no limit.
+    /// The disk's size if it is small, in which case compactions are limited because they need
+    /// space for both their input and output. `None` means no limit.
     pub small_disk_bytes: Option<u64>,
 }
 
@@ -154,7 +154,7 @@ impl EngineOptions {
     /// Refuses settings that could lose data.
     ///
     /// # Errors
-    /// If the kv engine would have neither a log nor atomic flush (rule `atomic-flush`).
+    /// If the data engine would have neither a WAL nor atomic flush (rule `atomic-flush`).
     pub fn validate(&self) -> Result<(), OptionsError> {
         if !self.kv_wal && !self.kv_atomic_flush {
             return Err(OptionsError::KvWalOffWithoutAtomicFlush);
@@ -162,18 +162,20 @@ impl EngineOptions {
         Ok(())
     }
 
-    /// Starts the threads for flushes and compactions, enough for both engines: RocksDB shares them within a
-    /// process, and a long compaction of the kv engine would delay the raft engine, for which every write waits.
+    /// Starts enough flush and compaction threads for both engines. RocksDB shares them within a
+    /// process, so a long data engine compaction could otherwise delay the Raft engine, which every
+    /// write waits for.
     pub(super) fn start_threads(&self) -> Result<(), rocksdb::Error> {
         let flushes = (self.background_jobs / 4).max(1);
         let compactions = (self.background_jobs - flushes).max(1);
         let mut env = Env::new()?;
         env.set_high_priority_background_threads(2 * flushes);
-        // The compaction threads inherit the priority of the thread that starts them. If that one cannot be
-        // started, RocksDB starts them itself.
+        // The compaction threads inherit the priority of the thread that starts them. If this
+        // helper thread cannot be spawned, RocksDB starts them itself.
         std::thread::scope(|scope| {
             let _ = std::thread::Builder::new().spawn_scoped(scope, || {
-                // On a small disk, late compactions grow larger than the space that is reserved for them.
+                // On a small disk, delayed compactions would outgrow the space that is reserved for
+                // them.
                 if self.small_disk_bytes.is_none() {
                     lower_thread_priority();
                 }
@@ -183,7 +185,7 @@ impl EngineOptions {
         Ok(())
     }
 
-    /// Whether an engine in RocksDB has a write-ahead log.
+    /// Returns whether a RocksDB engine of this kind has a write-ahead log.
     pub(super) fn wal(&self, kind: EngineKind) -> bool {
         match kind {
             EngineKind::Kv => self.kv_wal,
@@ -191,7 +193,7 @@ impl EngineOptions {
         }
     }
 
-    /// The block cache.
+    /// Creates the block cache.
     pub(crate) fn new_cache(&self) -> Cache {
         let shards = (self.block_cache_bytes / CACHE_SHARD_BYTES_MIN).max(1);
         let mut options = LruCacheOptions::default();
@@ -210,7 +212,7 @@ impl EngineOptions {
         options.set_bytes_per_sync(MIB as u64);
         options.set_avoid_unnecessary_blocking_io(true);
         options.set_recycle_log_file_num(0);
-        // RocksDB's info log: small, and without statistics.
+        // Keep RocksDB's info log small and free of statistics.
         options.set_keep_log_file_num(4);
         options.set_max_log_file_size(4 * MIB);
         options.set_log_level(LogLevel::Warn);
@@ -239,7 +241,7 @@ impl EngineOptions {
         table.set_pin_top_level_index_and_filter(true);
         // Tables of earlier releases have one index and one filter block each, of up to several MiB.
         table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
-        // The raft engine is read in ranges and for keys that are there: filters save nothing.
+        // The Raft engine is read in ranges or for keys that exist, so filters would not help it.
         if cf.engine() == EngineKind::Kv {
             table.set_bloom_filter(BLOOM_BITS, false);
             table.set_partition_filters(true);
@@ -251,7 +253,7 @@ impl EngineOptions {
         options.set_block_based_table_factory(&table);
         options.set_compression_type(match cf.engine() {
             EngineKind::Kv => DBCompressionType::Lz4,
-            // Entries are seldom read, and soon gone.
+            // Log entries are rarely read and soon deleted.
             EngineKind::Raft => DBCompressionType::None,
         });
         options.set_level_compaction_dynamic_level_bytes(true);
@@ -291,7 +293,7 @@ impl EngineOptions {
     }
 }
 
-/// The layout of an engine's tables, and of those that it ingests.
+/// Returns the format of an engine's tables, including those that it ingests.
 pub(super) fn table_format(kind: EngineKind) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -302,7 +304,7 @@ pub(super) fn table_format(kind: EngineKind) -> BlockBasedOptions {
     table
 }
 
-/// Options that the bindings have no calls for.
+/// Parses options that the Rust bindings have no setters for.
 fn from_strings(strings: &[&str]) -> Options {
     Options::default()
         .get_options_from_string(strings.join(";"))

@@ -1,4 +1,4 @@
-//! Gets and scans of a RocksDB. Values are copied once, from RocksDB's block into owned bytes.
+//! RocksDB gets and scans. Values are copied once, from RocksDB's block into owned bytes.
 
 use std::ops::ControlFlow;
 
@@ -10,8 +10,9 @@ use super::families::Database;
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 impl Inner {
-    /// A get from memtables and block cache. RocksDB's `Get` reports every miss as incomplete, of a table
-    /// that is not open, an index partition or a data block. Its `MultiGet` does not.
+    /// Reads a key from the memtables and block cache only. RocksDB's `Get` returns `Incomplete`
+    /// for every kind of miss: an unopened table, an index partition or a data block. `MultiGet`
+    /// does not.
     pub(super) fn get_cached(
         &self,
         cf: Cf,
@@ -66,7 +67,8 @@ impl Inner {
         }
         let mut iterator = self.db.raw_iterator_cf_opt(handle, options);
         visit_all(&mut iterator, direction, visit);
-        // An iterator ends at its range or at an error; only the status tells.
+        // An iterator stops at the end of its range or on an error, and only its status shows
+        // which.
         iterator.status().map_err(|error| self.read_error(error))
     }
 }

@@ -1,8 +1,8 @@
-//! A RocksDB that is only read, of a process that has stopped.
+//! Read-only access to the RocksDB database of a stopped node.
 //!
-//! RocksDB replays the write-ahead logs into memory, at most as much as the settings let them grow,
-//! and writes nothing to the folder: no write-ahead log, no info log, no lock of its own. The logs
-//! are scanned first, as for an engine that is opened for writing.
+//! RocksDB replays the WAL into memory, which is bounded by the WAL size limit. It writes nothing
+//! to the directory: no WAL, info log or lock file. The WAL is checked first, as it is when opening
+//! for writing.
 
 use std::path::Path;
 
@@ -14,16 +14,16 @@ use super::opening::OpenError;
 use super::options::EngineOptions;
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
-/// An engine, to be read only. All reads see the state of its opening.
+/// A read-only engine. All reads see the state at the time of opening.
 pub struct RocksReader {
     inner: Box<Inner>,
 }
 
 impl RocksReader {
-    /// Opens the kv engine in `dir`. The caller holds the lock of the data folder.
+    /// Opens the data engine in `dir`. The caller holds the lock of the data directory.
     ///
     /// # Errors
-    /// If the settings, the logs or RocksDB refuse.
+    /// If the options are invalid, the WAL is corrupt or RocksDB fails.
     pub(crate) fn open(
         dir: &Path,
         options: &EngineOptions,

@@ -1,9 +1,8 @@
-//! The state of a database at one moment.
+//! Point-in-time views of a RocksDB database.
 //!
-//! Take   The snapshot holds the database, and is registered with the compaction filter's clocks,
-//!        so that no value that it shows is dropped.
-//! Read   As from the engine, with options that name the snapshot. Clones share it.
-//! End    The last clone releases the snapshot, then the database.
+//! A snapshot keeps the database open. It is registered with the compaction filter's clocks, so
+//! that no value visible to it is dropped. Clones share one snapshot; the last clone releases it,
+//! and then the database.
 
 use std::sync::Arc;
 
@@ -16,30 +15,30 @@ use super::tombstones::{Epoch, SKIPPED_MAX};
 use crate::engine::{Cf, Direction, EngineError, ReadView, Seeker, Visitor};
 use crate::expiry::SnapshotGuard;
 
-/// The state of a [`RocksEngine`](super::RocksEngine) at one moment.
+/// A point-in-time view of a [`RocksEngine`](super::RocksEngine).
 #[derive(Clone)]
 pub struct RocksSnapshot {
     open: Arc<OpenSnapshot>,
 }
 
-/// The fields drop in this order: the snapshot before the database that it lives in.
+/// Field order matters: the snapshot must be dropped before its database.
 struct OpenSnapshot {
     snapshot: SnapshotWithThreadMode<'static, Database>,
-    /// Empty ranges that were recorded by then are empty in the snapshot.
+    /// Empty ranges that were recorded up to this epoch are empty in the snapshot.
     epoch: Epoch,
     _guard: SnapshotGuard,
     inner: Arc<Inner>,
 }
 
 impl RocksSnapshot {
-    /// The state of a database as of now.
+    /// Takes a snapshot of a database's current state.
     pub(super) fn take(inner: &Arc<Inner>) -> Self {
         let guard = inner.clocks.register_snapshot();
         let epoch = inner.empty_ranges.epoch();
         let snapshot = inner.db.snapshot();
         // SAFETY: the snapshot borrows `inner.db`, which lives in an `Arc` that the same
-        // `OpenSnapshot` holds and does not give out for change; the database neither
-        // moves nor goes before the snapshot, as fields drop in the order of declaration.
+        // `OpenSnapshot` holds and never exposes mutably. The database is neither moved nor dropped
+        // before the snapshot, because fields are dropped in declaration order.
         let snapshot = unsafe {
             std::mem::transmute::<
                 SnapshotWithThreadMode<'_, Database>,

@@ -1,11 +1,11 @@
-//! Sorted tables of RocksDB as files of a snapshot.
+//! Writes and ingests the SST files of region snapshots.
 //!
-//! Write   One table a file, without a bloom filter: the filter's builder would hold eight
-//!         bytes in memory for each key until the end. Compaction adds it later.
-//! Ingest  Through a second, hard-linked name that RocksDB moves away, so that the
-//!         snapshot keeps its file; by copy where the file system has no links.
-//!         RocksDB does not write into a table (its sequence number stands in the
-//!         manifest), so both names keep their checksum.
+//! Tables are written without a bloom filter, because its builder would keep eight bytes per key in
+//! memory until the end. Compaction adds the filter later.
+//!
+//! A table is ingested through a hard link that RocksDB moves, so that the snapshot keeps its file.
+//! If the file system has no hard links, it is copied. RocksDB does not modify an ingested table
+//! (its sequence number is stored in the manifest), so the checksum stays valid.
 
 use std::fs;
 use std::mem::ManuallyDrop;
@@ -15,12 +15,12 @@ use rocksdb::{DBCompressionType, Options, SstFileWriter};
 use super::engine::{IngestError, RocksEngine};
 use super::options::table_format;
 use crate::engine::{Cf, EngineKind};
-use crate::snapshot::{DiskFiles, FileStore, INGEST_ENDING, SnapshotEngine};
+use crate::snapshot::{DiskFiles, FileStore, INGEST_SUFFIX, SnapshotEngine};
 use crate::snapshot::{SnapshotError, TableWriter};
 
-/// Writes one sorted table.
+/// Writes one SST file.
 pub struct SnapshotTable {
-    /// Dropped by hand before `options`.
+    /// Dropped manually, before the options.
     writer: ManuallyDrop<SstFileWriter<'static>>,
     _options: Box<Options>,
     files: DiskFiles,
@@ -33,24 +33,24 @@ impl SnapshotTable {
         options.set_block_based_table_factory(&table_format(EngineKind::Kv));
         options.set_compression_type(DBCompressionType::Lz4);
         let writer = SstFileWriter::create(&options);
-        // SAFETY: the writer borrows the options, which stay where they are in their box
-        // and are dropped after it.
+        // SAFETY: the writer borrows the options, which have a stable address in their box and are
+        // dropped after the writer.
         let writer =
             unsafe { std::mem::transmute::<SstFileWriter<'_>, SstFileWriter<'static>>(writer) };
-        let made = Self {
+        let table = Self {
             writer: ManuallyDrop::new(writer),
             _options: options,
             files: files.clone(),
             name: name.to_owned(),
         };
-        let opened = made.writer.open(files.path(name));
-        opened.map_err(|error| made.error("make", error))?;
-        Ok(made)
+        let opened = table.writer.open(files.path(name));
+        opened.map_err(|error| table.error("make", error))?;
+        Ok(table)
     }
 
     fn error(&self, action: &'static str, error: rocksdb::Error) -> SnapshotError {
         let (path, detail) = (self.files.display(&self.name), error.into_string());
-        // RocksDB passes the system's words on, not its number.
+        // RocksDB exposes the operating system's error message, but not its error code.
         if detail.contains("No space left") || detail.contains("quota exceeded") {
             return SnapshotError::DiskFull { path, detail };
         }
@@ -90,16 +90,16 @@ impl SnapshotEngine for RocksEngine {
     }
 
     fn ingest_table(&self, files: &DiskFiles, name: &str, cf: Cf) -> Result<(), SnapshotError> {
-        let second = format!("{name}{INGEST_ENDING}");
-        // One may be left from an install that a crash cut off.
-        files.remove(&second)?;
-        let linked = fs::hard_link(files.path(name), files.path(&second)).is_ok();
-        let taken = if linked {
-            self.ingest(cf, &files.path(&second), true)
+        let link = format!("{name}{INGEST_SUFFIX}");
+        // A link may be left over from an installation that a crash interrupted.
+        files.remove(&link)?;
+        let linked = fs::hard_link(files.path(name), files.path(&link)).is_ok();
+        let ingested = if linked {
+            self.ingest(cf, &files.path(&link), true)
         } else {
             self.ingest(cf, &files.path(name), false)
         };
-        taken.map_err(|error| match error {
+        ingested.map_err(|error| match error {
             IngestError::Engine(error) => error.into(),
             IngestError::Table(detail) => SnapshotError::Table {
                 path: files.display(name),

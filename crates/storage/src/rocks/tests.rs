@@ -1,4 +1,4 @@
-//! The engine on disk: the same answers as memory, and what damage to its files does.
+//! Tests of the RocksDB engine, including parity with the in-memory engine and file corruption.
 
 mod cache;
 mod crash;
@@ -18,8 +18,8 @@ use super::*;
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, ReadView};
 
-/// Small memtables, so that tests reach files and stay cheap. With a log, as a process that is killed
-/// then loses nothing, and as some damage it.
+/// Uses small memtables, so that tests reach SST files cheaply. The WAL is on, so that a killed
+/// process loses nothing, and because some tests corrupt it.
 pub(super) fn options() -> EngineOptions {
     EngineOptions {
         kv_wal: true,
@@ -42,7 +42,7 @@ pub(super) fn put(engine: &RocksEngine, cf: Cf, key: &str, value: &str, durabili
 }
 
 #[test]
-fn what_is_read_once_takes_no_place_in_the_cache() {
+fn scan_once_does_not_fill_the_block_cache() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let value = "v".repeat(4096);
@@ -77,7 +77,7 @@ fn what_is_read_once_takes_no_place_in_the_cache() {
 }
 
 #[test]
-fn a_write_at_once_does_not_wait_for_compactions() {
+fn write_at_once_declines_instead_of_blocking() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let written = |key: &'static str| {
@@ -88,13 +88,13 @@ fn a_write_at_once_does_not_wait_for_compactions() {
     let read = |key: &str| engine.get(Cf::Default, key.as_bytes()).unwrap();
     assert!(written("a"));
     engine.flush().unwrap();
-    engine.hold_writers_up(Cf::Default, true);
-    assert!(!written("b"), "RocksDB would hold it up");
-    assert_eq!(read("b"), None, "nothing of it is written");
+    engine.stall_writes(Cf::Default, true);
+    assert!(!written("b"), "RocksDB would stall the write");
+    assert_eq!(read("b"), None, "nothing is written");
     assert!(engine.write_at_once(&WriteBatch::new()).unwrap());
-    engine.hold_writers_up(Cf::Default, false);
+    engine.stall_writes(Cf::Default, false);
     let hold = engine.inner_hold();
-    assert!(!written("b"), "one that syncs, or ingests, would");
+    assert!(!written("b"), "a sync or an ingestion would block it");
     drop(hold);
     assert!(written("c"));
     assert_eq!(read("a").as_deref(), Some(&b"value"[..]));
@@ -103,7 +103,7 @@ fn a_write_at_once_does_not_wait_for_compactions() {
 
 /// A search through deleted keys takes a bounded time.
 #[test]
-fn search_for_a_key_gives_up_behind_too_many_deleted_ones() {
+fn nearest_key_fails_after_too_many_tombstones() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let mut batch = WriteBatch::new();
@@ -126,10 +126,10 @@ fn search_for_a_key_gives_up_behind_too_many_deleted_ones() {
     assert_eq!(nearest("key049", "z", forward, 10), found("key049"));
     assert_eq!(nearest("key150", "key150", forward, 10), Ok(None));
     for (start, end, direction) in [("key050", "z", forward), ("a", "key150", backward)] {
-        let given_up = nearest(start, end, direction, 10);
+        let result = nearest(start, end, direction, 10);
         assert!(
-            matches!(given_up, Err(EngineError::TooManyDeleted { .. })),
-            "{given_up:?}"
+            matches!(result, Err(EngineError::TooManyDeleted { .. })),
+            "{result:?}"
         );
     }
 }

@@ -1,8 +1,9 @@
-//! Clears a region's data in the kv engine: before an install, and after its replica was removed.
+//! Clears a region's data from the data engine, before a snapshot is installed or after its replica
+//! is removed.
 //!
-//! When a clear runs, it is limited to keys that no live replica covers (rule `clears-in-turn`):
-//! the range may have got a new owner while it waited. The system region has no range, so it covers
-//! nothing and nothing of it is cut.
+//! A clear is limited to the keys that no live replica covers when it runs (rule `clears-in-turn`),
+//! because the range may have gained a new owner while the clear was queued. The system region has
+//! no range, so it neither covers other regions' keys nor is limited by them.
 
 use strata_proto::metapb::Region;
 
@@ -13,12 +14,12 @@ use crate::keys;
 
 use super::content::Content;
 
-/// A range of data keys in the engine's form, half-open.
+/// A half-open range of engine data keys.
 type Range = (Vec<u8>, Vec<u8>);
 
-/// The batch that removes all that a region holds beside its state records: data that no
-/// region of `live` covers, sessions and, for the system region, its records. Regions of
-/// `live` with the same id are not counted.
+/// Returns a batch that deletes a region's sessions, its system records if any, and its data that
+/// no region in `live` covers. State records are kept. Regions in `live` with the same ID are
+/// ignored.
 #[must_use]
 pub fn clear_region<'a>(region: &Region, live: impl IntoIterator<Item = &'a Region>) -> WriteBatch {
     let mut batch = WriteBatch::new();
@@ -32,7 +33,7 @@ pub fn clear_region<'a>(region: &Region, live: impl IntoIterator<Item = &'a Regi
     batch
 }
 
-/// Adds the removal of ranges from all column families with data.
+/// Adds the deletion of `ranges` from all data column families to a batch.
 pub(super) fn clear_data(batch: &mut WriteBatch, ranges: &[Range]) {
     for (start, end) in ranges {
         for cf in Cf::DATA {
@@ -41,7 +42,7 @@ pub(super) fn clear_data(batch: &mut WriteBatch, ranges: &[Range]) {
     }
 }
 
-/// The parts of a region's range that none of `others` covers, ascending.
+/// Returns the parts of a region's range that none of `others` covers, in ascending order.
 pub(super) fn uncovered<'a>(
     region: &Region,
     others: impl IntoIterator<Item = &'a Region>,
@@ -67,7 +68,7 @@ pub(super) fn uncovered<'a>(
     parts
 }
 
-/// True if two regions have keys in common.
+/// Returns whether two regions have keys in common.
 pub fn overlaps(one: &Region, other: &Region) -> bool {
     match (data_range(one), data_range(other)) {
         (Some(one), Some(other)) => one.0 < other.1 && other.0 < one.1,
@@ -75,8 +76,7 @@ pub fn overlaps(one: &Region, other: &Region) -> bool {
     }
 }
 
-/// A region's slice of the data; none for the system region, and for a replica that a
-/// message created and that knows no range.
+/// Returns a region's data range, or `None` for the system region and for an uninitialised replica.
 fn data_range(region: &Region) -> Option<Range> {
     let has_range = region.id != SYSTEM_REGION_ID && !region.peers.is_empty();
     has_range.then(|| keys::data_range(&region.start_key, &region.end_key))
@@ -104,18 +104,18 @@ mod tests {
     }
 
     #[test]
-    fn crash_rule_late_clear_is_cut_to_what_no_live_peer_covers() {
-        let gone = region(7, "c", "m");
+    fn crash_rule_late_clear_skips_ranges_of_live_peers() {
+        let removed = region(7, "c", "m");
         let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
-        assert_eq!(parts(&gone, &[]), [pair("zc", "zm")]);
+        assert_eq!(parts(&removed, &[]), [pair("zc", "zm")]);
         let live = [region(8, "e", "g"), region(9, "", "d"), region(10, "k", "")];
-        assert_eq!(parts(&gone, &live), [pair("zd", "ze"), pair("zg", "zk")]);
-        assert!(parts(&gone, &[region(8, "", "")]).is_empty());
-        assert_eq!(parts(&gone, &[region(8, "m", "x")]), [pair("zc", "zm")]);
+        assert_eq!(parts(&removed, &live), [pair("zd", "ze"), pair("zg", "zk")]);
+        assert!(parts(&removed, &[region(8, "", "")]).is_empty());
+        assert_eq!(parts(&removed, &[region(8, "m", "x")]), [pair("zc", "zm")]);
     }
 
     #[test]
-    fn system_region_covers_no_data_and_is_cleared_of_its_records_only() {
+    fn clearing_the_system_region_deletes_no_user_data() {
         let system = region(SYSTEM_REGION_ID, "", "");
         let user = region(7, "c", "m");
         assert!(!overlaps(&system, &user) && !overlaps(&user, &system));

@@ -1,4 +1,4 @@
-//! Contents of the files of a snapshot: one kind of keys each.
+//! The kinds of data in a snapshot, each of which has its own file.
 
 use strata_proto::metapb::Region;
 
@@ -6,14 +6,14 @@ use crate::bootstrap::SYSTEM_REGION_ID;
 use crate::engine::Cf;
 use crate::keys;
 
-/// What one file of a snapshot holds. Files lie in a snapshot in this order.
+/// The kind of data in one snapshot file. A snapshot's files are in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Content {
-    /// Values of transactions.
+    /// Values of API v1 transactions.
     Default,
-    /// Locks of transactions.
+    /// Locks of API v1 transactions.
     Lock,
-    /// Commit records of transactions.
+    /// Commit records of API v1 transactions.
     Write,
     /// Raw keys of API v1.
     Raw,
@@ -32,7 +32,7 @@ pub enum Content {
 }
 
 impl Content {
-    /// All of them, in their order.
+    /// All kinds, in file order.
     pub const ALL: [Self; 10] = [
         Self::Default,
         Self::Lock,
@@ -46,7 +46,7 @@ impl Content {
         Self::Write2,
     ];
 
-    /// Its name in descriptions and in names of files.
+    /// Returns the name used in snapshot metadata and file names.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -63,13 +63,13 @@ impl Content {
         }
     }
 
-    /// The content of this name; `None` for any other.
+    /// Returns the kind with this name, if any.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|content| content.name() == name)
     }
 
-    /// The column family of the kv engine that holds it.
+    /// Returns the data engine column family that stores this kind of data.
     #[must_use]
     pub fn cf(self) -> Cf {
         match self {
@@ -85,9 +85,9 @@ impl Content {
         }
     }
 
-    /// The engine keys of a region's share, half-open; `None` if the region cannot have
-    /// any. The system region has records instead of a range: its empty boundaries are
-    /// not those of all data.
+    /// Returns the half-open engine key range of a region's data of this kind, or `None` if the
+    /// region cannot have any. The system region has no user data, although its empty boundaries
+    /// would otherwise cover all keys.
     #[must_use]
     pub fn range(self, region: &Region) -> Option<(Vec<u8>, Vec<u8>)> {
         let system = region.id == SYSTEM_REGION_ID;

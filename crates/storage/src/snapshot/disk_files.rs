@@ -1,8 +1,8 @@
-//! Snapshot files in a folder of the disk, as RocksDB's sorted tables.
+//! Snapshot files on disk, in RocksDB's SST format.
 //!
-//! The page cache holds little of them. Appended data is written back at once and leaves the cache
-//! when the caller no longer needs it ([`FileStore::forget`]); files that are read once bypass it
-//! ([`direct`]).
+//! They use little of the page cache. Appended data is written back immediately and evicted when
+//! the caller no longer needs it ([`FileStore::forget`]). Files that are read only once bypass the
+//! cache ([`direct`]).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
@@ -22,17 +22,17 @@ use super::direct;
 use super::error::SnapshotError;
 use super::files::{FileStamp, FileStore};
 
-/// Bytes that are read at a time for a checksum: they stay in the processor's cache.
+/// Size of each read for a checksum, small enough to stay in the CPU cache.
 const SUM_BYTES: usize = 128 << 10;
 
-/// A folder of snapshot files. Clones are handles of the same folder.
+/// A directory of snapshot files. Clones are handles to the same directory.
 #[derive(Clone, Debug)]
 pub struct DiskFiles {
     dir: Arc<Path>,
 }
 
 impl DiskFiles {
-    /// Takes a folder, and makes it if there is none. It must be the caller's alone.
+    /// Opens or creates a directory, which the caller must use exclusively.
     ///
     /// # Errors
     /// `File`, `DiskFull`, `SyncFailed`.
@@ -41,14 +41,14 @@ impl DiskFiles {
         if !dir.is_dir() {
             fs::create_dir_all(dir).map_err(|e| files.error("", "create the directory", &e))?;
         }
-        // Also where it is there already: the process that made it may have ended before
-        // its name was synced.
+        // Sync the parent even if the directory exists, because the process that created it may
+        // have exited before doing so.
         let parent = dir.parent().filter(|p| *p != Path::new(""));
         sync_path(parent.unwrap_or(Path::new("."))).map_err(|e| files.sync_error("", &e))?;
         Ok(files)
     }
 
-    /// The path of a file.
+    /// Returns the path of a file.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
@@ -79,7 +79,7 @@ impl DiskFiles {
         File::open(self.path(name)).map_err(|e| self.error(name, "open", &e))
     }
 
-    /// A read met the end of the file in front of `expected`.
+    /// Returns the error for a file that is shorter than `expected`.
     fn too_short(&self, name: &str, file: &File, expected: u64) -> SnapshotError {
         SnapshotError::FileLength {
             path: self.display(name),
@@ -114,7 +114,7 @@ impl DiskFiles {
 
 /// Starts writeback of a range, so that the next sync waits less. Errors are ignored, as the sync
 /// reports them.
-fn begin_writing(file: &File, offset: u64, bytes: usize) {
+fn start_writeback(file: &File, offset: u64, bytes: usize) {
     let range = (
         libc::off64_t::try_from(offset),
         libc::off64_t::try_from(bytes),
@@ -133,15 +133,15 @@ fn sync_path(path: &Path) -> io::Result<()> {
 
 impl FileStore for DiskFiles {
     const FORM: SnapshotForm = SnapshotForm::Sst;
-    const ENDING: &'static str = ".sst";
+    const SUFFIX: &'static str = ".sst";
 
     fn create(&self, name: &str) -> Result<(), SnapshotError> {
-        // A table that RocksDB took in by a link is the same file: it must not become empty.
-        let made = self.unlink(name).and_then(|()| {
+        // Unlink first: an existing file may be hard-linked into RocksDB and must not be truncated.
+        let created = self.unlink(name).and_then(|()| {
             let path = self.path(name);
             OpenOptions::new().write(true).create_new(true).open(path)
         });
-        made.map(drop).map_err(|e| self.error(name, "make", &e))
+        created.map(drop).map_err(|e| self.error(name, "make", &e))
     }
 
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError> {
@@ -149,11 +149,11 @@ impl FileStore for DiskFiles {
         let found = file.metadata().map_err(|e| self.error(name, "inspect", &e));
         self.check_length(name, found?.len(), offset)?;
         file.write_all_at(data, offset).map_err(|error| {
-            // A part may have been written; a retry expects the old end.
+            // Undo a partial write, because a retry expects the old length.
             let _ = file.set_len(offset);
             self.error(name, "write", &error)
         })?;
-        begin_writing(&file, offset, data.len());
+        start_writeback(&file, offset, data.len());
         Ok(())
     }
 
@@ -161,7 +161,7 @@ impl FileStore for DiskFiles {
         let range = (i64::try_from(offset), i64::try_from(length));
         if let (Ok(offset), Ok(length), Ok(file)) = (range.0, range.1, File::open(self.path(name)))
         {
-            // No more than advice.
+            // This is only a hint, so errors are ignored.
             let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
             let _ = posix_fadvise(file, offset, length, advice);
         }
@@ -186,11 +186,11 @@ impl FileStore for DiskFiles {
             .metadata()
             .map_err(|e| self.error(name, "inspect", &e))?;
         if found.nlink() > 1 {
-            // As in `create`: what is kept goes into a file of its own.
+            // The file is hard-linked (see `create`), so copy the kept part to a new file.
             self.create(name)?;
             let mut copy = self.open_to_write(name)?;
             let kept = io::copy(&mut file.take(length), &mut copy);
-            // What is kept was noted as synced.
+            // The kept part was recorded as synced, so the copy must be synced too.
             let synced = kept.and_then(|_| copy.sync_all());
             return synced.map_err(|e| self.error(name, "write", &e));
         }
@@ -203,7 +203,7 @@ impl FileStore for DiskFiles {
 
     fn read(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, SnapshotError> {
         let file = self.open_to_read(name)?;
-        // Not zeroed, as in `direct`.
+        // The buffer is not zeroed, for the same reason as in `direct`.
         let mut data: Vec<u8> = Vec::with_capacity(length);
         while data.len() < length {
             let at = offset + data.len() as u64;
@@ -286,7 +286,7 @@ impl FileStore for DiskFiles {
         for entry in fs::read_dir(&*self.dir).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let found = entry.metadata().map_err(failed)?;
-            // Names that are not text are none of ours.
+            // Snapshot files always have UTF-8 names, so skip any others.
             if let (true, Ok(name)) = (found.is_file(), entry.file_name().into_string()) {
                 names.push((name, found.len()));
             }

@@ -1,21 +1,20 @@
-//! Why something about a snapshot was refused or failed.
+//! Snapshot errors.
 //!
-//! Everything that comes from another store or from a file is a variant here; none of it
-//! panics. A refusal leaves engines, files and positions as they were, unless the
-//! variant says otherwise.
+//! Invalid input from another store or from a file results in one of these errors, never a panic. A
+//! refusal leaves the engines, files and offsets unchanged, unless the variant says otherwise.
 
 use strata_proto::raft_serverpb::PeerState;
 
 use crate::engine::EngineError;
 use crate::error::Error;
 
-/// What does not fit in the description of a snapshot.
+/// How a snapshot's metadata is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaFault {
     /// Not a well-formed message.
     #[error("not a well-formed message")]
     Malformed,
-    /// It names no region, or one without id, epoch or peers.
+    /// The region is missing, or lacks an ID, epoch or peers.
     #[error("the region metadata is incomplete")]
     Region,
     /// The range is empty or inverted.
@@ -24,251 +23,250 @@ pub enum MetaFault {
     /// Index or term is zero.
     #[error("position is index {index}, term {term}")]
     Position {
-        /// Index.
+        /// The snapshot's index.
         index: u64,
-        /// Term.
+        /// The snapshot's term.
         term: u64,
     },
-    /// Index, term or membership differ from those of the raft message around it.
+    /// The index, term or membership differs from the enclosing Raft message.
     #[error("it differs from its raft message")]
     Message,
-    /// The membership is not that of the region's peers.
+    /// The membership does not match the region's peers.
     #[error("the membership does not match the region's peers")]
     ConfState,
-    /// Files of a form that this node's engine does not take.
+    /// The files have a format that this node's engine does not support.
     #[error("file format {found}, but this engine requires {expected}")]
     Form {
-        /// Number of the form.
+        /// The snapshot's format number.
         found: i32,
-        /// Number of the engine's form.
+        /// The format number that the engine requires.
         expected: i32,
     },
-    /// A file of an unknown name, one that this region cannot have, one twice, or out of
-    /// order.
+    /// A file has an unknown name, is not valid for this region, is duplicated or is out of order.
     #[error("unexpected file {0:?}")]
     File(String),
-    /// A file without bytes, or lengths whose sum is beyond all bounds.
+    /// A file is empty, or the total length is implausibly large.
     #[error("file {name:?} has length {length}")]
     Length {
-        /// The file.
+        /// Name of the file.
         name: String,
-        /// Its length in bytes.
+        /// The file's length in bytes.
         length: u64,
     },
-    /// The id is not the hash of the contents.
+    /// The ID is not the hash of the contents.
     #[error("id {found:016x}, its contents have {expected:016x}")]
     Id {
-        /// As written.
+        /// The ID in the metadata.
         found: u64,
-        /// As computed.
+        /// The computed ID.
         expected: u64,
     },
 }
 
-/// Errors of snapshot files.
+/// Errors from snapshot operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// An engine or a state record failed.
+    /// An engine failed, or a state record is corrupt.
     #[error(transparent)]
     Storage(#[from] Error),
-    /// The disk is full. What was accepted and synced before stays.
+    /// The disk is full. Data that was already accepted and synced is kept.
     #[error("{path}: disk full: {detail}; free up space on this disk")]
     DiskFull {
         /// The file.
         path: String,
-        /// What the system reported.
+        /// The operating system's error message.
         detail: String,
     },
-    /// A sync failed: what is on disk is unknown, the process must end
-    /// (rule `failed-write-ends-the-process`).
+    /// A sync failed. The state on disk is unknown, so the process must exit (rule
+    /// `failed-write-ends-the-process`).
     #[error("{path}: sync failed, the process must exit: {detail}")]
     SyncFailed {
-        /// The file or folder.
+        /// The file or directory.
         path: String,
-        /// What the system reported.
+        /// The operating system's error message.
         detail: String,
     },
-    /// Another operation on a file failed.
+    /// Some other file operation failed.
     #[error("{path}: cannot {action}: {detail}")]
     File {
         /// The file.
         path: String,
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// What the system reported.
+        /// The operating system's error message.
         detail: String,
     },
-    /// The engine cannot read a file that it was to take in.
+    /// The engine cannot read a file that it was asked to ingest.
     #[error("{path}: not a well-formed table: {detail}")]
     Table {
         /// The file.
         path: String,
-        /// What is wrong.
+        /// How the file is invalid.
         detail: String,
     },
-    /// A file differs from its checksum in the description.
+    /// A file does not match its checksum in the metadata.
     #[error("{path}: checksum {found:08x}, expected {expected:08x}")]
     FileChecksum {
         /// The file.
         path: String,
-        /// Of the bytes that were read.
+        /// Checksum of the bytes that were read.
         found: u32,
-        /// By the description.
+        /// Checksum in the metadata.
         expected: u32,
     },
-    /// A file has another length than its description says.
+    /// A file does not match its length in the metadata.
     #[error("{path}: length {found}, expected {expected}")]
     FileLength {
         /// The file.
         path: String,
-        /// Bytes found.
+        /// The actual length.
         found: u64,
-        /// By the description.
+        /// The expected length.
         expected: u64,
     },
     /// The node that held these files has crashed (simulator only).
     #[error("snapshot files of a crashed node")]
     Crashed,
-    /// A snapshot was asked for of a region that is not here.
+    /// A snapshot was requested for a region that is not on this store.
     #[error("region {region_id}: not on this store")]
     NoSuchRegion {
         /// The region.
         region_id: u64,
     },
-    /// A snapshot was asked for of a replica that is destroyed, is installing one itself,
+    /// A snapshot was requested from a replica that is destroyed, is installing a snapshot itself,
     /// or has applied nothing.
     #[error("region {region_id}: no snapshot in state {state:?} at index {applied}")]
     NotServing {
         /// The region.
         region_id: u64,
-        /// Its state.
+        /// The replica's state.
         state: PeerState,
-        /// Its applied index.
+        /// The replica's applied index.
         applied: u64,
     },
-    /// A description contradicts itself or its message.
+    /// The metadata is inconsistent with itself or with its Raft message.
     #[error("invalid snapshot metadata: {0}")]
     BadMeta(#[from] MetaFault),
-    /// The files of all snapshots would take more than the limit. Try again later.
+    /// The total size of all snapshot files would exceed the limit. Retry later.
     #[error("{wanted} more bytes needed for snapshots, with {used} of {bytes_max} in use")]
-    TooMuch {
-        /// Bytes in use or promised.
+    SizeLimitExceeded {
+        /// Bytes in use or reserved.
         used: u64,
-        /// Bytes asked for.
+        /// Additional bytes requested.
         wanted: u64,
         /// The limit.
         bytes_max: u64,
     },
-    /// A snapshot of the region is being received already.
+    /// A snapshot of the region is already being received.
     #[error("region {region_id}: a snapshot is already being received")]
     Busy {
         /// The region.
         region_id: u64,
     },
-    /// As many snapshots are being received as the limit allows. Try again later.
+    /// The maximum number of snapshots is already being received. Retry later.
     #[error("{slots} snapshots are already being received")]
     TooMany {
         /// The limit.
         slots: usize,
     },
-    /// A frame came where another one belongs.
+    /// A frame arrived out of order.
     #[error("received {found}, expected {expected}")]
-    OutOfTurn {
-        /// What belongs there.
+    UnexpectedFrame {
+        /// The kind of frame that was expected.
         expected: &'static str,
-        /// What came.
+        /// The kind of frame that arrived.
         found: &'static str,
     },
-    /// The sender has said nothing for too long. What is held stays, and can be resumed.
+    /// The sender was silent for too long. The received data is kept, so the transfer can resume.
     #[error("no data from the sender for {silent_ms} ms")]
     Stalled {
-        /// Milliseconds since its last frame.
+        /// Milliseconds since the sender's last frame.
         silent_ms: u64,
     },
-    /// A raft message that carries no snapshot, or is not between these two stores.
+    /// The offered Raft message has no snapshot, or is not between these two stores.
     #[error("region {region_id}: the offer is not a snapshot from store {from} to store {to}")]
-    NotForHere {
-        /// The region that it names.
+    Misaddressed {
+        /// The region in the message.
         region_id: u64,
-        /// The store that sends it.
+        /// The sending store.
         from: u64,
-        /// The store that receives it.
+        /// The receiving store.
         to: u64,
     },
-    /// A chunk of another snapshot.
+    /// A chunk belongs to another snapshot.
     #[error("chunk of snapshot {found:016x} in the stream of {expected:016x}")]
     ForeignId {
-        /// The snapshot that is received.
+        /// ID of the snapshot that is being received.
         expected: u64,
-        /// The one that the chunk names.
+        /// The snapshot ID in the chunk.
         found: u64,
     },
-    /// A chunk names a file that the snapshot does not have.
+    /// A chunk refers to a file that the snapshot does not have.
     #[error("snapshot {id:016x} has {files} files, none with number {file}")]
     UnknownFile {
         /// The snapshot.
         id: u64,
-        /// The number asked for.
+        /// The requested file number.
         file: u32,
-        /// Number of files that there are.
+        /// Number of files in the snapshot.
         files: usize,
     },
-    /// A chunk begins behind what is held: something in between is missing.
+    /// A chunk starts after the end of the received data, which would leave a gap.
     #[error("file {file}: gap, chunk at {found}, expected {expected}")]
     Gap {
-        /// Number of the file.
+        /// The file number.
         file: u32,
-        /// Bytes held.
+        /// Bytes received so far.
         expected: u64,
-        /// Where the chunk begins.
+        /// The chunk's offset.
         found: u64,
     },
-    /// A chunk begins inside what is held.
+    /// A chunk overlaps data that was already received.
     #[error("file {file}: overlap, chunk at {found}, expected {expected}")]
     Overlap {
-        /// Number of the file.
+        /// The file number.
         file: u32,
-        /// Bytes held.
+        /// Bytes received so far.
         expected: u64,
-        /// Where the chunk begins.
+        /// The chunk's offset.
         found: u64,
     },
-    /// A chunk, or a place to read from, lies behind the end of its file.
+    /// A chunk or a read offset is beyond the end of its file.
     #[error("file {file}: offset {end} is beyond its length {length}")]
     BeyondEnd {
-        /// Number of the file.
+        /// The file number.
         file: u32,
-        /// End of the chunk, or the offset asked for.
+        /// End of the chunk, or the requested offset.
         end: u64,
         /// Length of the file.
         length: u64,
     },
-    /// An empty chunk, or one that is too large.
+    /// A chunk is empty or too large.
     #[error("file {file}: chunk of {bytes} bytes")]
     ChunkSize {
-        /// Number of the file.
+        /// The file number.
         file: u32,
-        /// Bytes of the chunk.
+        /// Size of the chunk.
         bytes: usize,
     },
-    /// A chunk was damaged on its way.
+    /// A chunk was corrupted in transit.
     #[error("file {file}: chunk at {offset} has checksum {found:08x}, expected {expected:08x}")]
     ChunkChecksum {
-        /// Number of the file.
+        /// The file number.
         file: u32,
-        /// Where the chunk begins.
+        /// The chunk's offset.
         offset: u64,
-        /// Of the bytes that arrived.
+        /// Checksum of the received bytes.
         found: u32,
-        /// As sent along.
+        /// Checksum that the sender computed.
         expected: u32,
     },
-    /// The stream ended too early. What is held stays, and can be resumed.
+    /// The stream ended early. The received data is kept, so the transfer can resume.
     #[error("file {file}: received {held} of {length} bytes")]
     Incomplete {
-        /// Number of the file.
+        /// The file number.
         file: u32,
-        /// Bytes held.
+        /// Bytes received so far.
         held: u64,
         /// Length of the file.
         length: u64,
@@ -278,10 +276,10 @@ pub enum SnapshotError {
     Overlapping {
         /// The snapshot's region.
         region_id: u64,
-        /// The other one.
+        /// The overlapping region.
         other: u64,
     },
-    /// A snapshot at or below what the replica has applied.
+    /// A snapshot's index is not above the replica's applied index.
     #[error("region {region_id}: snapshot at {index} is not above applied {applied}")]
     Stale {
         /// The region.
@@ -291,7 +289,7 @@ pub enum SnapshotError {
         /// Applied index.
         applied: u64,
     },
-    /// A snapshot of an older epoch than the replica's region.
+    /// A snapshot has an older epoch than the replica's region.
     #[error("region {region_id}: snapshot's epoch is {found:?}, the region's {current:?}")]
     StaleEpoch {
         /// The region.
@@ -311,29 +309,29 @@ pub enum SnapshotError {
         /// Term of the snapshot.
         snapshot_term: u64,
     },
-    /// An interrupted install cannot be repeated: a record of it is absent.
+    /// An interrupted installation cannot be repeated, because one of its records is missing.
     #[error("region {region_id}: a snapshot is being installed, but its {record} is missing")]
     InstallRecord {
         /// The region.
         region_id: u64,
-        /// The record.
+        /// The missing record.
         record: &'static str,
     },
-    /// An interrupted install cannot be repeated: its files are not here.
+    /// An interrupted installation cannot be repeated, because its files are missing.
     #[error("region {region_id}: files of the snapshot at {index}, term {term} are missing")]
     FilesMissing {
         /// The region.
         region_id: u64,
         /// The snapshot's index.
         index: u64,
-        /// Its term.
+        /// The snapshot's term.
         term: u64,
     },
 }
 
 impl SnapshotError {
-    /// True if the process must not go on: the state on disk may differ from what was
-    /// promised to others.
+    /// Returns whether the process must stop, because the state on disk may differ from what was
+    /// acknowledged.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
@@ -350,12 +348,12 @@ impl SnapshotError {
             | Self::NoSuchRegion { .. }
             | Self::NotServing { .. }
             | Self::BadMeta(_)
-            | Self::TooMuch { .. }
+            | Self::SizeLimitExceeded { .. }
             | Self::Busy { .. }
             | Self::TooMany { .. }
-            | Self::OutOfTurn { .. }
+            | Self::UnexpectedFrame { .. }
             | Self::Stalled { .. }
-            | Self::NotForHere { .. }
+            | Self::Misaddressed { .. }
             | Self::ForeignId { .. }
             | Self::UnknownFile { .. }
             | Self::Gap { .. }

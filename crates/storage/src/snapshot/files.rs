@@ -1,14 +1,13 @@
-//! The folder of snapshot files, as the rest of this module sees it.
+//! The file system interface for snapshot files.
 //!
-//! A flat list of names; files grow at their end only. [`DiskFiles`](super::DiskFiles) is
-//! a folder of the disk, [`MemFiles`](super::MemFiles) the simulator's, which loses at a
-//! crash what was not synced.
+//! The directory is flat, and files are append-only. [`DiskFiles`](super::DiskFiles) is a directory
+//! on disk. [`MemFiles`](super::MemFiles) is the simulator's, and loses unsynced data in a crash.
 //!
 //! Invariants
-//! * Bytes survive a power cut once [`FileStore::sync`] has returned for their file, and
-//!   names (new, renamed, removed) once [`FileStore::sync_dir`] has.
-//! * A small record is replaced whole ([`write_record`]): a crash leaves the old one or
-//!   the new one.
+//! * A file's contents are durable once [`FileStore::sync`] has returned for it. Creations, renames
+//!   and removals are durable once [`FileStore::sync_dir`] has returned.
+//! * A small record is replaced atomically ([`write_record`]): a crash leaves the old or the new
+//!   version.
 
 use bytes::Bytes;
 use crc32fast::Hasher;
@@ -19,31 +18,31 @@ use super::error::SnapshotError;
 use super::reference::CHUNK_BYTES;
 use crate::record::{self, RecordKind};
 
-/// Ending of a record that is being written.
-pub(super) const NEW_ENDING: &str = ".new";
-/// Longest record that is read.
+/// File name suffix of a record that is being written.
+pub(super) const NEW_SUFFIX: &str = ".new";
+/// Maximum size of a record.
 const RECORD_BYTES_MAX: u64 = 1 << 20;
 
-/// Identity, length and time of the last write of a file. Two equal stamps mean that the file was
-/// not written to in between.
+/// A file's identity, length and modification time. Equal stamps mean that the file was not written
+/// in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileStamp {
-    /// The file's number within its file system.
+    /// The file's inode number.
     pub number: u64,
-    /// Bytes of the file.
+    /// The file's length in bytes.
     pub length: u64,
-    /// When it was last written to, in nanoseconds since 1970.
+    /// The modification time, in Unix nanoseconds.
     pub written_ns: i128,
 }
 
-/// A flat folder of files. Clones are handles of the same folder.
+/// A flat directory of files. Clones are handles to the same directory.
 pub trait FileStore: Clone + Send + Sync + 'static {
-    /// The form of the tables in it.
+    /// The format of the tables in this store.
     const FORM: SnapshotForm;
-    /// Ending of their names, with its dot.
-    const ENDING: &'static str;
+    /// File name suffix of the tables, including the dot.
+    const SUFFIX: &'static str;
 
-    /// Makes an empty file, in place of any other of that name.
+    /// Creates an empty file, replacing any existing file with that name.
     ///
     /// # Errors
     /// `DiskFull`, `File`.
@@ -52,15 +51,15 @@ pub trait FileStore: Clone + Send + Sync + 'static {
     /// Appends to a file whose length is `offset`.
     ///
     /// # Errors
-    /// `FileLength` if it has another length; `DiskFull` and `File`, after which the file
-    /// ends at `offset` again as far as the system allows.
+    /// `FileLength` if the file has a different length. After `DiskFull` or `File`, the file is
+    /// truncated back to `offset` if possible.
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError>;
 
-    /// This range is synced and will not be read soon: the system need not keep it in memory.
-    /// Changes nothing else, and never fails.
+    /// Hints that this range is synced and will not be read soon, so it can be evicted from the
+    /// page cache. Has no other effect, and never fails.
     fn forget(&self, _name: &str, _offset: u64, _length: u64) {}
 
-    /// The stamp of a file; `None` from a store without stamps.
+    /// Returns a file's stamp, or `None` if the store does not support stamps.
     ///
     /// # Errors
     /// `File`.
@@ -68,31 +67,30 @@ pub trait FileStore: Clone + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Cuts a file to `length` bytes; a shorter one stays as it is.
+    /// Truncates a file to `length` bytes. A shorter file is left unchanged.
     ///
     /// # Errors
     /// `File`.
     fn truncate(&self, name: &str, length: u64) -> Result<(), SnapshotError>;
 
-    /// Reads exactly `length` bytes from `offset` on.
+    /// Reads exactly `length` bytes at `offset`.
     ///
     /// # Errors
-    /// `FileLength` if the file ends before; `File`.
+    /// `FileLength` if the file is too short, or `File`.
     fn read(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, SnapshotError>;
 
-    /// As [`FileStore::read`], for bytes that will not be read again soon: the system need not keep
-    /// them in memory.
+    /// Like [`FileStore::read`], for data that will not be read again soon and need not be cached.
     ///
     /// # Errors
-    /// As those of `read`.
+    /// The same as `read`.
     fn read_once(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, SnapshotError> {
         self.read(name, offset, length)
     }
 
-    /// Adds `length` bytes from `offset` on to a checksum.
+    /// Adds the `length` bytes at `offset` to a checksum.
     ///
     /// # Errors
-    /// As those of `read`.
+    /// The same as `read`.
     fn sum(
         &self,
         name: &str,
@@ -110,53 +108,53 @@ pub trait FileStore: Clone + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Bytes of a file; `None` if there is none.
+    /// Returns a file's length, or `None` if it does not exist.
     ///
     /// # Errors
     /// `File`.
     fn length(&self, name: &str) -> Result<Option<u64>, SnapshotError>;
 
-    /// Returns when all bytes of the file survive a power cut.
+    /// Blocks until the file's contents are durable.
     ///
     /// # Errors
     /// `SyncFailed`, which is fatal; `File` if there is no such file.
     fn sync(&self, name: &str) -> Result<(), SnapshotError>;
 
-    /// Returns when all names survive a power cut.
+    /// Blocks until all creations, renames and removals are durable.
     ///
     /// # Errors
     /// `SyncFailed`, which is fatal.
     fn sync_dir(&self) -> Result<(), SnapshotError>;
 
-    /// Renames a file, in place of any other of that name.
+    /// Renames a file, replacing any existing file with the new name.
     ///
     /// # Errors
     /// `File`.
     fn rename(&self, from: &str, to: &str) -> Result<(), SnapshotError>;
 
-    /// Removes a file; nothing happens if there is none.
+    /// Removes a file if it exists.
     ///
     /// # Errors
     /// `File`.
     fn remove(&self, name: &str) -> Result<(), SnapshotError>;
 
-    /// All names with lengths in bytes, sorted by name.
+    /// Returns the names and lengths of all files, sorted by name.
     ///
     /// # Errors
     /// `File`.
     fn list(&self) -> Result<Vec<(String, u64)>, SnapshotError>;
 
-    /// Path of a file, for messages.
+    /// Returns the path of a file, for messages.
     fn display(&self, name: &str) -> String;
 }
 
-/// Replaces a record whole; it is durable when this returns.
+/// Replaces a record atomically. It is durable when this returns.
 pub(super) fn write_record<F: FileStore>(
     files: &F,
     name: &str,
     message: &impl Message,
 ) -> Result<(), SnapshotError> {
-    let new = format!("{name}{NEW_ENDING}");
+    let new = format!("{name}{NEW_SUFFIX}");
     files.create(&new)?;
     files.append(&new, 0, &record::encode(name.as_bytes(), message))?;
     files.sync(&new)?;
@@ -164,7 +162,7 @@ pub(super) fn write_record<F: FileStore>(
     files.sync_dir()
 }
 
-/// Reads a record; `None` if there is none.
+/// Reads a record. Returns `None` if it does not exist.
 pub(super) fn read_record<F: FileStore, M: Message + Default>(
     files: &F,
     kind: RecordKind,
@@ -173,7 +171,7 @@ pub(super) fn read_record<F: FileStore, M: Message + Default>(
     let Some(length) = files.length(name)? else {
         return Ok(None);
     };
-    // A longer file is no record; its checksum would not match either.
+    // A longer file is not a valid record, and will fail the checksum.
     let stored = files.read(name, 0, length.min(RECORD_BYTES_MAX) as usize)?;
     Ok(Some(record::decode(kind, name.as_bytes(), &stored)?))
 }

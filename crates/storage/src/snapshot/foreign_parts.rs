@@ -1,7 +1,7 @@
-//! A planted fault: what was received of one snapshot is taken for the beginning of another.
+//! A planted fault: the received parts of one snapshot are reused as the start of another.
 //!
-//! Rule `same-snapshot` says that another id discards the parts. Here they get the names of the new
-//! snapshot, and the progress its id, before the old ones are removed.
+//! Rule `same-snapshot` requires that an offer with a different ID discards the parts. This fault
+//! instead renames them for the new snapshot, and writes its ID into the progress record.
 
 use strata_proto::stratapb::{SnapshotMeta, SnapshotPart, SnapshotProgress};
 use strata_raft::planted;
@@ -12,7 +12,7 @@ use super::meta::contents;
 use super::name::{Role, SnapshotKey};
 use crate::record::RecordKind;
 
-/// Hands the parts of `old` over to the snapshot `key` that is offered now.
+/// Reassigns the parts of `old` to the newly offered snapshot `key`.
 pub(super) fn adopt<F: FileStore, M: AsRef<SnapshotMeta>>(
     files: &F,
     old: Option<&(SnapshotKey, M)>,
@@ -22,9 +22,9 @@ pub(super) fn adopt<F: FileStore, M: AsRef<SnapshotMeta>>(
     let Some((old_key, old_meta)) = old.filter(|_| planted!(ResumeOntoForeignParts)) else {
         return Ok(());
     };
-    let name = old_key.name(Role::Progress, F::ENDING);
-    let noted = read_record::<F, SnapshotProgress>(files, RecordKind::SnapshotProgress, &name);
-    let Ok(Some(noted)) = noted else {
+    let name = old_key.name(Role::Progress, F::SUFFIX);
+    let recorded = read_record::<F, SnapshotProgress>(files, RecordKind::SnapshotProgress, &name);
+    let Ok(Some(recorded)) = recorded else {
         return Ok(());
     };
     let mut progress = SnapshotProgress {
@@ -32,14 +32,16 @@ pub(super) fn adopt<F: FileStore, M: AsRef<SnapshotMeta>>(
         parts: Vec::new(),
     };
     for (content, file) in contents(meta).zip(&meta.files) {
-        let place = contents(old_meta.as_ref()).position(|other| other == content);
-        let part = place.and_then(|place| noted.parts.get(place)).copied();
+        let position = contents(old_meta.as_ref()).position(|other| other == content);
+        let part = position
+            .and_then(|position| recorded.parts.get(position))
+            .copied();
         let part = part.filter(|part| 0 < part.synced && part.synced <= file.length);
         if part.is_some() {
-            let from = old_key.name(Role::Part(content), F::ENDING);
-            files.rename(&from, &key.name(Role::Part(content), F::ENDING))?;
+            let from = old_key.name(Role::Part(content), F::SUFFIX);
+            files.rename(&from, &key.name(Role::Part(content), F::SUFFIX))?;
         }
         progress.parts.push(part.unwrap_or(SnapshotPart::default()));
     }
-    write_record(files, &key.name(Role::Progress, F::ENDING), &progress)
+    write_record(files, &key.name(Role::Progress, F::SUFFIX), &progress)
 }

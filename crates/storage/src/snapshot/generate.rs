@@ -1,16 +1,15 @@
-//! Makes the snapshot of a region, a bounded piece of work at a time.
+//! Generates a region's snapshot in bounded steps.
 //!
-//! Begin   Range, membership, position and clock are read from the same engine snapshot
-//!         as the data will be (rule `same-snapshot`); so they belong together whatever is
-//!         applied meanwhile.
-//! Write   One table for each content that has keys, under a temporary name.
-//! Sum     The checksum is computed over the file as read back. That happens after each piece,
-//!         while the page cache still has it: RocksDB soon drops it from there. What its writer
-//!         has buffered is read when the table is finished.
-//! Name    The id is known once all checksums are; the tables take their final names.
+//! 1. The range, membership, log position and clock are read from the same engine snapshot as the
+//!    data (rule `same-snapshot`), so they are consistent despite concurrent applies.
+//! 2. Each non-empty kind of content is written to a table with a temporary name.
+//! 3. The checksum is computed by reading the file back after each step, before RocksDB drops the
+//!    data from the page cache. Data that the writer has buffered is read when the table is
+//!    finished.
+//! 4. Once all checksums are known, the ID is computed and the tables get their final names.
 //!
-//! RocksDB syncs each finished table, but nothing relies on that: the next start removes all generated
-//! snapshots.
+//! RocksDB syncs each finished table, but nothing relies on that, because startup removes all
+//! generated snapshots.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -24,7 +23,7 @@ use strata_raft::planted;
 use super::content::Content;
 use super::error::SnapshotError;
 use super::files::FileStore;
-use super::manager::{Making, SnapshotManager};
+use super::manager::{Generating, SnapshotManager};
 use super::meta::{contents, snapshot_id};
 use super::name::{Origin, Role, SnapshotKey, temporary};
 use super::reference::SnapshotRef;
@@ -41,52 +40,52 @@ pub enum Generated<F: FileStore> {
     Done(SnapshotRef<F>),
 }
 
-/// A snapshot that is being made. Dropping it aborts and removes its files.
+/// A snapshot that is being generated. Dropping it aborts the generation and removes its files.
 pub struct Generator<E: SnapshotEngine> {
     view: E::Snapshot,
-    making: Making<E::Files>,
-    /// `files` and `id` are filled in the end.
+    generating: Generating<E::Files>,
+    /// The metadata, whose `files` and `id` are complete only at the end.
     meta: SnapshotMeta,
-    /// Contents that are not begun.
+    /// The kinds of content that have not been started yet.
     waiting: VecDeque<Content>,
     phase: Phase<E::Writer>,
-    /// Bytes of the tables that are finished.
+    /// Total size of the finished tables.
     finished_bytes: u64,
-    /// Bytes of keys and values that were read.
+    /// Total size of the keys and values read so far.
     read_bytes: u64,
 }
 
 enum Phase<W> {
-    /// Between two contents.
+    /// No table is being written.
     Idle,
-    /// A step is under way, or has failed: a content may be missing.
+    /// A step is in progress or has failed, so some content may be missing.
     Broken,
-    /// The id of the finished snapshot is known.
+    /// The snapshot is finished.
     Done,
     Writing(Writing<W>),
 }
 
 struct Writing<W> {
     content: Content,
-    /// `None` until the first key: a content without keys has no file.
+    /// `None` until the first key is found, because empty content has no file.
     writer: Option<W>,
-    /// Where the scan goes on.
+    /// The key at which the scan continues.
     next: Vec<u8>,
     end: Vec<u8>,
-    /// Keys and values so far.
+    /// Size of the keys and values written so far.
     bytes: u64,
-    /// Bytes of the file that were read back.
+    /// Number of bytes of the file that have been read back.
     summed_bytes: u64,
-    /// Of those bytes.
+    /// Checksum of the bytes that have been read back.
     hasher: Hasher,
 }
 
 impl<E: SnapshotEngine> Generator<E> {
-    /// Begins the snapshot of a region as `view` sees it.
+    /// Starts generating a snapshot of a region from `view`.
     ///
     /// # Errors
-    /// `NoSuchRegion`; `NotServing` if the replica is destroyed, is installing a snapshot
-    /// itself or has applied nothing; errors of the engine.
+    /// `NoSuchRegion`; `NotServing` if the replica is destroyed, is installing a snapshot itself or
+    /// has applied nothing; or an engine error.
     pub fn begin(
         manager: &SnapshotManager<E::Files>,
         view: E::Snapshot,
@@ -104,13 +103,14 @@ impl<E: SnapshotEngine> Generator<E> {
                 applied: apply.applied_index,
             });
         }
-        // Planted: a region's sessions are a part of it.
-        let left_out =
+        // Planted fault: the snapshot omits the region's sessions.
+        let is_omitted =
             |content: &Content| planted!(SnapshotWithoutSessions) && *content == Content::Session;
-        let has_range = |content: &Content| content.range(&region).is_some() && !left_out(content);
+        let has_range =
+            |content: &Content| content.range(&region).is_some() && !is_omitted(content);
         Ok(Self {
             view,
-            making: manager.begin_making(),
+            generating: manager.begin_generating(),
             waiting: Content::ALL.into_iter().filter(has_range).collect(),
             meta: SnapshotMeta {
                 id: 0,
@@ -128,34 +128,34 @@ impl<E: SnapshotEngine> Generator<E> {
         })
     }
 
-    /// Index of the last entry that will be in it.
+    /// Returns the index of the last entry that the snapshot includes.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.meta.index
     }
 
-    /// Bytes of keys and values that were read so far.
+    /// Returns the size of the keys and values read so far.
     #[must_use]
     pub fn read_bytes(&self) -> u64 {
         self.read_bytes
     }
 
-    /// The planted fault of an index that is older than the data: what is read from now on
-    /// comes from another engine snapshot than the index did.
+    /// Planted fault: reads the remaining data from a newer engine snapshot, so that the snapshot's
+    /// index is older than its data.
     #[cfg(feature = "planted-faults")]
-    pub fn read_on_from(&mut self, view: E::Snapshot) {
+    pub fn switch_view(&mut self, view: E::Snapshot) {
         self.view = view;
     }
 
-    /// Does a piece of the work: reads about `budget_bytes` of keys and values. After an error
-    /// the generator is of no use; drop it.
+    /// Runs one step, which reads about `budget_bytes` of keys and values. After an error, the
+    /// generator must be dropped.
     ///
     /// # Errors
-    /// `TooMuch` beyond the manager's limit; `DiskFull`, `File`; errors of the engine.
+    /// `SizeLimitExceeded` if the manager's size limit is exceeded, `DiskFull`, `File`, or an engine error.
     ///
     /// # Panics
-    /// If it is stepped after an error or after it was done: a snapshot that lacks a part
-    /// must never be named.
+    /// If it is called after an error or after completion. An incomplete snapshot must never be
+    /// published.
     pub fn step(&mut self, budget_bytes: usize) -> Result<Generated<E::Files>, SnapshotError> {
         match std::mem::replace(&mut self.phase, Phase::Broken) {
             Phase::Broken | Phase::Done => panic!(
@@ -179,7 +179,7 @@ impl<E: SnapshotEngine> Generator<E> {
     fn open(&self, content: Content) -> Writing<E::Writer> {
         let region = self.meta.region.as_ref();
         let range = region.and_then(|region| content.range(region));
-        let (next, end) = range.expect("contents without a range do not wait");
+        let (next, end) = range.expect("only contents with a range are queued");
         Writing {
             content,
             writer: None,
@@ -196,9 +196,9 @@ impl<E: SnapshotEngine> Generator<E> {
         mut writing: Writing<E::Writer>,
         budget_bytes: usize,
     ) -> Result<(), SnapshotError> {
-        let files = self.making.manager.files();
-        let name = temporary(self.making.number, writing.content);
-        let (mut read, mut went_on, mut failed) = (0, None, None);
+        let files = self.generating.manager.files();
+        let name = temporary(self.generating.number, writing.content);
+        let (mut read, mut resume_key, mut failed) = (0, None, None);
         let mut visit = |key: &[u8], value: &[u8]| {
             let put = match &mut writing.writer {
                 Some(writer) => writer.put(key, value),
@@ -211,8 +211,8 @@ impl<E: SnapshotEngine> Generator<E> {
             }
             read += key.len() + value.len();
             if read >= budget_bytes {
-                // The first key that is above this one.
-                went_on = Some([key, &[0]].concat());
+                // Resume at the smallest key after this one.
+                resume_key = Some([key, &[0]].concat());
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
@@ -225,8 +225,9 @@ impl<E: SnapshotEngine> Generator<E> {
         }
         writing.bytes += read as u64;
         self.read_bytes += read as u64;
-        self.making.set_bytes(self.finished_bytes + writing.bytes)?;
-        if let Some(next) = went_on {
+        self.generating
+            .set_bytes(self.finished_bytes + writing.bytes)?;
+        if let Some(next) = resume_key {
             self.sum(&mut writing, &name)?;
             writing.next = next;
             self.phase = Phase::Writing(writing);
@@ -239,7 +240,7 @@ impl<E: SnapshotEngine> Generator<E> {
                 length: writing.summed_bytes,
                 crc32: writing.hasher.finalize(),
             });
-            self.making.set_bytes(self.finished_bytes)?;
+            self.generating.set_bytes(self.finished_bytes)?;
             self.phase = Phase::Idle;
         } else {
             self.phase = Phase::Idle;
@@ -247,10 +248,10 @@ impl<E: SnapshotEngine> Generator<E> {
         Ok(())
     }
 
-    /// Reads back the data that the writer has added to the file since the last call. Data within the length
-    /// is final: a writer only appends, and neither maps the file nor preallocates length.
+    /// Adds the data written since the last call to the checksum. Data within the file's length is
+    /// final, because a writer only appends, and neither maps nor pre-extends the file.
     fn sum(&self, writing: &mut Writing<E::Writer>, name: &str) -> Result<(), SnapshotError> {
-        let files = self.making.manager.files();
+        let files = self.generating.manager.files();
         let length = files.length(name)?.unwrap_or(0);
         let new = length.saturating_sub(writing.summed_bytes);
         files.sum(name, writing.summed_bytes, new, &mut writing.hasher)?;
@@ -261,40 +262,40 @@ impl<E: SnapshotEngine> Generator<E> {
     fn name_files(&mut self) -> Result<SnapshotRef<E::Files>, SnapshotError> {
         self.meta.id = snapshot_id(&self.meta);
         let key = SnapshotKey::new(Origin::Generated, &self.meta);
-        let manager = &self.making.manager;
-        // Made twice at the same index: the first stays, as it may be in use.
+        let manager = &self.generating.manager;
+        // If the same snapshot already exists, keep the existing one, because it may be in use.
         if let Some(same) = manager.get(&key) {
             return Ok(same);
         }
         manager.check_free(&key)?;
         let files = manager.files();
-        let table = |content| key.name(Role::Table(content), E::Files::ENDING);
+        let table = |content| key.name(Role::Table(content), E::Files::SUFFIX);
         for (named, content) in contents(&self.meta).enumerate() {
-            let temporary = temporary(self.making.number, content);
+            let temporary = temporary(self.generating.number, content);
             if let Err(error) = files.rename(&temporary, &table(content)) {
-                // The renamed files are not registered: they would stay until the next start
-                // without counting as used bytes.
+                // Remove the files that were already renamed. They are not registered, so they
+                // would use untracked space until the next startup.
                 for content in contents(&self.meta).take(named) {
                     let _ = files.remove(&table(content));
                 }
                 return Err(error);
             }
         }
-        // From here on the bytes count as those of a complete snapshot.
+        // From now on the bytes are counted as part of a complete snapshot.
         let counted = manager.complete(key, &Arc::new(self.meta.clone()));
-        self.making.forget_bytes();
+        self.generating.forget_bytes();
         Ok(counted)
     }
 }
 
 impl<E: SnapshotEngine> Drop for Generator<E> {
     fn drop(&mut self) {
-        // The writer closes its file before that is removed.
+        // Drop the writer first, so that its file is closed before it is removed.
         self.phase = Phase::Done;
         for content in Content::ALL {
-            let name = temporary(self.making.number, content);
-            // What cannot be removed now is removed at the next start.
-            let _ = self.making.manager.files().remove(&name);
+            let name = temporary(self.generating.number, content);
+            // Files that cannot be removed now are removed at the next startup.
+            let _ = self.generating.manager.files().remove(&name);
         }
     }
 }

@@ -1,26 +1,26 @@
-//! Installs a snapshot so that a crash at any instant can be repaired (rule `install-repeated`).
+//! Installs a snapshot so that a crash at any point is recoverable (rule `install-repeated`).
 //!
 //! ```text
-//! begin_install    1  kv, synced    Applying, RaftApplyState, copy of RaftLocalState
-//!                  2  raft, synced  log emptied, that RaftLocalState
-//! Installer        3  files         read whole, compared with their checksums
-//!                  4  kv            the range is cleared
-//!                  5  kv            each table is taken in by link or copy
-//!                  6  kv, synced    Normal, the copy goes
+//! begin_install    1  kv, synced    write Applying, RaftApplyState and a copy of RaftLocalState
+//!                  2  raft, synced  clear the log and write that RaftLocalState
+//! Installer        3  files         verify the checksums
+//!                  4  kv, synced    clear the range
+//!                  5  kv            ingest each table, by link or copy
+//!                  6  kv, synced    write Normal and delete the copy
 //! ```
-//! No other raft batch of the region lies between 1 and 2. The snapshot's files are kept
-//! until 6 is synced.
+//! No other Raft engine batch of the region is written between steps 1 and 2. The snapshot's files
+//! are kept until step 6 is synced.
 //!
-//! Start     [`recover_install`] finds a region in Applying. If the raft engine's commit
-//!           is below the copy's, 2 is repeated, keeping the higher term with its vote;
-//!           else the raft engine stands as it is, with what was appended since. Then 3
-//!           to 6 are repeated: each of them may be, as the first thing is to clear.
+//! At startup, [`recover_install`] finds regions in the Applying state. If the Raft engine's commit
+//! index is below the copy's, step 2 is repeated, keeping the higher term and its vote. Otherwise
+//! the Raft engine is left as it is, including any later appends. Then steps 3 to 6 are repeated,
+//! which is safe because they start by clearing the range.
 //!
 //! Invariants
-//! * Until 1 nothing of the replica is changed, and a snapshot that does not fit is
-//!   refused ([`check_install`]).
-//! * Keys of the replica that neither the snapshot nor another replica covers are deleted with 1:
-//!   later no record shows that they were this replica's.
+//! * Before step 1 the replica is unchanged, and an unsuitable snapshot is refused
+//!   ([`check_install`]).
+//! * Step 1 also deletes the replica's keys that neither the snapshot nor another replica covers,
+//!   because afterwards no record shows that they belonged to this replica.
 
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::Region;
@@ -41,11 +41,11 @@ use crate::region_records::{
     write_region_state,
 };
 
-/// Refuses a snapshot that does not fit: before its raft message is stepped, and again
-/// before it is installed.
+/// Checks that a snapshot can be installed. This is called before its Raft message is stepped, and
+/// again before the installation.
 ///
-/// `own` is the replica's region with its applied index; a region without peers for one
-/// that a message created. `others` are the regions of all other live replicas.
+/// `own` is the replica's current region and applied index. The region has no peers if the replica
+/// was created by a message. `others` lists the regions of all other live replicas.
 ///
 /// # Errors
 /// `Stale`, `StaleEpoch`, `Overlapping`, `BadMeta`.
@@ -61,7 +61,7 @@ pub fn check_install<'a>(
             return Err(SnapshotError::NoSuchRegion { region_id });
         }
         let index = meta.index;
-        // Planted: what is applied is never replaced by what came before it.
+        // Planted fault: accept a snapshot that is older than the applied state.
         if index <= applied && !planted!(StaleSnapshotApplied) {
             return Err(SnapshotError::Stale {
                 region_id,
@@ -74,7 +74,7 @@ pub fn check_install<'a>(
             (epoch.conf_ver, epoch.version)
         };
         let (found, current) = (epoch(region), epoch(own));
-        // A replica that a message created knows the sender's epoch, and nothing to lose.
+        // A replica that was created by a message has only the sender's epoch, and no data to lose.
         if !own.peers.is_empty() && (found.0 < current.0 || found.1 < current.1) {
             return Err(SnapshotError::StaleEpoch {
                 region_id,
@@ -100,20 +100,20 @@ fn check_overlap<'a>(
     }
 }
 
-/// The two batches that begin an install, and the apply state that they write.
+/// The two batches that start an installation, and the apply state that they write.
 #[derive(Debug)]
 pub struct BeginInstall {
-    /// First, synced before `raft` is written.
+    /// The data engine batch, which must be synced before `raft` is written.
     pub kv: WriteBatch,
-    /// Second, synced before anything is acknowledged.
+    /// The Raft engine batch, which must be synced before anything is acknowledged.
     pub raft: WriteBatch,
-    /// As written by `kv`.
+    /// The apply state that `kv` writes.
     pub apply_state: RaftApplyState,
 }
 
-/// Builds the batches that begin an install. `own` is the replica's region so far,
-/// `others` are the regions of all other live replicas, `hard_state` is the one that
-/// raft's Ready holds beside the snapshot.
+/// Builds the batches that start an installation. `own` is the replica's current region, `others`
+/// lists the regions of all other live replicas, and `hard_state` comes from the Ready that
+/// contains the snapshot.
 ///
 /// # Errors
 /// `TermBehind` if the hard state has not reached the snapshot's term; `BadMeta`.
@@ -166,7 +166,7 @@ pub fn begin_install<'a>(
     })
 }
 
-/// Empties a region's log and writes its RaftLocalState.
+/// Returns a batch that clears a region's log and writes its `RaftLocalState`.
 fn empty_log(region_id: u64, state: &RaftLocalState) -> WriteBatch {
     let mut raft = WriteBatch::new();
     let (start, end) = keys::raft_log_range(region_id);
@@ -175,7 +175,7 @@ fn empty_log(region_id: u64, state: &RaftLocalState) -> WriteBatch {
     raft
 }
 
-/// The batch that ends an install; it is written synced.
+/// Returns the batch that completes an installation. It must be written with a sync.
 #[must_use]
 pub fn finish_install(region: &Region) -> WriteBatch {
     let mut kv = WriteBatch::new();
@@ -189,27 +189,27 @@ pub fn finish_install(region: &Region) -> WriteBatch {
     kv
 }
 
-/// An install that a crash interrupted.
+/// An installation that a crash interrupted.
 #[derive(Debug)]
 pub struct RecoverInstall {
-    /// The region as the snapshot has it.
+    /// The region according to the snapshot.
     pub region: Region,
     /// Index of the snapshot.
     pub index: u64,
     /// Term of the snapshot.
     pub term: u64,
-    /// The raft batch, if it has to be repeated: written synced before the replica is
+    /// The Raft engine batch, if it must be repeated. It must be synced before the replica is
     /// opened.
     pub raft: Option<WriteBatch>,
 }
 
-/// Checks at a start whether a region's install was interrupted, and returns the steps to repeat;
-/// `None` if there are none. The files come from
+/// Checks at startup whether a region's installation was interrupted, and if so, returns the steps
+/// to repeat. The files come from
 /// [`SnapshotManager::find_received`](super::SnapshotManager::find_received).
 ///
 /// # Errors
-/// `InstallRecord` if the region is in Applying and a record of the install is absent,
-/// which is fatal; errors of the engines, `CorruptRecord`.
+/// `InstallRecord`, which is fatal, if the region is in the Applying state and one of the
+/// installation's records is missing. Also engine errors and `CorruptRecord`.
 pub fn recover_install<E: Engine>(
     engines: &Engines<E>,
     region_id: u64,
@@ -245,12 +245,12 @@ pub fn recover_install<E: Engine>(
     }))
 }
 
-/// The higher term with its vote, and the snapshot's commit.
+/// Returns the higher term with its vote, and the snapshot's commit index.
 fn merge_votes(found: &HardState, copied: &HardState) -> HardState {
     let (term, vote) = match found.term.cmp(&copied.term) {
         std::cmp::Ordering::Greater => (found.term, found.vote),
         std::cmp::Ordering::Less => (copied.term, copied.vote),
-        // Within a term a vote is given once; where one is known it counts.
+        // A replica votes only once per term, so keep whichever vote was recorded.
         std::cmp::Ordering::Equal if found.vote != 0 => (found.term, found.vote),
         std::cmp::Ordering::Equal => (copied.term, copied.vote),
     };
@@ -261,16 +261,16 @@ fn merge_votes(found: &HardState, copied: &HardState) -> HardState {
     }
 }
 
-/// Result of a step of an install.
+/// The result of an installation step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Installed {
     /// There is more to do.
     Working,
-    /// Normal is synced; the files may go.
+    /// The Normal state is synced, and the files can be removed.
     Done,
 }
 
-/// Next step of an install. Files and tables are numbered across all snapshots.
+/// The next step of an installation. Files and tables are numbered across all snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Verify(usize),
@@ -280,11 +280,11 @@ enum Phase {
     Done,
 }
 
-/// Steps 3 to 6 of an install, one piece of work at a time. Runs in the one worker that
-/// also runs clears, so that the two never cross.
+/// Runs steps 3 to 6 of an installation incrementally. It runs on the same worker as range clears,
+/// so the two never overlap.
 ///
-/// Snapshots that are installed together share the syncs of steps 4 and 6. Without a
-/// write-ahead log, each of these flushes the memtables of all regions.
+/// Snapshots that are installed together share the syncs of steps 4 and 6. Without a write-ahead
+/// log, each of these syncs flushes the memtables of all regions.
 pub struct Installer<E: SnapshotEngine> {
     kv: E,
     snapshots: Vec<SnapshotRef<E::Files>>,
@@ -293,7 +293,7 @@ pub struct Installer<E: SnapshotEngine> {
 }
 
 impl<E: SnapshotEngine> Installer<E> {
-    /// Begins to install a snapshot whose region is in Applying.
+    /// Starts installing a snapshot whose region is in the Applying state.
     #[must_use]
     pub fn new(kv: E, snapshot: SnapshotRef<E::Files>) -> Self {
         Self {
@@ -304,10 +304,10 @@ impl<E: SnapshotEngine> Installer<E> {
         }
     }
 
-    /// Adds the snapshot of another region in Applying.
+    /// Adds the snapshot of another region that is in the Applying state.
     ///
     /// # Panics
-    /// After the first step.
+    /// If called after the first step.
     pub fn add(&mut self, snapshot: SnapshotRef<E::Files>) {
         let region_id = snapshot.region().id;
         assert_eq!(
@@ -318,12 +318,12 @@ impl<E: SnapshotEngine> Installer<E> {
         self.snapshots.push(snapshot);
     }
 
-    /// Does a piece of the work: one file, or one batch. `others` are the regions of all
-    /// other live replicas, as of now. After an error the same step is tried again.
+    /// Runs one step, which handles one file or one batch. `others` lists the current regions of
+    /// all other live replicas. After an error, the next call retries the same step.
     ///
     /// # Errors
-    /// `FileChecksum`, `FileLength`: a file is damaged, nothing was cleared.
-    /// `Overlapping`: nothing was cleared. `Table`; `File`; errors of the engine.
+    /// `FileChecksum` or `FileLength` if a file is corrupt, and `Overlapping`; in these cases
+    /// nothing was cleared. Also `Table`, `File` and engine errors.
     pub fn step<'a>(
         &mut self,
         others: impl IntoIterator<Item = &'a Region>,
@@ -352,7 +352,7 @@ impl<E: SnapshotEngine> Installer<E> {
                     check_overlap(region, regions.clone())?;
                     batch.append(clear_region(region, []));
                 }
-                // Synced: deletions left in memtables would hide the ingested keys.
+                // Sync, because deletions left in memtables would hide the ingested keys.
                 self.kv.write(&batch, Durability::Synced)?;
                 Phase::Ingest(0)
             }
@@ -385,13 +385,13 @@ impl<E: SnapshotEngine> Installer<E> {
         })
     }
 
-    /// The region that the last step has worked on.
+    /// Returns the region that the last step worked on.
     #[must_use]
     pub fn region_id(&self) -> u64 {
         self.region_id
     }
 
-    /// The snapshots that are installed.
+    /// Returns the snapshots that are being installed.
     #[must_use]
     pub fn snapshots(&self) -> &[SnapshotRef<E::Files>] {
         &self.snapshots

@@ -1,19 +1,19 @@
-//! Registry of all snapshot files of a node: their uses, their size, and which are stale.
+//! Tracks a node's snapshot files, their references and their total size.
 //!
-//! Open      Files from before the start are scanned ([`scan`](super::scan)): generated snapshots
-//!           are removed, as no sender outlives the process; received ones stay, complete or not.
-//! Use       A [`SnapshotRef`] keeps the files of one snapshot; senders and installers
-//!           hold one each.
-//! Collect   The caller names the snapshots to keep ([`SnapshotManager::retain`]); those in use
-//!           stay in any case.
+//! * Opening scans the existing files ([`scan`](super::scan)). Generated snapshots are removed,
+//!   because no sender outlives the process. Received ones are kept, even if incomplete.
+//! * A [`SnapshotRef`] keeps a snapshot's files from being removed. Each sender and installer holds
+//!   one.
+//! * The caller chooses which snapshots to keep ([`SnapshotManager::retain`]). Snapshots in use are
+//!   always kept.
 //!
 //! Invariants
-//! * Files in use are not removed, and a snapshot being received has one receiver.
-//! * When a snapshot is begun, complete ones, those being received (with their full length) and
-//!   those being made take at most `bytes_max` bytes together.
+//! * Files in use are not removed, and an incoming snapshot has only one receiver.
+//! * When a snapshot is started, the complete, incoming (at their full length) and partly generated
+//!   snapshots take at most `bytes_max` bytes in total.
 //!
-//! The manager is a handle; its state is behind one lock that is never held during a
-//! read or write of a table.
+//! The manager's state is protected by one lock, which is never held while a table is read or
+//! written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use super::receive::{Offered, Receiver};
 use super::reference::SnapshotRef;
 use super::scan;
 
-/// The snapshot files of one node. Clones are handles of the same manager.
+/// Manages a node's snapshot files. Clones are handles to the same manager.
 pub struct SnapshotManager<F: FileStore> {
     shared: Arc<Shared<F>>,
 }
@@ -43,52 +43,52 @@ struct Shared<F> {
 #[derive(Default)]
 struct State {
     complete: BTreeMap<SnapshotKey, Complete>,
-    /// By region: one snapshot of each is received at a time.
+    /// Partly received snapshots by region ID. A region receives one snapshot at a time.
     partial: BTreeMap<u64, Partial>,
-    /// Bytes written so far of snapshots being made, by the number of the generation.
-    making: BTreeMap<u64, u64>,
-    /// Number of the next generation.
+    /// Bytes written so far by each running generator, by generator number.
+    generating: BTreeMap<u64, u64>,
+    /// The number for the next generator.
     next: u64,
-    /// Snapshots whose files are being removed: none of that name is begun until they are gone,
-    /// because the removal would delete its files, too.
+    /// Snapshots whose files are being removed. A snapshot with the same key cannot be started
+    /// meanwhile, because the removal would delete its files too.
     removing: BTreeSet<SnapshotKey>,
 }
 
 struct Complete {
     meta: Arc<SnapshotMeta>,
-    /// References that are held.
+    /// Number of references held.
     uses: usize,
-    /// Its files were found damaged: no new reference is given out.
+    /// Whether its files were found to be corrupt. If so, no new references are handed out.
     damaged: bool,
-    /// Stamps of its files, in their order, from when they were read back; empty if this process
-    /// has not read them.
+    /// The stamp of each file at the time it was verified. Empty if this process has not verified
+    /// them.
     read_back: Vec<Option<FileStamp>>,
 }
 
 struct Partial {
     key: SnapshotKey,
     meta: Arc<SnapshotMeta>,
-    /// Whether a receiver holds it.
+    /// Whether a receiver is currently using it.
     active: bool,
 }
 
-/// One snapshot, as [`SnapshotManager::list`] shows it.
+/// A snapshot in the result of [`SnapshotManager::list`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// Its name on this node.
+    /// The snapshot's key on this node.
     pub key: SnapshotKey,
-    /// Bytes of all its files, once complete.
+    /// Total size of its files when complete.
     pub bytes: u64,
-    /// Number of holders: senders, installers, a receiver.
+    /// Number of users: senders, installers or a receiver.
     pub uses: usize,
-    /// False while it is being received.
+    /// False until the snapshot has been fully received.
     pub complete: bool,
 }
 
-/// A snapshot that was forgotten and whose files are to be removed.
-type Gone = (SnapshotKey, Arc<SnapshotMeta>);
+/// A snapshot that was unregistered, and whose files must be removed.
+type Unregistered = (SnapshotKey, Arc<SnapshotMeta>);
 
-/// Files are being removed until this is dropped.
+/// Marks a snapshot's files as being removed until it is dropped.
 struct Removal<'a> {
     state: &'a Mutex<State>,
     key: SnapshotKey,
@@ -104,36 +104,39 @@ impl State {
     fn used_bytes(&self) -> u64 {
         let complete = self.complete.values().map(|c| total_bytes(&c.meta));
         let partial = self.partial.values().map(|p| total_bytes(&p.meta));
-        let making = self.making.values().copied();
-        complete.chain(partial).chain(making).sum()
+        let generating = self.generating.values().copied();
+        complete.chain(partial).chain(generating).sum()
     }
 
-    /// Forgets what is being received of a region, if `when` holds. The files are the
-    /// caller's to remove.
-    fn take_partial(&mut self, region_id: u64, when: impl Fn(&Partial) -> bool) -> Option<Gone> {
+    /// Unregisters a region's partly received snapshot if `when` returns true. The caller must
+    /// remove the files.
+    fn take_partial(
+        &mut self,
+        region_id: u64,
+        when: impl Fn(&Partial) -> bool,
+    ) -> Option<Unregistered> {
         self.partial
             .get(&region_id)
             .filter(|partial| when(partial))?;
-        let gone = self.partial.remove(&region_id)?;
-        self.removing.insert(gone.key);
-        Some((gone.key, gone.meta))
+        let unregistered = self.partial.remove(&region_id)?;
+        self.removing.insert(unregistered.key);
+        Some((unregistered.key, unregistered.meta))
     }
 
-    /// Forgets a complete snapshot that is not in use. The files are the caller's to
-    /// remove.
-    fn take_complete(&mut self, key: SnapshotKey) -> Option<Gone> {
+    /// Unregisters a complete snapshot if it is not in use. The caller must remove the files.
+    fn take_complete(&mut self, key: SnapshotKey) -> Option<Unregistered> {
         self.complete.get(&key).filter(|found| found.uses == 0)?;
-        let gone = self.complete.remove(&key)?;
+        let unregistered = self.complete.remove(&key)?;
         self.removing.insert(key);
-        Some((key, gone.meta))
+        Some((key, unregistered.meta))
     }
 
-    fn check_room(&self, wanted: u64, bytes_max: u64) -> Result<(), SnapshotError> {
+    fn check_space(&self, wanted: u64, bytes_max: u64) -> Result<(), SnapshotError> {
         let used = self.used_bytes();
         if used.saturating_add(wanted) <= bytes_max {
             return Ok(());
         }
-        Err(SnapshotError::TooMuch {
+        Err(SnapshotError::SizeLimitExceeded {
             used,
             wanted,
             bytes_max,
@@ -142,8 +145,8 @@ impl State {
 }
 
 impl<F: FileStore> SnapshotManager<F> {
-    /// Takes over a folder as the last run left it. `bytes_max` bounds the files of all
-    /// snapshots together.
+    /// Opens a directory and recovers the snapshots from the previous run. `bytes_max` limits the
+    /// total size of all snapshot files.
     ///
     /// # Errors
     /// `File`, `SyncFailed`.
@@ -177,12 +180,12 @@ impl<F: FileStore> SnapshotManager<F> {
         })
     }
 
-    /// Answers an offer. The description is checked; parts of another snapshot of the
-    /// region are discarded (rule `same-snapshot`).
+    /// Handles a snapshot offer. The metadata is validated, and any parts of a different snapshot
+    /// of the region are discarded (rule `same-snapshot`).
     ///
     /// # Errors
-    /// `BadMeta`; `Busy` if the region has a receiver, whose parts stay, or if files of
-    /// that name are being removed; `TooMuch`; errors of the files.
+    /// `BadMeta`, `SizeLimitExceeded` or a file error. `Busy` if the region already has a receiver, whose
+    /// parts are kept, or if this snapshot's files are being removed.
     pub fn receive(&self, meta: &SnapshotMeta) -> Result<Offered<F>, SnapshotError> {
         check(meta, F::FORM)?;
         let key = SnapshotKey::new(Origin::Received, meta);
@@ -198,13 +201,13 @@ impl<F: FileStore> SnapshotManager<F> {
         let other = state.take_partial(region_id, |partial| partial.key != key);
         #[cfg(feature = "planted-faults")]
         super::foreign_parts::adopt(&self.shared.files, other.as_ref(), key, meta)?;
-        let room = if state.partial.contains_key(&region_id) {
-            // Its bytes count already.
+        let space = if state.partial.contains_key(&region_id) {
+            // This snapshot's bytes are already counted.
             Ok(())
         } else {
-            state.check_room(total_bytes(meta), self.shared.bytes_max)
+            state.check_space(total_bytes(meta), self.shared.bytes_max)
         };
-        if room.is_ok() {
+        if space.is_ok() {
             let partial = Partial {
                 key,
                 meta: Arc::new(meta.clone()),
@@ -213,8 +216,8 @@ impl<F: FileStore> SnapshotManager<F> {
             state.partial.insert(region_id, partial);
         }
         drop(state);
-        // Dropped if anything below fails, which frees the region for another receiver.
-        let guard = room.map(|()| PartialGuard {
+        // If anything below fails, dropping the guard frees the region for another receiver.
+        let guard = space.map(|()| PartialGuard {
             manager: self.clone(),
             key,
         });
@@ -222,7 +225,7 @@ impl<F: FileStore> SnapshotManager<F> {
         Receiver::open(guard?, Arc::new(meta.clone())).map(Offered::Receive)
     }
 
-    /// A reference to a complete snapshot; `None` if there is none.
+    /// Returns a reference to a complete snapshot, or `None` if there is none.
     #[must_use]
     pub fn get(&self, key: &SnapshotKey) -> Option<SnapshotRef<F>> {
         self.refer(&mut self.shared.state.lock(), key)
@@ -237,26 +240,25 @@ impl<F: FileStore> SnapshotManager<F> {
         Some(SnapshotRef::new(self.clone(), *key, complete.meta.clone()))
     }
 
-    /// A reference to the snapshot of this description that was made here; `None` if it is
-    /// gone, or is another one.
+    /// Returns a reference to the locally generated snapshot with this metadata, if it still
+    /// exists.
     #[must_use]
     pub fn find_generated(&self, meta: &SnapshotMeta) -> Option<SnapshotRef<F>> {
         check(meta, F::FORM).ok()?;
         self.get(&SnapshotKey::new(Origin::Generated, meta))
     }
 
-    /// A reference to the snapshot of this description that was received here whole; `None`
-    /// if it was not, or is gone.
+    /// Returns a reference to the fully received snapshot with this metadata, if it exists.
     #[must_use]
-    pub fn find_received_of(&self, meta: &SnapshotMeta) -> Option<SnapshotRef<F>> {
+    pub fn find_received_by_meta(&self, meta: &SnapshotMeta) -> Option<SnapshotRef<F>> {
         check(meta, F::FORM).ok()?;
         self.get(&SnapshotKey::new(Origin::Received, meta))
     }
 
-    /// The received snapshot that an interrupted install is repeated from.
+    /// Returns the received snapshot needed to repeat an interrupted installation.
     ///
     /// # Errors
-    /// `FilesMissing` if there is none at this position, which is fatal.
+    /// `FilesMissing`, which is fatal, if there is no snapshot with this index and term.
     pub fn find_received(
         &self,
         region_id: u64,
@@ -283,15 +285,15 @@ impl<F: FileStore> SnapshotManager<F> {
         found.and_then(|key| self.get(&key)).ok_or(missing)
     }
 
-    /// Marks a complete snapshot as damaged: no new reference is given out until it is made or
-    /// received again. Its files are removed by [`SnapshotManager::retain`].
+    /// Marks a complete snapshot as damaged, so that no new references are handed out until it is
+    /// generated or received again. [`SnapshotManager::retain`] removes its files.
     pub fn mark_damaged(&self, key: &SnapshotKey) {
         if let Some(complete) = self.shared.state.lock().complete.get_mut(key) {
             complete.damaged = true;
         }
     }
 
-    /// All snapshots, complete ones first, in the order of their keys.
+    /// Lists all snapshots: first the complete ones, then the partial ones, each in key order.
     #[must_use]
     pub fn list(&self) -> Vec<SnapshotInfo> {
         let state = self.shared.state.lock();
@@ -310,18 +312,18 @@ impl<F: FileStore> SnapshotManager<F> {
         complete.chain(partial).collect()
     }
 
-    /// Bytes that count against the limit now.
+    /// Returns the bytes that currently count against the limit.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.shared.state.lock().used_bytes()
     }
 
-    /// Removes every snapshot that `keep` refuses and that is not in use; returns what
-    /// was removed. A snapshot from which a region in Applying is installed must be
-    /// kept until its Normal is synced (rule `install-repeated`).
+    /// Removes every unused snapshot for which `keep` returns false, and returns their keys. A
+    /// snapshot that is being installed must be kept until its region's Normal state is synced
+    /// (rule `install-repeated`).
     ///
     /// # Errors
-    /// Errors of the files; what could not be removed goes at the next start.
+    /// File errors. Any remaining files are removed at the next startup.
     pub fn retain(
         &self,
         mut keep: impl FnMut(&SnapshotInfo) -> bool,
@@ -337,7 +339,7 @@ impl<F: FileStore> SnapshotManager<F> {
 
     fn remove(&self, info: &SnapshotInfo) -> Result<bool, SnapshotError> {
         let key = info.key;
-        let gone = {
+        let unregistered = {
             let mut state = self.shared.state.lock();
             if info.complete {
                 state.take_complete(key)
@@ -346,15 +348,15 @@ impl<F: FileStore> SnapshotManager<F> {
                 state.take_partial(key.region_id, idle)
             }
         };
-        let removed = gone.is_some();
-        self.remove_files(gone)?;
+        let removed = unregistered.is_some();
+        self.remove_files(unregistered)?;
         Ok(removed)
     }
 
-    /// Removes all files that a snapshot may have; its descriptions first, so that a
-    /// crash in between leaves what the next start clears away.
-    fn remove_files(&self, gone: Option<Gone>) -> Result<(), SnapshotError> {
-        let Some((key, meta)) = gone else {
+    /// Removes all of a snapshot's files. The metadata goes first, so that after a crash the next
+    /// startup removes the rest.
+    fn remove_files(&self, unregistered: Option<Unregistered>) -> Result<(), SnapshotError> {
+        let Some((key, meta)) = unregistered else {
             return Ok(());
         };
         let _done = Removal {
@@ -363,11 +365,11 @@ impl<F: FileStore> SnapshotManager<F> {
         };
         let files = &self.shared.files;
         for role in [Role::Meta, Role::Offer, Role::Progress] {
-            files.remove(&key.name(role, F::ENDING))?;
+            files.remove(&key.name(role, F::SUFFIX))?;
         }
         for content in contents(&meta) {
             for role in [Role::Part(content), Role::Table(content)] {
-                files.remove(&key.name(role, F::ENDING))?;
+                files.remove(&key.name(role, F::SUFFIX))?;
             }
         }
         Ok(())
@@ -377,8 +379,7 @@ impl<F: FileStore> SnapshotManager<F> {
         &self.shared.files
     }
 
-    /// Registers a complete snapshot that was made here, and refers to it. One that is
-    /// there already stays.
+    /// Registers a complete snapshot and returns a reference to it. An existing entry is kept.
     pub(super) fn complete(&self, key: SnapshotKey, meta: &Arc<SnapshotMeta>) -> SnapshotRef<F> {
         let mut state = self.shared.state.lock();
         if key.origin == Origin::Received {
@@ -395,22 +396,22 @@ impl<F: FileStore> SnapshotManager<F> {
         SnapshotRef::new(self.clone(), key, complete.meta.clone())
     }
 
-    /// The files of a complete snapshot were read back and hold what its description says; `stamps`
-    /// are theirs from then.
+    /// Records that a complete snapshot's files were read back and match its metadata. `stamps` are
+    /// the files' stamps at that time.
     pub(super) fn note_read_back(&self, key: &SnapshotKey, stamps: Vec<Option<FileStamp>>) {
         if let Some(complete) = self.shared.state.lock().complete.get_mut(key) {
             complete.read_back = stamps;
         }
     }
 
-    /// The stamp of file number `file` from when it was read back; `None` if there is none.
+    /// Returns the stamp that a file had when it was verified, if any.
     pub(super) fn stamp_of(&self, key: &SnapshotKey, file: u32) -> Option<FileStamp> {
         let state = self.shared.state.lock();
         let stamps = &state.complete.get(key)?.read_back;
         stamps.get(file as usize).copied().flatten()
     }
 
-    /// Refuses to name files that are being removed under the same name.
+    /// Returns `Busy` if the files of a snapshot with this key are being removed.
     pub(super) fn check_free(&self, key: &SnapshotKey) -> Result<(), SnapshotError> {
         if self.shared.state.lock().removing.contains(key) {
             return Err(SnapshotError::Busy {
@@ -434,47 +435,52 @@ impl<F: FileStore> SnapshotManager<F> {
         *uses -= 1;
     }
 
-    pub(super) fn begin_making(&self) -> Making<F> {
+    pub(super) fn begin_generating(&self) -> Generating<F> {
         let mut state = self.shared.state.lock();
         let number = state.next;
         state.next += 1;
-        state.making.insert(number, 0);
-        Making {
+        state.generating.insert(number, 0);
+        Generating {
             manager: self.clone(),
             number,
         }
     }
 }
 
-/// A snapshot that is being made: its bytes count until this is dropped.
-pub(super) struct Making<F: FileStore> {
+/// A snapshot that is being generated. Its bytes count against the limit until this is dropped.
+pub(super) struct Generating<F: FileStore> {
     pub(super) manager: SnapshotManager<F>,
-    /// Names its temporary files.
+    /// The generator's number, used in its temporary file names.
     pub(super) number: u64,
 }
 
-impl<F: FileStore> Making<F> {
+impl<F: FileStore> Generating<F> {
     /// Sets the bytes written so far.
     pub(super) fn set_bytes(&self, bytes: u64) -> Result<(), SnapshotError> {
         let mut state = self.manager.shared.state.lock();
-        state.making.insert(self.number, bytes);
-        state.check_room(0, self.manager.shared.bytes_max)
+        state.generating.insert(self.number, bytes);
+        state.check_space(0, self.manager.shared.bytes_max)
     }
 
-    /// The complete snapshot counts them from now on.
+    /// Stops counting the bytes, because the complete snapshot now accounts for them.
     pub(super) fn forget_bytes(&self) {
         let mut state = self.manager.shared.state.lock();
-        state.making.insert(self.number, 0);
+        state.generating.insert(self.number, 0);
     }
 }
 
-impl<F: FileStore> Drop for Making<F> {
+impl<F: FileStore> Drop for Generating<F> {
     fn drop(&mut self) {
-        self.manager.shared.state.lock().making.remove(&self.number);
+        self.manager
+            .shared
+            .state
+            .lock()
+            .generating
+            .remove(&self.number);
     }
 }
 
-/// The right to receive a snapshot of a region, until this is dropped.
+/// Grants the exclusive right to receive a region's snapshot until it is dropped.
 pub(super) struct PartialGuard<F: FileStore> {
     pub(super) manager: SnapshotManager<F>,
     pub(super) key: SnapshotKey,
@@ -485,7 +491,7 @@ impl<F: FileStore> Drop for PartialGuard<F> {
         let mut state = self.manager.shared.state.lock();
         match state.partial.get_mut(&self.key.region_id) {
             Some(partial) if partial.key == self.key => partial.active = false,
-            // Complete, and maybe followed by the next one.
+            // The snapshot is complete, and the region may already be receiving another one.
             _ => {}
         }
     }

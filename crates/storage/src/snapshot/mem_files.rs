@@ -1,11 +1,10 @@
 //! Snapshot files in memory, for the simulator and for tests.
 //!
-//! Names and contents are kept apart, as on a disk: a name leads to a file by number.
-//! Changes of names are listed until the folder is synced; of a file the synced length
-//! is remembered. A crash keeps any of the listed changes, as a disk may write them in any
-//! order, and of each file the synced bytes and a random part of the rest, which may have
-//! turned to zeros.
-//! Handles of before the crash answer `Crashed` from then on.
+//! As on a disk, names are separate from contents: a name maps to a file number. Name changes are
+//! pending until the directory is synced, and each file records its synced length. A crash keeps a
+//! random subset of the pending name changes, because a disk may write them in any order. Each file
+//! keeps its synced bytes and a random prefix of the rest, which may be zeroed. Handles from before
+//! the crash then return `Crashed`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,9 +20,9 @@ use super::files::FileStore;
 /// A fault to inject once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileFault {
-    /// The next append finds no room.
+    /// The next append fails because the disk is full.
     DiskFull,
-    /// The next sync of a file or of the folder fails.
+    /// The next sync of a file or of the directory fails.
     Sync,
     /// The next read fails.
     Read,
@@ -31,7 +30,7 @@ pub enum FileFault {
     Rename,
 }
 
-/// A folder of snapshot files in memory. Clones are handles of the same folder.
+/// An in-memory directory of snapshot files. Clones are handles to the same directory.
 #[derive(Clone, Default)]
 pub struct MemFiles {
     state: Arc<Mutex<State>>,
@@ -42,11 +41,11 @@ struct State {
     files: BTreeMap<u64, MemFile>,
     names: Names,
     durable_names: Names,
-    /// Changes of names that the folder's sync will make durable.
+    /// Name changes that the next directory sync makes durable.
     unsynced: Vec<Rename>,
     next: u64,
     faults: std::collections::BTreeSet<FileFault>,
-    /// Operations until the node crashes by itself.
+    /// Number of operations that succeed before the node crashes.
     stop_after: Option<usize>,
     crashed: bool,
 }
@@ -56,36 +55,36 @@ type Names = BTreeMap<String, u64>;
 #[derive(Clone, Default)]
 struct MemFile {
     data: Vec<u8>,
-    /// Bytes that a power cut leaves. Invariant: at most the length of `data`.
+    /// Number of bytes that survive a power cut. Invariant: at most the length of `data`.
     synced: usize,
 }
 
-/// A name that goes, and a name that then leads to a file.
+/// A name change: removes a name, maps a name to a file, or both.
 #[derive(Clone)]
 struct Rename {
-    gone: Option<String>,
-    made: Option<(String, u64)>,
+    removed: Option<String>,
+    added: Option<(String, u64)>,
 }
 
 impl Rename {
     fn act(&self, names: &mut Names) {
-        if let Some(gone) = &self.gone {
-            names.remove(gone);
+        if let Some(removed) = &self.removed {
+            names.remove(removed);
         }
-        if let Some((name, file)) = &self.made {
+        if let Some((name, file)) = &self.added {
             names.insert(name.clone(), *file);
         }
     }
 }
 
 impl State {
-    fn change_names(&mut self, gone: Option<String>, made: Option<(String, u64)>) {
-        let change = Rename { gone, made };
+    fn change_names(&mut self, removed: Option<String>, added: Option<(String, u64)>) {
+        let change = Rename { removed, added };
         change.act(&mut self.names);
         self.unsynced.push(change);
     }
 
-    /// Forgets files without a name.
+    /// Drops the files that no longer have a name.
     fn sweep(&mut self) {
         let State {
             files,
@@ -95,8 +94,8 @@ impl State {
             ..
         } = self;
         let listed = |number| {
-            let made = |change: &Rename| change.made.as_ref().is_some_and(|(_, n)| *n == number);
-            unsynced.iter().any(made)
+            let added = |change: &Rename| change.added.as_ref().is_some_and(|(_, n)| *n == number);
+            unsynced.iter().any(added)
         };
         files.retain(|number, _| {
             names.values().any(|n| n == number)
@@ -121,29 +120,29 @@ impl State {
 }
 
 impl MemFiles {
-    /// An empty folder.
+    /// Creates an empty directory.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Injects `fault` once, at the next operation that it fits.
+    /// Injects `fault` once, into the next operation that it applies to.
     pub fn fail_next(&self, fault: FileFault) {
         self.state.lock().faults.insert(fault);
     }
 
-    /// Cancels the faults that were not injected yet.
+    /// Cancels the faults that have not been triggered yet.
     pub fn forget_faults(&self) {
         self.state.lock().faults.clear();
     }
 
-    /// Lets `operations` more succeed; all after them answer `Crashed`, as if the node had
-    /// stopped between the two. Then [`MemFiles::crash`] tells what is left.
+    /// Allows `operations` more operations, after which all return `Crashed`, as if the node had
+    /// stopped. [`MemFiles::crash`] then returns the surviving state.
     pub fn stop_after(&self, operations: usize) {
         self.state.lock().stop_after = Some(operations);
     }
 
-    /// Flips one bit of a file, as a disk may do by itself.
+    /// Flips one bit of a file, simulating disk corruption.
     ///
     /// # Panics
     /// If there is no such file or bit.
@@ -153,7 +152,7 @@ impl MemFiles {
         file.data[(bit / 8) as usize] ^= 1 << (bit % 8);
     }
 
-    /// A power cut; returns the files that the restarted node finds.
+    /// Simulates a power cut, and returns the files that the restarted node finds.
     #[must_use]
     pub fn crash(&self, rng: &mut impl Rng) -> Self {
         let mut state = self.take();
@@ -170,10 +169,10 @@ impl MemFiles {
             }
         }
         state.names = state.durable_names.clone();
-        Self::reborn(state)
+        Self::restarted(state)
     }
 
-    /// A power cut that keeps nothing but what was synced.
+    /// Simulates a power cut that loses all unsynced changes.
     #[must_use]
     pub fn crash_hard(&self) -> Self {
         let mut state = self.take();
@@ -181,13 +180,14 @@ impl MemFiles {
             file.data.truncate(file.synced);
         }
         state.names = state.durable_names.clone();
-        Self::reborn(state)
+        Self::restarted(state)
     }
 
-    /// A process that was killed: the operating system still writes everything.
+    /// Simulates killing the process. Nothing is lost, because the operating system still writes
+    /// the unsynced data.
     #[must_use]
     pub fn kill(&self) -> Self {
-        Self::reborn(self.take())
+        Self::restarted(self.take())
     }
 
     fn take(&self) -> State {
@@ -197,8 +197,8 @@ impl MemFiles {
         old
     }
 
-    /// What was found at a start is on the disk for good.
-    fn reborn(mut state: State) -> Self {
+    /// Creates the directory after a restart, in which all surviving state is durable.
+    fn restarted(mut state: State) -> Self {
         state.unsynced.clear();
         state.faults.clear();
         (state.stop_after, state.crashed) = (None, false);
@@ -246,7 +246,7 @@ fn sync_injected(path: &str) -> SnapshotError {
 
 impl FileStore for MemFiles {
     const FORM: SnapshotForm = SnapshotForm::Memory;
-    const ENDING: &'static str = ".mem";
+    const SUFFIX: &'static str = ".mem";
 
     fn create(&self, name: &str) -> Result<(), SnapshotError> {
         self.live(|state| {

@@ -1,5 +1,5 @@
-//! Tables of the in-memory engine: lengths, key and value of each entry, one behind the
-//! other. They have no checksum of their own; that of the whole file covers them.
+//! The table format of the in-memory engine: a sequence of entries, each with two lengths, a key
+//! and a value. Entries have no checksums, because the file's checksum covers them.
 
 use super::error::SnapshotError;
 use super::files::FileStore;
@@ -9,9 +9,9 @@ use crate::batch::WriteBatch;
 use crate::engine::{Cf, Durability, Engine};
 use crate::mem::MemEngine;
 
-/// Two lengths of four bytes, big-endian.
+/// Size of an entry's header: two big-endian four-byte lengths.
 const HEADER_BYTES: usize = 8;
-/// Bytes that are gathered before they are appended to the file, or written to the engine.
+/// Bytes buffered before they are appended to the file or written to the engine.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Writes one table of the in-memory engine.
@@ -76,7 +76,7 @@ impl SnapshotEngine for MemEngine {
         let mut batch = WriteBatch::new();
         let mut offset = 0;
         while offset < length {
-            // A read that fails is no damage: an install tries it again.
+            // A failed read is not corruption, so the installation can retry it.
             let header = match files.read(name, offset, HEADER_BYTES) {
                 Err(SnapshotError::FileLength { .. }) => return Err(cut()),
                 read => read?,
@@ -110,7 +110,7 @@ mod tests {
     use crate::engine::EngineKind;
 
     #[test]
-    fn failed_read_of_a_table_is_not_taken_for_damage() {
+    fn failed_table_read_is_not_reported_as_corruption() {
         let files = MemFiles::new();
         let mut writer = MemEngine::table_writer(&files, "t").unwrap();
         writer.put(b"k", b"v").unwrap();

@@ -1,7 +1,6 @@
-//! The description of a snapshot: its id, its checks, its way through raft.
+//! Snapshot metadata: its ID, its validation, and its conversion to and from Raft snapshots.
 //!
-//! A description comes from the network or from a file, and passes [`check`] before
-//! anything is done with it.
+//! Metadata comes from the network or from a file, and must pass [`check`] before it is used.
 
 use bytes::Bytes;
 use prost::Message;
@@ -14,31 +13,32 @@ use super::error::{MetaFault, SnapshotError};
 use crate::bootstrap::hash64;
 use crate::region_records::conf_state_of;
 
-/// Upper bound for the bytes of all files of a snapshot, so that sums never overflow.
+/// Upper bound on the total size of a snapshot's files, so that sums never overflow.
 const BYTES_BOUND: u64 = 1 << 50;
 
-/// The id that belongs to a description: a hash of all of it (rule `same-snapshot`), so that a
-/// bit that flips on the way in range, membership or clock is found too.
+/// Computes a snapshot's ID as a hash of all its metadata (rule `same-snapshot`). The ID therefore
+/// also detects a range, membership or clock that was corrupted in transit.
 #[must_use]
 pub fn snapshot_id(meta: &SnapshotMeta) -> u64 {
     let without_id = SnapshotMeta {
         id: 0,
         ..meta.clone()
     };
-    // Fields are encoded in their order, and there are no maps.
+    // The encoding is deterministic: fields are encoded in order, and there are no maps.
     hash64(&without_id.encode_to_vec())
 }
 
-/// Bytes of all files; descriptions that passed [`check`] do not overflow.
+/// Returns the total size of a snapshot's files. This cannot overflow if `meta` has passed
+/// [`check`].
 #[must_use]
 pub fn total_bytes(meta: &SnapshotMeta) -> u64 {
     meta.files.iter().map(|file| file.length).sum()
 }
 
-/// Checks that a description is consistent, and that this node's engine takes files of its form.
+/// Checks that the metadata is consistent, and that its files have the format `form`.
 ///
 /// # Errors
-/// The first fault.
+/// The first problem that is found.
 pub fn check(meta: &SnapshotMeta, form: SnapshotForm) -> Result<(), MetaFault> {
     let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
     if region.id == 0 || region.region_epoch.is_none() || region.peers.is_empty() {
@@ -94,21 +94,21 @@ fn check_files(meta: &SnapshotMeta, region: &Region) -> Result<(), MetaFault> {
     Ok(())
 }
 
-/// The region of a description that passed [`check`].
+/// Returns the region of metadata that has passed [`check`].
 pub(super) fn region_of(meta: &SnapshotMeta) -> &Region {
     meta.region
         .as_ref()
-        .expect("a checked description names its region")
+        .expect("validated metadata has a region")
 }
 
-/// The contents of the files of a description that passed [`check`], in their order.
+/// Returns the content kind of each file, for metadata that has passed [`check`].
 pub(super) fn contents(meta: &SnapshotMeta) -> impl Iterator<Item = Content> + '_ {
     meta.files.iter().map(|file| {
-        Content::from_name(&file.name).expect("a checked description names known files")
+        Content::from_name(&file.name).expect("validated metadata has only known files")
     })
 }
 
-/// The raft snapshot with the description as its data.
+/// Returns a Raft snapshot whose data is the encoded metadata.
 #[must_use]
 pub fn to_raft(meta: &SnapshotMeta) -> Snapshot {
     Snapshot {
@@ -121,7 +121,7 @@ pub fn to_raft(meta: &SnapshotMeta) -> Snapshot {
     }
 }
 
-/// The description in a raft snapshot, checked.
+/// Decodes and validates the metadata in a Raft snapshot.
 ///
 /// # Errors
 /// `BadMeta`.

@@ -1,30 +1,30 @@
-//! Snapshots of regions as files: made, kept, sent in chunks, received and installed.
+//! Region snapshots as files: generated, stored, sent in chunks, received and installed.
 //!
 //! ```text
 //! leader                                        follower
 //! engine snapshot                               
 //!   Generator ---- tables, id ----> SnapshotManager
-//!   SnapshotRef::read_chunk ---- chunks ------> Receiver (parts, progress, whole check)
+//!   SnapshotRef::read_chunk ---- chunks ------> Receiver (parts, progress, verification)
 //!                                               begin_install (kv batch, raft batch)
 //!                                               Installer (verify, clear, ingest, Normal)
 //! ```
-//! A snapshot has one file for each data column family that has keys, one for the
-//! sessions and, of the system region, one for its records ([`Content`]). Its description
-//! ([`SnapshotMeta`](strata_proto::stratapb::SnapshotMeta)) lists them with length and
-//! checksum; its id is a hash over all of it ([`snapshot_id`]).
+//! A snapshot has one file for each non-empty data column family, one for the sessions and, for the
+//! system region, one for its records ([`Content`]). Its metadata
+//! ([`SnapshotMeta`](strata_proto::stratapb::SnapshotMeta)) lists the files with their lengths and
+//! checksums, and its ID is a hash of all of that ([`snapshot_id`]).
 //!
-//! Two forms exist: RocksDB's sorted tables in [`DiskFiles`], and the in-memory engine's
-//! own in [`MemFiles`], which loses at a crash what was not synced. All logic is generic
-//! over [`SnapshotEngine`] and [`FileStore`], so the simulator runs what a node runs.
+//! There are two formats: RocksDB SST files in [`DiskFiles`], and the in-memory engine's format in
+//! [`MemFiles`], which loses unsynced data in a crash. All logic is generic over [`SnapshotEngine`]
+//! and [`FileStore`], so the simulator runs the same code as a node.
 //!
 //! Invariants
-//! * Index, term, membership, range and clock of a snapshot come from the same engine
-//!   snapshot as its data.
-//! * Memory is bounded by chunks: no step holds more than [`CHUNK_BYTES`] of a file.
-//! * Received chunks are checked before they are kept, and files again before they are installed;
-//!   until then nothing of the replica is changed.
+//! * A snapshot's index, term, membership, range and clock come from the same engine snapshot as
+//!   its data.
+//! * Memory is bounded: no step holds more than [`CHUNK_BYTES`] of a file.
+//! * Received chunks are verified before they are stored, and files again before they are
+//!   installed. Until then the replica is unchanged.
 //!
-//! Elsewhere: who makes, sends and installs when (raftstore), the stream (server).
+//! raftstore decides when snapshots are generated, sent and installed, and the server streams them.
 
 mod clear;
 mod content;
@@ -65,7 +65,7 @@ pub use receive::{Offered, Receiver, SYNC_BYTES};
 pub use reference::{CHUNK_BYTES, SnapshotRef};
 pub use table::{SnapshotEngine, TableWriter};
 
-pub(crate) use name::INGEST_ENDING;
+pub(crate) use name::INGEST_SUFFIX;
 
 /// The directory of snapshot files in a data directory.
 pub const SNAPSHOT_DIR: &str = "snapshots";

@@ -1,20 +1,20 @@
-//! Receives a snapshot, chunk by chunk, and resumes it after a restart from the synced part.
+//! Receives a snapshot in chunks, and resumes from the synced data after a restart.
 //!
-//! Offer    The description is noted durably, then the parts are made or found again. The
-//!          answer is how much of each file is synced (rule `same-snapshot`).
-//! Chunk    Appended to its part if it is whole, of this snapshot, and begins where the
-//!          part ends.
-//! Sync     Every [`SYNC_BYTES`] the parts are synced and their new data is read back for the
-//!          checksum; then the progress is synced.
-//! Finish   All parts are synced, so read back, and compared with the description; they take
-//!          their final names; last comes the description of the complete snapshot, with
-//!          the folder's sync.
+//! 1. Offer: the metadata is persisted, and the partial files (*parts*) are created or reopened.
+//!    The response reports how much of each file is synced (rule `same-snapshot`).
+//! 2. Chunk: it is appended to its part if it is intact, belongs to this snapshot and starts where
+//!    the part ends.
+//! 3. Sync: every [`SYNC_BYTES`], the parts are synced and their new data is read back for the
+//!    checksum. Then the progress record is synced.
+//! 4. Finish: all parts are synced, read back and verified against the metadata, and get their
+//!    final names. Finally the complete snapshot's metadata is written, and the directory is
+//!    synced.
 //!
 //! Invariants
-//! * The progress on disk never names more bytes than are synced in the parts.
-//! * A refused chunk changes nothing: the same receiver takes the right one after it.
-//! * After a restart each part is cut to its progress, and counts only if the bytes have
-//!   the noted checksum; else that part begins again.
+//! * The progress record never claims more bytes than are synced in the parts.
+//! * A refused chunk changes nothing, and the receiver still accepts the correct one.
+//! * After a restart, each part is truncated to its recorded progress. It is kept only if it
+//!   matches the recorded checksum, and otherwise starts over.
 
 use std::sync::Arc;
 
@@ -33,14 +33,14 @@ use super::reference::{CHUNK_BYTES, SnapshotRef, check_length, check_sum, checks
 use crate::error::Error;
 use crate::record::RecordKind;
 
-/// Bytes received between two syncs; a restart may have to fetch as many again.
+/// Bytes received between two syncs. After a restart, up to this much must be sent again.
 pub const SYNC_BYTES: u64 = 16 << 20;
 
-/// The answer to an offer.
+/// The response to a snapshot offer.
 pub enum Offered<F: FileStore> {
-    /// Send it, beginning at [`Receiver::progress`].
+    /// The snapshot must be sent, starting at [`Receiver::progress`].
     Receive(Receiver<F>),
-    /// All of it is here already.
+    /// The snapshot has already been received completely.
     Complete(SnapshotRef<F>),
 }
 
@@ -54,12 +54,12 @@ struct Part {
     synced: SnapshotPart,
 }
 
-/// Receives one snapshot. After a drop the synced part can be resumed.
+/// Receives one snapshot. If it is dropped, a later receiver can resume from the synced data.
 pub struct Receiver<F: FileStore> {
     guard: PartialGuard<F>,
     meta: Arc<SnapshotMeta>,
     parts: Vec<Part>,
-    /// Bytes that were taken since the last sync.
+    /// Bytes accepted since the last sync.
     unsynced: u64,
 }
 
@@ -70,16 +70,17 @@ impl<F: FileStore> Receiver<F> {
         meta: Arc<SnapshotMeta>,
     ) -> Result<Self, SnapshotError> {
         let files = guard.manager.files();
-        let noted = read_progress(files, &guard.key, &meta)?;
-        if noted.is_none() {
-            // Before the parts, so that a start knows what they belong to.
-            write_record(files, &guard.key.name(Role::Offer, F::ENDING), &*meta)?;
+        let recorded = read_progress(files, &guard.key, &meta)?;
+        if recorded.is_none() {
+            // Write the offer before the parts, so that startup knows which snapshot they belong
+            // to.
+            write_record(files, &guard.key.name(Role::Offer, F::SUFFIX), &*meta)?;
         }
-        let mut noted = noted.unwrap_or_default().into_iter();
+        let mut recorded = recorded.unwrap_or_default().into_iter();
         let mut parts = Vec::new();
         for content in contents(&meta) {
-            let name = guard.key.name(Role::Part(content), F::ENDING);
-            let synced = noted.next().unwrap_or_default();
+            let name = guard.key.name(Role::Part(content), F::SUFFIX);
+            let synced = recorded.next().unwrap_or_default();
             parts.push(open_part(files, name, synced)?);
         }
         let mut receiver = Self {
@@ -92,13 +93,14 @@ impl<F: FileStore> Receiver<F> {
         Ok(receiver)
     }
 
-    /// Its description.
+    /// Returns the snapshot's metadata.
     #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// The synced part of each file, which a crash leaves; the sender continues behind it.
+    /// Returns how much of each file is synced and would survive a crash. The sender resumes from
+    /// there.
     #[must_use]
     pub fn progress(&self) -> SnapshotProgress {
         SnapshotProgress {
@@ -107,25 +109,25 @@ impl<F: FileStore> Receiver<F> {
         }
     }
 
-    /// Bytes of all files that are here, synced or not.
+    /// Returns the total bytes received, whether or not they are synced.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.held).sum()
     }
 
-    /// True once every file has its full length.
+    /// Returns whether every file has reached its full length.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         let mut both = self.parts.iter().zip(&self.meta.files);
         both.all(|(part, file)| part.held == file.length)
     }
 
-    /// Takes a chunk.
+    /// Validates a chunk and appends it to its part.
     ///
     /// # Errors
-    /// `ForeignId`, `UnknownFile`, `ChunkSize`, `Gap`, `Overlap`, `BeyondEnd`,
-    /// `ChunkChecksum`: it was refused, nothing has changed. `DiskFull`, `File`: it was
-    /// not taken. `SyncFailed` is fatal.
+    /// `ForeignId`, `UnknownFile`, `ChunkSize`, `Gap`, `Overlap`, `BeyondEnd` or `ChunkChecksum` if
+    /// the chunk is refused, which changes nothing. `DiskFull` or `File` if it could not be stored.
+    /// `SyncFailed` is fatal.
     pub fn accept(&mut self, chunk: &SnapshotChunk) -> Result<(), SnapshotError> {
         self.check(chunk)?;
         let part = &mut self.parts[chunk.file as usize];
@@ -147,15 +149,16 @@ impl<F: FileStore> Receiver<F> {
                 found: chunk.id,
             });
         }
-        let place = file as usize;
-        let (Some(part), Some(described)) = (self.parts.get(place), self.meta.files.get(place))
+        let position = file as usize;
+        let (Some(part), Some(file_meta)) =
+            (self.parts.get(position), self.meta.files.get(position))
         else {
             return Err(unknown_file(&self.meta, file));
         };
         if bytes == 0 || bytes > CHUNK_BYTES {
             return Err(SnapshotError::ChunkSize { file, bytes });
         }
-        let (end, length) = (offset.saturating_add(bytes as u64), described.length);
+        let (end, length) = (offset.saturating_add(bytes as u64), file_meta.length);
         if end > length {
             return Err(SnapshotError::BeyondEnd { file, end, length });
         }
@@ -186,7 +189,7 @@ impl<F: FileStore> Receiver<F> {
         Ok(())
     }
 
-    /// Syncs the received data and reads it back; then syncs the progress.
+    /// Syncs the received data and reads it back, then syncs the progress record.
     ///
     /// # Errors
     /// `SyncFailed`, which is fatal; `DiskFull`, `File`; `FileLength` if a part became shorter.
@@ -208,7 +211,7 @@ impl<F: FileStore> Receiver<F> {
             });
             hashers.push(hasher);
         }
-        let name = self.guard.key.name(Role::Progress, F::ENDING);
+        let name = self.guard.key.name(Role::Progress, F::SUFFIX);
         write_record(files, &name, &progress)?;
         for (part, (synced, hasher)) in self
             .parts
@@ -221,22 +224,23 @@ impl<F: FileStore> Receiver<F> {
         Ok(())
     }
 
-    /// Checks the whole and makes it a complete snapshot, durably.
+    /// Verifies all parts and durably turns them into a complete snapshot.
     ///
     /// # Errors
-    /// `Incomplete`: the received part is synced, and an offer of the same snapshot resumes it.
-    /// `FileChecksum`, `FileLength`: that file begins again with the next offer, the others stay.
-    /// `SyncFailed` is fatal; `DiskFull`, `File`: as after a crash.
+    /// * `Incomplete`: the received data is synced, and another offer of this snapshot resumes it.
+    /// * `FileChecksum`, `FileLength`: the next offer restarts that file and keeps the others.
+    /// * `DiskFull`, `File`: the state is the same as after a crash.
+    /// * `SyncFailed`, which is fatal.
     pub fn finish(mut self) -> Result<SnapshotRef<F>, SnapshotError> {
         if self.unsynced > 0 {
             self.sync()?;
         }
-        for (file, (part, described)) in (0..).zip(self.parts.iter().zip(&self.meta.files)) {
-            if part.held != described.length {
+        for (file, (part, file_meta)) in (0..).zip(self.parts.iter().zip(&self.meta.files)) {
+            if part.held != file_meta.length {
                 return Err(SnapshotError::Incomplete {
                     file,
                     held: part.held,
-                    length: described.length,
+                    length: file_meta.length,
                 });
             }
         }
@@ -244,21 +248,21 @@ impl<F: FileStore> Receiver<F> {
         let manager = self.guard.manager.clone();
         let (files, key) = (manager.files(), self.guard.key);
         for (content, part) in contents(&self.meta).zip(&self.parts) {
-            files.rename(&part.name, &key.name(Role::Table(content), F::ENDING))?;
+            files.rename(&part.name, &key.name(Role::Table(content), F::SUFFIX))?;
         }
-        // The names before the description: it says that all of them are there.
+        // Sync the renames before writing the metadata, which implies that all tables exist.
         files.sync_dir()?;
-        write_record(files, &key.name(Role::Meta, F::ENDING), &*self.meta)?;
+        write_record(files, &key.name(Role::Meta, F::SUFFIX), &*self.meta)?;
         for role in [Role::Offer, Role::Progress] {
-            files.remove(&key.name(role, F::ENDING))?;
+            files.remove(&key.name(role, F::SUFFIX))?;
         }
         let complete = manager.complete(key, &self.meta);
         manager.note_read_back(&key, stamps);
         Ok(complete)
     }
 
-    /// Compares all parts, as they were read back, with the description. A damaged one begins
-    /// again. Returns the stamp of each.
+    /// Verifies the read-back checksums of all parts against the metadata, and restarts any corrupt
+    /// part. Returns the stamp of each part.
     fn verify_parts(&mut self) -> Result<Vec<Option<FileStamp>>, SnapshotError> {
         let files = self.guard.manager.files();
         let (mut stamps, mut first_fault) = (Vec::new(), None);
@@ -284,7 +288,7 @@ impl<F: FileStore> Receiver<F> {
     }
 }
 
-/// Reads back the data of a part since its last sync. Returns the checksum of the whole part.
+/// Reads back the data added to a part since its last sync. Returns the checksum of the whole part.
 fn read_back<F: FileStore>(files: &F, part: &Part) -> Result<Hasher, SnapshotError> {
     let mut hasher = part.hasher.clone();
     let begin = part.synced.synced;
@@ -301,52 +305,54 @@ fn read_back<F: FileStore>(files: &F, part: &Part) -> Result<Hasher, SnapshotErr
     Ok(hasher)
 }
 
-/// Compares a part that is synced in its full length with its description.
+/// Verifies a fully synced part against its metadata.
 fn check_part<F: FileStore>(
     files: &F,
     part: &Part,
-    described: &SnapshotFile,
+    file_meta: &SnapshotFile,
 ) -> Result<(), SnapshotError> {
-    // Planted: a snapshot is what its description says, whole.
+    // Planted fault: skip verifying the file against its metadata.
     if planted!(ResumeOntoForeignParts) {
         return Ok(());
     }
-    check_length(files, &part.name, described.length)?;
-    check_sum(files, &part.name, &part.hasher, described.crc32)
+    check_length(files, &part.name, file_meta.length)?;
+    check_sum(files, &part.name, &part.hasher, file_meta.crc32)
 }
 
-/// The progress noted for this offer; `None` if there is none that can be used.
+/// Returns the recorded progress for this offer, or `None` if there is no usable record.
 fn read_progress<F: FileStore>(
     files: &F,
     key: &SnapshotKey,
     meta: &SnapshotMeta,
 ) -> Result<Option<Vec<SnapshotPart>>, SnapshotError> {
-    let name = key.name(Role::Progress, F::ENDING);
+    let name = key.name(Role::Progress, F::SUFFIX);
     match read_record::<F, SnapshotProgress>(files, RecordKind::SnapshotProgress, &name) {
-        Ok(Some(noted)) if noted.id == meta.id && noted.parts.len() == meta.files.len() => {
-            Ok(Some(noted.parts))
+        Ok(Some(recorded))
+            if recorded.id == meta.id && recorded.parts.len() == meta.files.len() =>
+        {
+            Ok(Some(recorded.parts))
         }
         Ok(_) | Err(SnapshotError::Storage(Error::CorruptRecord { .. })) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Cuts a part to what is noted as synced, or begins it again.
+/// Truncates a part to its recorded synced length, or restarts it if it does not match the record.
 fn open_part<F: FileStore>(
     files: &F,
     name: String,
-    noted: SnapshotPart,
+    recorded: SnapshotPart,
 ) -> Result<Part, SnapshotError> {
     let here = files.length(&name)?.unwrap_or(0);
-    if noted.synced > 0 && here >= noted.synced {
-        let hasher = checksum(files, &name, noted.synced)?;
-        if hasher.clone().finalize() == noted.crc32 {
-            files.truncate(&name, noted.synced)?;
+    if recorded.synced > 0 && here >= recorded.synced {
+        let hasher = checksum(files, &name, recorded.synced)?;
+        if hasher.clone().finalize() == recorded.crc32 {
+            files.truncate(&name, recorded.synced)?;
             return Ok(Part {
                 name,
-                held: noted.synced,
+                held: recorded.synced,
                 hasher,
-                synced: noted,
+                synced: recorded,
             });
         }
     }

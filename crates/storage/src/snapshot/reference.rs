@@ -1,4 +1,5 @@
-//! A complete snapshot in use: read in chunks by a sender, whole by an installer.
+//! A reference to a complete snapshot, through which senders read chunks and installers verify
+//! files.
 
 use std::sync::Arc;
 
@@ -14,10 +15,10 @@ use super::manager::SnapshotManager;
 use super::meta::{contents, region_of, total_bytes};
 use super::name::{Role, SnapshotKey};
 
-/// Most bytes of a chunk, and of each read.
+/// Maximum size of a chunk, and of each read.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
-/// Keeps the files of a complete snapshot. Each clone counts as a use of its own.
+/// Keeps a complete snapshot's files from being removed. Each clone counts as a separate use.
 pub struct SnapshotRef<F: FileStore> {
     manager: SnapshotManager<F>,
     key: SnapshotKey,
@@ -25,7 +26,7 @@ pub struct SnapshotRef<F: FileStore> {
 }
 
 impl<F: FileStore> SnapshotRef<F> {
-    /// The use is counted by the caller.
+    /// Creates a reference. The caller must already have counted the use.
     pub(super) fn new(
         manager: SnapshotManager<F>,
         key: SnapshotKey,
@@ -34,60 +35,60 @@ impl<F: FileStore> SnapshotRef<F> {
         Self { manager, key, meta }
     }
 
-    /// Its name on this node.
+    /// Returns the snapshot's key on this node.
     #[must_use]
     pub fn key(&self) -> &SnapshotKey {
         &self.key
     }
 
-    /// Its description.
+    /// Returns the snapshot's metadata.
     #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// Its region, as of its index.
+    /// Returns the region as of the snapshot's index.
     #[must_use]
     pub fn region(&self) -> &Region {
         region_of(&self.meta)
     }
 
-    /// Bytes of all its files.
+    /// Returns the total size of the snapshot's files.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {
         total_bytes(&self.meta)
     }
 
-    /// Where its files are, in one line for people.
+    /// Returns a one-line, human-readable description of the files' paths.
     #[must_use]
     pub fn display_path(&self) -> String {
-        let names = self.key.display(&self.meta, F::ENDING);
+        let names = self.key.display(&self.meta, F::SUFFIX);
         self.manager.files().display(&names)
     }
 
-    /// Reads the chunk of file number `file` that begins at `offset`: [`CHUNK_BYTES`], or
-    /// less at the file's end.
+    /// Reads the chunk at `offset` of file number `file`. It has [`CHUNK_BYTES`] bytes, or fewer at
+    /// the end of the file.
     ///
     /// # Errors
-    /// `UnknownFile`; `BeyondEnd` if `offset` is not in front of the end; `File`,
-    /// `FileLength`.
+    /// `UnknownFile`, `File`, `FileLength`, or `BeyondEnd` if `offset` is at or after the end of
+    /// the file.
     pub fn read_chunk(&self, file: u32, offset: u64) -> Result<SnapshotChunk, SnapshotError> {
-        self.read_chunk_of(file, offset, CHUNK_BYTES)
+        self.read_chunk_limited(file, offset, CHUNK_BYTES)
     }
 
-    /// As [`SnapshotRef::read_chunk`], with at most `bytes_max` bytes, between 1 and
-    /// [`CHUNK_BYTES`].
+    /// Like [`SnapshotRef::read_chunk`], but reads at most `bytes_max` bytes, clamped to between 1
+    /// and [`CHUNK_BYTES`].
     ///
     /// # Errors
-    /// As those of `read_chunk`.
-    pub fn read_chunk_of(
+    /// The same as `read_chunk`.
+    pub fn read_chunk_limited(
         &self,
         file: u32,
         offset: u64,
         bytes_max: usize,
     ) -> Result<SnapshotChunk, SnapshotError> {
-        let described = self.meta.files.get(file as usize);
-        let length = described.map(|described| described.length);
+        let file_meta = self.meta.files.get(file as usize);
+        let length = file_meta.map(|file_meta| file_meta.length);
         let length = length.ok_or_else(|| unknown_file(&self.meta, file))?;
         if offset >= length {
             return Err(SnapshotError::BeyondEnd {
@@ -109,7 +110,7 @@ impl<F: FileStore> SnapshotRef<F> {
         })
     }
 
-    /// Reads file number `file` whole and compares it with its description.
+    /// Reads all of file number `file` and verifies it against the metadata.
     ///
     /// # Errors
     /// `FileLength`, `FileChecksum`, `File`; `UnknownFile`.
@@ -118,33 +119,33 @@ impl<F: FileStore> SnapshotRef<F> {
         let (_, name) = tables
             .get(file as usize)
             .ok_or_else(|| unknown_file(&self.meta, file))?;
-        let described = &self.meta.files[file as usize];
+        let file_meta = &self.meta.files[file as usize];
         verify(
             self.manager.files(),
             name,
-            described.length,
-            described.crc32,
+            file_meta.length,
+            file_meta.crc32,
         )
     }
 
-    /// As [`SnapshotRef::verify_file`]. A file that was read back when it was received, and was not
-    /// written to since, is not read again.
+    /// Like [`SnapshotRef::verify_file`], but skips a file that was verified when it was received
+    /// and has not been written since.
     ///
     /// # Errors
-    /// As those of `verify_file`.
+    /// The same as `verify_file`.
     pub fn verify_changed_file(&self, file: u32) -> Result<(), SnapshotError> {
-        let noted = self.manager.stamp_of(&self.key, file);
-        if let (Some(_), Some((_, name))) = (noted, self.tables().get(file as usize))
-            && self.manager.files().stamp(name)? == noted
+        let recorded = self.manager.stamp_of(&self.key, file);
+        if let (Some(_), Some((_, name))) = (recorded, self.tables().get(file as usize))
+            && self.manager.files().stamp(name)? == recorded
         {
             return Ok(());
         }
         self.verify_file(file)
     }
 
-    /// Contents and names of its files, in their order.
+    /// Returns the content kind and name of each file, in order.
     pub(super) fn tables(&self) -> Vec<(Content, String)> {
-        let name = |content| self.key.name(Role::Table(content), F::ENDING);
+        let name = |content| self.key.name(Role::Table(content), F::SUFFIX);
         contents(&self.meta).map(|c| (c, name(c))).collect()
     }
 
@@ -161,7 +162,7 @@ pub(super) fn unknown_file(meta: &SnapshotMeta, file: u32) -> SnapshotError {
     }
 }
 
-/// The checksum of the first `length` bytes of a file, read in chunks.
+/// Computes the checksum of the first `length` bytes of a file, reading it in chunks.
 pub(super) fn checksum<F: FileStore>(
     files: &F,
     name: &str,
@@ -177,14 +178,14 @@ pub(super) fn checksum<F: FileStore>(
     Ok(hasher)
 }
 
-/// Compares a file with its length and checksum.
+/// Verifies a file's length and checksum.
 pub(super) fn verify<F: FileStore>(
     files: &F,
     name: &str,
     length: u64,
     crc32: u32,
 ) -> Result<(), SnapshotError> {
-    // Planted: a snapshot is what its description says, whole.
+    // Planted fault: skip verifying the file against its metadata.
     if planted!(ResumeOntoForeignParts) {
         return Ok(());
     }
@@ -192,7 +193,7 @@ pub(super) fn verify<F: FileStore>(
     check_sum(files, name, &checksum(files, name, length)?, crc32)
 }
 
-/// Compares a file's length with what it is said to be.
+/// Checks that a file has the expected length.
 pub(super) fn check_length<F: FileStore>(
     files: &F,
     name: &str,
@@ -209,7 +210,7 @@ pub(super) fn check_length<F: FileStore>(
     })
 }
 
-/// Compares the checksum of all bytes of a file with what it is said to be.
+/// Checks that a file's computed checksum is the expected one.
 pub(super) fn check_sum<F: FileStore>(
     files: &F,
     name: &str,

@@ -1,10 +1,10 @@
-//! Scans the folder of snapshot files at a start, and removes useless ones.
+//! Scans the snapshot directory at startup, and removes useless files.
 //!
-//! * Leftovers, and snapshots that were made here: removed. No sender outlives a process.
-//! * Received, with a description and every table in full length: complete.
-//! * Received, with an offer: its parts stay, to be resumed. Tables that had their final
-//!   name before the description was there become parts again.
-//! * Anything else under one of our names: removed. Other names are left alone.
+//! * Temporary files and generated snapshots are removed, because no sender outlives the process.
+//! * A received snapshot is complete if it has its metadata and every table has its full length.
+//! * Otherwise, if it has an offer, its parts are kept for resuming. Tables that were renamed
+//!   before the metadata was written become parts again.
+//! * Any other file with a snapshot file name is removed. Unrelated files are left alone.
 
 use std::collections::BTreeMap;
 
@@ -21,29 +21,29 @@ use crate::record::RecordKind;
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) complete: Vec<(SnapshotKey, SnapshotMeta)>,
-    /// At most one of a region.
+    /// Partly received snapshots, at most one per region.
     pub(super) partial: Vec<(SnapshotKey, SnapshotMeta)>,
 }
 
-/// Sorts out a folder.
+/// Cleans up the directory and returns its usable snapshots.
 pub(super) fn scan<F: FileStore>(files: &F) -> Result<Found, SnapshotError> {
     let mut groups: BTreeMap<SnapshotKey, Vec<String>> = BTreeMap::new();
     for (name, _) in files.list()? {
-        if is_leftover(&name, F::ENDING) {
+        if is_leftover(&name, F::SUFFIX) {
             files.remove(&name)?;
-        } else if let Some((key, _)) = SnapshotKey::parse(&name, F::ENDING) {
+        } else if let Some((key, _)) = SnapshotKey::parse(&name, F::SUFFIX) {
             groups.entry(key).or_default().push(name);
         }
     }
     let mut found = Found::default();
-    // Descending: of two snapshots of a region the newer one may be resumed.
+    // Iterate in descending order, so that the newest partial snapshot of each region is kept.
     for (key, names) in groups.into_iter().rev() {
         if let Some(meta) = complete(files, &key)? {
             found.complete.push((key, meta));
             continue;
         }
         let taken = |(other, _): &(SnapshotKey, _)| other.region_id == key.region_id;
-        match described(files, &key, Role::Offer)? {
+        match read_meta(files, &key, Role::Offer)? {
             Some(offer) if !found.partial.iter().any(taken) => {
                 reopen(files, &key, &offer)?;
                 found.partial.push((key, offer));
@@ -59,24 +59,24 @@ fn complete<F: FileStore>(
     files: &F,
     key: &SnapshotKey,
 ) -> Result<Option<SnapshotMeta>, SnapshotError> {
-    let Some(meta) = described(files, key, Role::Meta)? else {
+    let Some(meta) = read_meta(files, key, Role::Meta)? else {
         return Ok(None);
     };
     for (content, file) in contents(&meta).zip(&meta.files) {
-        let name = key.name(Role::Table(content), F::ENDING);
+        let name = key.name(Role::Table(content), F::SUFFIX);
         if files.length(&name)? != Some(file.length) {
             return Ok(None);
         }
     }
-    // The receiver's records are of no use any more.
+    // The receiver's records are no longer needed.
     for role in [Role::Offer, Role::Progress] {
-        files.remove(&key.name(role, F::ENDING))?;
+        files.remove(&key.name(role, F::SUFFIX))?;
     }
     Ok(Some(meta))
 }
 
-/// The description of a received snapshot; `None` if there is none, or a damaged one.
-fn described<F: FileStore>(
+/// Reads a received snapshot's metadata. Returns `None` if it is missing or corrupt.
+fn read_meta<F: FileStore>(
     files: &F,
     key: &SnapshotKey,
     role: Role,
@@ -84,7 +84,7 @@ fn described<F: FileStore>(
     if key.origin == Origin::Generated {
         return Ok(None);
     }
-    let name = key.name(role, F::ENDING);
+    let name = key.name(role, F::SUFFIX);
     match read_record::<F, SnapshotMeta>(files, RecordKind::SnapshotMeta, &name) {
         Ok(Some(meta)) => {
             let holds =
@@ -101,11 +101,11 @@ fn reopen<F: FileStore>(
     key: &SnapshotKey,
     meta: &SnapshotMeta,
 ) -> Result<(), SnapshotError> {
-    files.remove(&key.name(Role::Meta, F::ENDING))?;
+    files.remove(&key.name(Role::Meta, F::SUFFIX))?;
     for content in contents(meta) {
-        let table = key.name(Role::Table(content), F::ENDING);
+        let table = key.name(Role::Table(content), F::SUFFIX);
         if files.length(&table)?.is_some() {
-            files.rename(&table, &key.name(Role::Part(content), F::ENDING))?;
+            files.rename(&table, &key.name(Role::Part(content), F::SUFFIX))?;
         }
     }
     Ok(())

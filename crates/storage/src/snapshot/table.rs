@@ -1,43 +1,44 @@
-//! Engines with snapshot files: tables that they write and ingest.
+//! The interface through which engines write and ingest snapshot tables.
 
 use super::error::SnapshotError;
 use super::files::FileStore;
 use crate::engine::{Cf, Engine};
 
-/// Writes one table of a snapshot: keys ascending, each once.
+/// Writes one table of a snapshot. Keys must be strictly ascending.
 pub trait TableWriter: Send + Sized {
-    /// Adds a key. It is above all that were added before.
+    /// Adds a key, which must be greater than all previous keys.
     ///
     /// # Errors
-    /// `DiskFull`, `File`. The table is of no use then.
+    /// `DiskFull` or `File`, after which the table is unusable.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError>;
 
-    /// Ends the table. At least one key was added.
+    /// Finishes the table, which must have at least one key.
     ///
     /// # Errors
     /// `DiskFull`, `File`.
     fn finish(self) -> Result<(), SnapshotError>;
 }
 
-/// An engine with snapshot files of its own form.
+/// An engine that has its own snapshot file format.
 pub trait SnapshotEngine: Engine {
-    /// Where its tables lie.
+    /// The file store that holds this engine's tables.
     type Files: FileStore;
-    /// What writes them, with memory for one value, but not for all.
+    /// The table writer, which streams values instead of holding all of them in memory.
     type Writer: TableWriter;
 
-    /// Begins a table in a new file.
+    /// Starts a table in a new file.
     ///
     /// # Errors
     /// `DiskFull`, `File`.
     fn table_writer(files: &Self::Files, name: &str) -> Result<Self::Writer, SnapshotError>;
 
-    /// Adds all keys of a table to a column family; they hide what was there under them. The file
-    /// stays as it is. The keys are durable with the next synced write at the latest, and perhaps
-    /// before earlier unsynced writes: the caller keeps the region in Applying until then.
+    /// Adds all keys of a table to a column family, overriding existing values. The file is not
+    /// modified. The keys become durable at the latest with the next synced write, and possibly
+    /// before earlier unsynced writes. The caller keeps the region in the Applying state until
+    /// then.
     ///
     /// # Errors
-    /// `Table` if it is damaged; errors of the engine; `File`. A part of its keys may be
-    /// there already.
+    /// `Table` if the table is corrupt, `File`, or an engine error. Some of its keys may already
+    /// have been added.
     fn ingest_table(&self, files: &Self::Files, name: &str, cf: Cf) -> Result<(), SnapshotError>;
 }

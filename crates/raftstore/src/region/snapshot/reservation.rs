@@ -63,14 +63,14 @@ impl<F: FileStore> Reservations<F> {
         let reserved = self.by_region.values().map(SnapshotRef::region);
         check_install(&meta, None, live.chain(reserved))?;
         // Compared by id, as another leader's snapshot of the same index may be here, too.
-        let files = self
-            .snapshots
-            .find_received_of(&meta)
-            .ok_or(SnapshotError::FilesMissing {
-                region_id,
-                index: meta.index,
-                term: meta.term,
-            })?;
+        let files =
+            self.snapshots
+                .find_received_by_meta(&meta)
+                .ok_or(SnapshotError::FilesMissing {
+                    region_id,
+                    index: meta.index,
+                    term: meta.term,
+                })?;
         self.by_region.insert(region_id, files);
         Ok(())
     }

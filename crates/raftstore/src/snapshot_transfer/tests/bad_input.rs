@@ -221,7 +221,10 @@ fn bad_input_offers_that_do_not_fit_are_refused() {
         &|m| *m = RaftMessage::default(),
     ] {
         let error = refused(change);
-        assert!(matches!(error, SnapshotError::NotForHere { .. }), "{error}");
+        assert!(
+            matches!(error, SnapshotError::Misaddressed { .. }),
+            "{error}"
+        );
     }
     for change in [
         &(|m: &mut RaftMessage| m.region_id = 8) as &dyn Fn(&mut RaftMessage),
@@ -246,7 +249,10 @@ fn bad_input_frames_out_of_turn_end_the_stream() {
         let Received::Refused { error, .. } = received else {
             panic!("{received:?}");
         };
-        assert!(matches!(error, SnapshotError::OutOfTurn { .. }), "{error}");
+        assert!(
+            matches!(error, SnapshotError::UnexpectedFrame { .. }),
+            "{error}"
+        );
     };
     for first in [chunk(), empty, hello] {
         out_of_turn(&mut new_receiver(&manager), first);

@@ -106,7 +106,7 @@ impl<E: SnapshotEngine> Generators<E> {
         // Planted: index and data are of one engine snapshot (rule `same-snapshot`).
         #[cfg(feature = "planted-faults")]
         if planted!(SnapshotIndexFromMemory) {
-            job.generator.read_on_from(shared.kv.snapshot());
+            job.generator.switch_view(shared.kv.snapshot());
         }
         let (region_id, index) = (job.region_id, job.generator.index());
         let read_before = job.generator.read_bytes();

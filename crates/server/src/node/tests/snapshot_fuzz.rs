@@ -93,7 +93,7 @@ fn frames(snapshot: &SnapshotRef<MemFiles>) -> Vec<SnapshotFrame> {
     })];
     for (place, file) in snapshot.meta().files.iter().enumerate() {
         for offset in (0..file.length).step_by(CHUNK_BYTES) {
-            let chunk = snapshot.read_chunk_of(place as u32, offset, CHUNK_BYTES);
+            let chunk = snapshot.read_chunk_limited(place as u32, offset, CHUNK_BYTES);
             frames.push(Frame::Chunk(chunk.unwrap()));
         }
     }

@@ -1,12 +1,12 @@
-//! What a crash leaves, and what a start makes of it.
+//! Tests of the state after a crash, and of how startup handles it.
 
 use super::*;
 
-/// Rule 1: an entry is applied only when it is synced here. An apply state that is ahead
-/// of the writer's report is a broken invariant and stops the process.
+/// Rule 1: an entry is applied only after it is synced locally. An applied index above the
+/// persisted index violates this invariant and stops the process.
 #[test]
 #[should_panic(expected = "applied 6 is above persisted 5")]
-fn crash_rule_applied_synced() {
+fn crash_rule_entry_applied_before_it_is_synced_panics() {
     let (_, mut storage) = three_four_five();
     let mut batch = WriteBatch::new();
     storage.append(
@@ -19,10 +19,10 @@ fn crash_rule_applied_synced() {
     storage.set_apply_state(apply_state((3, 3), (6, 5)));
 }
 
-/// Rule 1 between its two writes: entries are synced, then applied unsynced. Whatever a
-/// power cut takes of either engine, the start check passes, and nothing synced is lost.
+/// Rule 1 with a power cut between its two writes: entries are synced, then applied without a sync.
+/// Whatever either engine loses, the startup check passes and no synced entry is lost.
 #[test]
-fn crash_rule_applied_synced_after_power_cuts() {
+fn crash_rule_applied_entries_are_synced_despite_power_cuts() {
     for seed in 0..300 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (engines, mut storage) = three_four_five();
@@ -57,7 +57,7 @@ fn crash_rule_applied_synced_after_power_cuts() {
                 }
             }
         }
-        // Batches of which the writer died in the middle may be there or not.
+        // Batches that were being written during the crash may or may not survive.
         for (_, batch) in &writing {
             engines.raft.write(batch, Durability::Unsynced).unwrap();
         }
@@ -68,10 +68,10 @@ fn crash_rule_applied_synced_after_power_cuts() {
     }
 }
 
-/// Rule 4: a replica reads hard state and log of its region before anything else, also
-/// when a message creates it and the kv engine knows nothing.
+/// Rule 4: a replica first reads its region's hard state and log, even if a message creates it and
+/// the data engine has no record of it.
 #[test]
-fn crash_rule_hard_state_kept() {
+fn crash_rule_hard_state_is_kept_after_a_power_cut() {
     let engines = MemEngine::new_pair();
     let options = PeerStorageOptions::default();
     let unknown = Region {
@@ -84,14 +84,14 @@ fn crash_rule_hard_state_kept() {
     let mut storage = open(&engines);
     assert!(!storage.is_initialized());
     assert_eq!(storage.hard_state(), &HardState::default());
-    // It votes in term 8; the vote is synced before it is sent. Then the power fails.
+    // The replica votes in term 8 and syncs the vote. Then the power fails.
     append(&mut storage, 1, &[], Some(hard_state(8, 3, 0)));
     let engines = Engines::new(engines.kv.crash_keeping(0), engines.raft.crash_keeping(0));
     let storage = open(&engines);
     assert_eq!(storage.hard_state(), &hard_state(8, 3, 0));
     assert_eq!(storage.initial_state().unwrap().hard_state.vote, 3);
 
-    // The same with a log: term, vote and entries come back.
+    // A replica with a log also recovers its term, vote and entries.
     let (engines, mut storage) = three_four_five();
     append(&mut storage, 1, &[(6, 9)], Some(hard_state(9, 2, 4)));
     let engines = Engines::new(engines.kv.crash_keeping(0), engines.raft.crash_keeping(0));
@@ -113,9 +113,9 @@ fn start_fault(engines: &Engines<MemEngine>) -> StartFault {
     }
 }
 
-/// Rule 8: each way in which something can be missing is refused with region and numbers.
+/// Rule 8: each kind of missing state is refused, with an error that gives the region and indexes.
 #[test]
-fn crash_rule_start_check() {
+fn crash_rule_start_check_refuses_inconsistent_state() {
     let check = |apply: RaftApplyState, last: u64, hard: HardState, log: &[(u64, u64)]| {
         let engines = MemEngine::new_pair();
         write_kv(&engines, &apply);
@@ -153,7 +153,7 @@ fn crash_rule_start_check() {
     assert_eq!(check(start, 6, hard, &[(4, 4), (5, 5)]), missing(6));
     assert_eq!(
         check(start, 4, hard, log),
-        StartFault::EntryBehindLast { index: 5, last: 4 }
+        StartFault::EntryAfterLast { index: 5, last: 4 }
     );
     assert_eq!(
         check(apply_state((3, 3), (4, 5)), 5, hard, log),
@@ -172,10 +172,10 @@ fn crash_rule_start_check() {
     );
 }
 
-/// A split writes the new region's records to the kv engine alone. What its peer has said before is in the
-/// raft engine, or there is nothing.
+/// A split writes the new region's records only to the data engine. The Raft engine contains either
+/// an earlier vote of its peer or nothing.
 #[test]
-fn crash_rule_split_region_begins_without_raft_state_and_keeps_its_vote() {
+fn crash_rule_split_region_needs_no_raft_state_and_keeps_its_vote() {
     let part = Region {
         id: crate::bootstrap::FIRST_ALLOCATED_ID,
         ..region()
@@ -214,7 +214,7 @@ fn crash_rule_split_region_begins_without_raft_state_and_keeps_its_vote() {
 }
 
 #[test]
-fn crash_rule_start_check_of_a_lost_engine() {
+fn crash_rule_start_check_detects_a_lost_engine() {
     let engines = MemEngine::new_pair();
     write_kv(&engines, &apply_state((3, 3), (5, 5)));
     assert_eq!(
@@ -249,10 +249,10 @@ fn crash_rule_start_check_raises_commit_to_applied() {
     assert_eq!(load(&engines).unwrap().hard_state().commit, 5);
 }
 
-/// Rule 9: after a failed sync nothing more is written; the error says that the process
-/// must end, and what comes back after it is a state from before or with the batch.
+/// Rule 9: after a failed sync, all writes fail with a fatal error. After a restart, the batch is
+/// either completely present or absent.
 #[test]
-fn crash_rule_failed_sync() {
+fn crash_rule_failed_sync_blocks_further_writes() {
     let (engines, mut storage) = three_four_five();
     engines.raft.fail_next(Fault::Sync);
     let mut batch = WriteBatch::new();
@@ -288,14 +288,14 @@ fn crash_rule_failed_sync() {
     }
 }
 
-/// A flipped bit in any state record is found, and the error names record and key.
+/// A flipped bit in any state record is detected, and the error names the record and key.
 #[test]
-fn bad_input_flipped_bit_state_record() {
-    let of_kv = [
+fn bad_input_flipped_bit_in_state_record_is_detected() {
+    let kv_records = [
         (RecordKind::RegionLocalState, keys::region_state(REGION)),
         (RecordKind::RaftApplyState, keys::apply_state(REGION)),
     ];
-    let of_raft = (RecordKind::RaftLocalState, keys::raft_state(REGION));
+    let raft_record = (RecordKind::RaftLocalState, keys::raft_state(REGION));
     let flip = |engine: &MemEngine, cf: Cf, key: &[u8], bit: usize| {
         let mut value = engine.get(cf, key).unwrap().unwrap().to_vec();
         value[bit / 8] ^= 1 << (bit % 8);
@@ -312,7 +312,7 @@ fn bad_input_flipped_bit_state_record() {
         assert_eq!((*kind, key), (expected, &hex::encode(expected_key)));
         assert!(matches!(fault, RecordFault::Checksum { .. }));
     };
-    for (kind, key) in of_kv {
+    for (kind, key) in kv_records {
         for bit in [0, 9, 33] {
             let (engines, _) = three_four_five();
             flip(&engines.kv, Cf::Raft, &key, bit);
@@ -321,7 +321,7 @@ fn bad_input_flipped_bit_state_record() {
     }
     for bit in [0, 9, 33] {
         let (engines, _) = three_four_five();
-        flip(&engines.raft, Cf::RaftLog, &of_raft.1, bit);
-        check(&engines, of_raft.0, &of_raft.1);
+        flip(&engines.raft, Cf::RaftLog, &raft_record.1, bit);
+        check(&engines, raft_record.0, &raft_record.1);
     }
 }

@@ -1,10 +1,10 @@
-//! Entries that are fetched on another thread while the log changes.
+//! Tests of fetching entries on another thread while the log changes.
 
 use super::*;
 
 const FOLLOWER: u64 = 72;
 
-/// Requests the entries from `low` on twice, which must make one fetch.
+/// Requests the entries from `low` on twice, and checks that only one fetch is created.
 fn request(storage: &mut PeerStorage<MemEngine>, low: u64) -> LogFetch {
     assert!(!storage.prefetch(FOLLOWER, low, 1) && !storage.prefetch(FOLLOWER, low, 1));
     let mut requests = Vec::new();
@@ -14,7 +14,7 @@ fn request(storage: &mut PeerStorage<MemEngine>, low: u64) -> LogFetch {
 }
 
 #[test]
-fn fetched_entries_serve_one_step_without_the_engine() {
+fn fetched_entries_are_served_from_memory_for_one_step() {
     let (engines, mut storage) = three_four_five();
     let fetched = request(&mut storage, 5).run(&engines.raft);
     storage.on_fetched(fetched).unwrap();

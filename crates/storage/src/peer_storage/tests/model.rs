@@ -1,16 +1,16 @@
-//! Any steps against a plain model of the log.
+//! Compares random sequences of operations with a simple model of the log.
 
 use super::*;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Appends at `last + 1 - back`, `count` entries, in a term raised by `raise`.
+    /// Raises the term by `raise`, and appends `count` entries at index `last + 1 - back`.
     Append { back: u64, count: u64, raise: u64 },
     /// The writer syncs its oldest batch.
     Sync,
-    /// Applies up to `permille` of what is persisted, and truncates half of that.
+    /// Applies all persisted entries, and truncates them if `truncate` is set.
     Apply { truncate: bool },
-    /// The node is killed, batches that were not written are lost.
+    /// The node is killed and loses the batches that were not written.
     Restart,
 }
 
@@ -28,7 +28,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Index and term of each entry of a log.
 type Ids = Vec<(u64, u64)>;
 
-/// The model: the whole log as a list, and what of it is written.
+/// The model: the whole log as a list, and the part of it that is written.
 struct Model {
     log: Ids,
     written: Ids,
@@ -39,7 +39,7 @@ struct Model {
 proptest! {
     #![proptest_config(crate::proptest_config::seeded(200))]
 
-    /// Random appends, syncs, applies and restarts against a plain list.
+    /// Compares random appends, syncs, applies and restarts with a plain list.
     #[test]
     fn peer_storage_entries_match_a_plain_list(steps in steps()) {
         let (mut engines, _) = three_four_five();

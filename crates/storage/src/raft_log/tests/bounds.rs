@@ -1,4 +1,4 @@
-//! What the log takes on disk stays within its bounds, whatever is written for however long.
+//! Tests that the log's disk usage stays bounded under any workload.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,23 +17,23 @@ use crate::raft_log::log::Log;
 use crate::raft_log::state::SPARE_MAX;
 
 const FILE_BYTES: u64 = 128 << 10;
-/// Bytes that a value is counted with beside itself.
+/// Bytes counted for each value in addition to its length.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
-/// Files beside those of the bound: the one that grows, the oldest while it is scanned, and what
-/// is copied from it.
-const FILES_BESIDE: u64 = 3;
+/// Files allowed above the bound: the newest one, the oldest one while it is scanned, and one for
+/// the values copied from it.
+const EXTRA_FILES: u64 = 3;
 
-/// Bytes that files may have in use while they hold `content`.
+/// Returns the maximum size of the files in use while the log holds `content`.
 fn bound(content: &Content, file_bytes: u64) -> u64 {
     let values = content.values();
     let live: u64 = values
         .map(|value| value.len() as u64 + VALUE_OVERHEAD_BYTES)
         .sum();
-    // While live values alone are scanned, a third of their bytes is written besides.
-    (2 * (live + file_bytes)).max(4 * file_bytes) + live / 3 + FILES_BESIDE * file_bytes
+    // While only live values are being scanned, new writes add a third of their size.
+    (2 * (live + file_bytes)).max(4 * file_bytes) + live / 3 + EXTRA_FILES * file_bytes
 }
 
-/// Regions that write once and never again, among them one with a whole log.
+/// Returns the batches of regions that write only once, including one region with a long log.
 fn idle_regions() -> Vec<crate::batch::WriteBatch> {
     let mut batches = vec![put_record(keys::store_ident(), b"the store")];
     batches.extend((100..120).map(|region| put_record(keys::raft_state(region), b"idle")));
@@ -41,8 +41,9 @@ fn idle_regions() -> Vec<crate::batch::WriteBatch> {
     batches
 }
 
-/// Writes entries of `length` bytes to a region, whose log keeps the last `kept`.
-fn write_on(
+/// Writes entries of `length` bytes to a region, keeping only the last `kept`, and checks the
+/// bound.
+fn write_within_bound(
     log: &Log<MemDir>,
     content: &mut Content,
     (first, count): (u64, u64),
@@ -70,19 +71,19 @@ fn files_stay_within_the_bound_however_much_is_written() {
             change(&mut content, &batch);
         }
         let count = (4_000_000 / length as u64).min(20_000);
-        write_on(&log, &mut content, (0, count), (length, 5));
+        write_within_bound(&log, &mut content, (0, count), (length, 5));
         assert_eq!(all(&log), content);
         let files = dir.numbers().len() as u64;
         let live = log.used_bytes().div_ceil(FILE_BYTES);
-        let most = live + SPARE_MAX as u64 + 2;
-        assert!(files <= most, "{files} files, {live} in use");
+        let max = live + SPARE_MAX as u64 + 2;
+        assert!(files <= max, "{files} files, {live} in use");
         let log = open_with(&dir, FILE_BYTES);
         assert_eq!(all(&log), content);
     }
 }
 
-/// The oldest file has small records of which some are live; what follows is written in large
-/// ones. All of it must be scanned in time.
+/// The oldest file has small records, some of them live, and later records are large. The scan must
+/// still keep up with the writes.
 #[test]
 fn files_stay_within_the_bound_when_batches_are_large() {
     let file_bytes = 1 << 20;
@@ -98,22 +99,22 @@ fn files_stay_within_the_bound_when_batches_are_large() {
             write(&log, &batch);
             change(&mut content, &batch);
         }
-        let mut most = 0;
+        let mut max = 0;
         for index in 0..100 {
             let mut batch = put_entry(1, index, &vec![1; length]);
             batch.append(delete_entries(1, 0, index));
             write(&log, &batch);
             change(&mut content, &batch);
-            most = most.max(log.used_bytes());
+            max = max.max(log.used_bytes());
         }
         let bound = bound(&content, file_bytes);
-        assert!(most <= bound, "{length}: {most} of {bound} bytes");
+        assert!(max <= bound, "{length}: {max} of {bound} bytes");
         assert_eq!(all(&log), content);
     }
 }
 
 #[test]
-fn walking_reads_and_writes_little_beside_what_is_written() {
+fn gc_has_bounded_read_and_write_amplification() {
     let dir = MemDir::default();
     let log = open_with(&dir, 4 << 20);
     let mut content = Content::new();
@@ -127,7 +128,7 @@ fn walking_reads_and_writes_little_beside_what_is_written() {
         let mut batch = put_entry(1, index, &vec![1; length]);
         batch.append(delete_entries(1, 0, index.saturating_sub(3)));
         if index.is_multiple_of(200) {
-            // So each file has live values, and all must be scanned.
+            // This leaves live values in every file, so all files must be scanned.
             batch.append(put_record(keys::raft_state(1_000 + index), b"idle"));
         }
         given += batch.approximate_bytes() as u64;
@@ -135,13 +136,13 @@ fn walking_reads_and_writes_little_beside_what_is_written() {
     }
     let counts = dir.counts();
     assert!(counts.bytes < 2 * given, "{given} bytes given: {counts:?}");
-    let most = 4 * counts.bytes;
-    assert!(counts.bytes_read <= most, "{most} at most: {counts:?}");
+    let max = 4 * counts.bytes;
+    assert!(counts.bytes_read <= max, "{max} at most: {counts:?}");
     assert!(counts.bytes_read > 0, "nothing was scanned: {counts:?}");
 }
 
 #[test]
-fn record_of_an_idle_region_lives_as_long_as_the_log() {
+fn record_of_an_idle_region_survives_repeated_gc() {
     let dir = MemDir::default();
     let mut content = Content::new();
     let idle = put_record(keys::raft_state(77), b"voted for 3 in term 9");
@@ -151,7 +152,7 @@ fn record_of_an_idle_region_lives_as_long_as_the_log() {
     drop(log);
     for round in 0..6 {
         let log = open_with(&dir, FILE_BYTES);
-        write_on(&log, &mut content, (1_000 * round, 1_000), (900, 10));
+        write_within_bound(&log, &mut content, (1_000 * round, 1_000), (900, 10));
         let found = get(&log, &keys::raft_state(77)).unwrap();
         assert_eq!(found.as_deref(), Some(&b"voted for 3 in term 9"[..]));
     }
@@ -162,14 +163,14 @@ fn record_of_an_idle_region_lives_as_long_as_the_log() {
     );
 }
 
-/// Each start that writes begins a file. A node that starts often and writes little must not be
-/// left with all of them.
+/// The first write after each startup begins a new file. A node that restarts often and writes
+/// little must not accumulate these files.
 #[test]
-fn many_starts_with_little_written_leave_few_files() {
+fn frequent_restarts_do_not_accumulate_files() {
     for file_bytes in [16 << 10, FILE_BYTES, 8 << 20] {
         let dir = MemDir::default();
         let mut content = Content::new();
-        let mut most = 0;
+        let mut max = 0;
         for start in 0..300 {
             let log = open_with(&dir, file_bytes);
             assert_eq!(all(&log), content, "start {start}");
@@ -179,14 +180,14 @@ fn many_starts_with_little_written_leave_few_files() {
             };
             write(&log, &batch);
             change(&mut content, &batch);
-            most = most.max(dir.numbers().len());
+            max = max.max(dir.numbers().len());
         }
-        assert!(most <= 12, "{most} files of {file_bytes} bytes");
+        assert!(max <= 12, "{max} files of {file_bytes} bytes");
     }
 }
 
 #[test]
-fn few_spare_files_are_kept() {
+fn number_of_spare_files_is_bounded() {
     let dir = MemDir::default();
     let log = open_with(&dir, FILE_BYTES);
     for index in 0..100 {
@@ -195,7 +196,7 @@ fn few_spare_files_are_kept() {
     let before = dir.numbers().len();
     assert!(before >= 50, "{before} files");
     write(&log, &delete_entries(1, 0, 100));
-    // Each begins a generation, and removes a few.
+    // These writes start new generations, each of which removes a few spare files.
     for index in 100..140 {
         write(&log, &put_entry(1, index, &[1; 50_000]));
         write(&log, &delete_entries(1, 0, index));
@@ -208,10 +209,10 @@ fn reclaim_all(log: &Log<MemDir>) {
     while log.reclaim().unwrap() {}
 }
 
-/// Entries of which two do not fit into a file: however often they are written anew, the files hold
+/// Two of these entries do not fit in one file, so however often they are rewritten, the files hold
 /// more than twice the live bytes.
 #[test]
-fn reclaiming_ends_where_nothing_can_be_gained() {
+fn reclaim_terminates_when_no_space_can_be_freed() {
     let dir = MemDir::default();
     let log = open_with(&dir, 64 << 10);
     let mut content = Content::new();
@@ -226,13 +227,13 @@ fn reclaiming_ends_where_nothing_can_be_gained() {
         change(&mut content, &batch);
     }
     let rounds = (0..1_000).take_while(|_| log.reclaim().unwrap()).count();
-    assert!(rounds < 1_000, "it goes on for ever");
+    assert!(rounds < 1_000, "reclaiming never ends");
     assert_eq!(all(&log), content);
 }
 
-/// On a full disk a new file would end the node, which only meant to free space.
+/// Creating a file on a full disk would stop the node, although it only meant to free space.
 #[test]
-fn reclaiming_makes_no_file_on_a_full_disk() {
+fn reclaim_creates_no_file_on_a_full_disk() {
     let dir = MemDir::default();
     let log = open_with(&dir, FILE_BYTES);
     write(&log, &put_record(keys::raft_state(77), b"idle"));
@@ -241,28 +242,28 @@ fn reclaiming_makes_no_file_on_a_full_disk() {
     }
     write(&log, &delete_entries(1, 0, 50));
     let before = (dir.counts().generations, dir.numbers());
-    dir.tell_free_bytes(FILE_BYTES);
+    dir.set_free_bytes(FILE_BYTES);
     reclaim_all(&log);
     let after = (dir.counts().generations, dir.numbers());
     assert_eq!(
         after, before,
-        "the live values of the oldest file have no room"
+        "there is no space for the oldest file's live values"
     );
-    dir.tell_free_bytes(100 * FILE_BYTES);
+    dir.set_free_bytes(100 * FILE_BYTES);
     reclaim_all(&log);
     assert!(dir.numbers().len() <= SPARE_MAX + 5);
 }
 
-/// Files without live values need no room to go.
+/// Removing files without live values needs no free space.
 #[test]
-fn reclaiming_on_a_full_disk_gives_back_what_needs_no_room() {
+fn reclaim_removes_obsolete_files_on_a_full_disk() {
     let dir = MemDir::default();
     let log = open_with(&dir, FILE_BYTES);
     for index in 0..50 {
         write(&log, &put_entry(1, index, &[1; 100_000]));
     }
     write(&log, &delete_entries(1, 0, 50));
-    dir.tell_free_bytes(FILE_BYTES);
+    dir.set_free_bytes(FILE_BYTES);
     let before = dir.counts();
     reclaim_all(&log);
     assert_eq!(dir.counts().created, before.created);
@@ -270,9 +271,9 @@ fn reclaiming_on_a_full_disk_gives_back_what_needs_no_room() {
     assert!(files <= SPARE_MAX + 5, "{files} files");
 }
 
-/// Readers, writers and deletions beside it, and a view of what goes meanwhile.
+/// Reclaims concurrently with scans, writes and deletions, while a view pins the deleted entries.
 #[test]
-fn reclaiming_beside_readers_takes_no_file_from_them() {
+fn reclaim_does_not_recycle_files_that_readers_use() {
     const SEEN: u64 = 200;
     let dir = MemDir::default();
     let log = open_with(&dir, FILE_BYTES);
@@ -326,10 +327,10 @@ fn reclaiming_beside_readers_takes_no_file_from_them() {
     assert_eq!(all(&open_with(&dir, FILE_BYTES)), all(&log));
 }
 
-/// Space of deleted entries returns to the disk without further writes, and what is live stays,
-/// also where the node stops at any moment of it.
+/// The space of deleted entries is freed without further writes. Live values survive, even if the
+/// node stops at any point in the process.
 #[test]
-fn reclaiming_gives_files_back_and_loses_nothing_wherever_it_is_stopped() {
+fn reclaim_frees_files_and_survives_a_crash_at_any_point() {
     let filled = || {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
@@ -346,9 +347,9 @@ fn reclaiming_gives_files_back_and_loses_nothing_wherever_it_is_stopped() {
             write(&log, &batch);
             change(&mut content, &batch);
         }
-        let gone = delete_entries(1, 0, 90);
-        write_synced(&log, &gone);
-        change(&mut content, &gone);
+        let deletion = delete_entries(1, 0, 90);
+        write_synced(&log, &deletion);
+        change(&mut content, &deletion);
         (dir, log, content)
     };
     let (dir, log, content) = filled();
@@ -372,7 +373,7 @@ fn reclaiming_gives_files_back_and_loses_nothing_wherever_it_is_stopped() {
         }
         dir.stop_after(stop);
         while log.reclaim() == Ok(true) {}
-        dir.go_on();
+        dir.resume();
         for seed in 0..3 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let log = open_with(&dir.crash(&mut rng), FILE_BYTES);
@@ -386,9 +387,9 @@ fn reclaiming_gives_files_back_and_loses_nothing_wherever_it_is_stopped() {
     }
 }
 
-/// Writers go on beside it, and what they retire meanwhile does not go before a header says so.
+/// Files that concurrent writers retire must not be removed before a header excludes them.
 #[test]
-fn reclaiming_beside_writers_loses_nothing() {
+fn reclaim_loses_nothing_during_concurrent_writes() {
     for seed in 0..20 {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
@@ -415,9 +416,9 @@ fn reclaiming_beside_writers_loses_nothing() {
     }
 }
 
-/// A file that one record has made long does not stay so.
+/// A file that was extended by one large record shrinks again.
 #[test]
-fn file_that_was_long_is_cut_when_it_is_used_again() {
+fn oversized_file_is_truncated_when_recycled() {
     let dir = MemDir::default();
     let log = open_with(&dir, FILE_BYTES);
     for round in 0..20 {

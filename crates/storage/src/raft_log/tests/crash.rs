@@ -1,12 +1,12 @@
-//! Power cuts at any moment, generation after generation.
+//! Simulates repeated power cuts at arbitrary points.
 //!
-//! What is found must be the state after some batch, and after one that was not before the last
-//! that was synced. All states since then are kept to compare with.
+//! The recovered state must be the state after the last synced batch, or after a later batch. The
+//! tests keep all of these states for comparison.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::maker::Maker;
+use super::generator::BatchGenerator;
 use super::mem_dir::MemDir;
 use super::{Content, FILE_BYTES, all, change, open_with, put_entry, put_record, write};
 use crate::batch::WriteBatch;
@@ -18,9 +18,9 @@ struct Run {
     dir: MemDir,
     file_bytes: u64,
     log: Log<MemDir>,
-    /// The state after the last synced batch, and after each one that followed.
+    /// The state after the last synced batch, and after each later batch.
     states: Vec<Content>,
-    maker: Maker,
+    generator: BatchGenerator,
     rng: ChaCha8Rng,
 }
 
@@ -34,14 +34,14 @@ impl Run {
             dir,
             file_bytes,
             states: vec![Content::new()],
-            maker: Maker::new(rng.random_bool(0.5)),
+            generator: BatchGenerator::new(rng.random_bool(0.5)),
             rng,
         }
     }
 
-    /// Writes a batch. False if the node has stopped in the midst of it.
+    /// Writes a batch. Returns false if the node stopped during the write.
     fn write(&mut self) -> bool {
-        let batch = self.maker.batch(&mut self.rng);
+        let batch = self.generator.batch(&mut self.rng);
         let is_synced = self.rng.random_bool(0.4);
         let mut state = self.states.last().unwrap().clone();
         change(&mut state, &batch);
@@ -59,7 +59,7 @@ impl Run {
         true
     }
 
-    /// A run of the node, which ends with a crash, or at once begins anew.
+    /// Runs the node until a power cut or a kill, and then restarts it.
     fn generation(&mut self) {
         let batches = self.rng.random_range(0..60);
         if self.rng.random_bool(0.7) {
@@ -67,14 +67,14 @@ impl Run {
             self.dir.stop_after(changes);
         }
         let has_stopped = (0..batches).any(|_| !self.write());
-        self.dir.go_on();
+        self.dir.resume();
         if self.rng.random_bool(0.8) {
             self.dir = self.dir.crash(&mut self.rng);
             self.reopen();
-            // What a crash left is on disk.
+            // The state that survived the crash is durable.
             self.states.drain(..self.states.len() - 1);
         } else {
-            // A kill loses at most the batch at which the node stopped.
+            // A kill loses at most the batch during which the node stopped.
             let count = self.states.len();
             self.reopen();
             assert!(self.states.len() + usize::from(has_stopped) >= count);
@@ -84,21 +84,21 @@ impl Run {
     fn reopen(&mut self) {
         self.log = open_with(&self.dir, self.file_bytes);
         let found = all(&self.log);
-        // The newest of equal states: what follows goes on from there.
-        let place = self.states.iter().rposition(|state| *state == found);
-        let place = place.unwrap_or_else(|| {
+        // If several states match, continue from the newest.
+        let position = self.states.iter().rposition(|state| *state == found);
+        let position = position.unwrap_or_else(|| {
             let lengths: Vec<_> = self.states.iter().map(Content::len).collect();
             panic!(
-                "{} keys are no state of those with {lengths:?}",
+                "{} keys match none of the states with {lengths:?} keys",
                 found.len()
             )
         });
-        self.states.truncate(place + 1);
+        self.states.truncate(position + 1);
     }
 }
 
 #[test]
-fn crash_leaves_a_prefix_of_the_batches_with_all_that_were_synced() {
+fn crash_keeps_a_prefix_that_includes_all_synced_batches() {
     for seed in 0..150 {
         eprintln!("seed {seed}");
         let mut run = Run::new(seed);
@@ -108,9 +108,9 @@ fn crash_leaves_a_prefix_of_the_batches_with_all_that_were_synced() {
     }
 }
 
-/// Crashes after each single change of a short history in which files are taken again.
+/// Crashes after each file operation of a short history that recycles files.
 #[test]
-fn crash_between_any_two_changes_of_the_files_loses_nothing_that_was_synced() {
+fn crash_after_any_file_operation_keeps_synced_data() {
     for has_long_file in [false, true] {
         let whole = MemDir::default();
         history(&whole, has_long_file, None);
@@ -126,7 +126,7 @@ fn crash_between_any_two_changes_of_the_files_loses_nothing_that_was_synced() {
                 let found = all(&log);
                 let is_state = found == stopped.before || found == stopped.after;
                 assert!(is_state, "stopped at {stop}, seed {seed}");
-                // The log goes on, and what it had is there still.
+                // The log accepts new writes and keeps the recovered contents.
                 write(&log, &put_record("later", b"1"));
                 let mut expected = found;
                 change(&mut expected, &put_record("later", b"1"));
@@ -136,20 +136,21 @@ fn crash_between_any_two_changes_of_the_files_loses_nothing_that_was_synced() {
     }
 }
 
-/// What came of a history.
+/// The possible outcomes of a history.
 struct History {
-    /// The last batch that was acknowledged, and the one behind it.
+    /// The state after the last acknowledged batch; `after` also includes the next batch.
     before: Content,
     after: Content,
 }
 
-/// Synced batches that overwrite each other, up to the change at which the node stops.
+/// Writes synced batches that overwrite each other, until the node stops after `stop` file
+/// operations.
 fn history(dir: &MemDir, has_long_file: bool, stop: Option<usize>) -> History {
     if let Some(stop) = stop {
         dir.stop_after(stop);
     }
     let mut before = Content::new();
-    // A node may stop before it has a log.
+    // The node may stop before it has created the log.
     let Ok(log) = super::try_open(dir, FILE_BYTES) else {
         let after = before.clone();
         return History { before, after };
@@ -176,7 +177,7 @@ fn history_batch(round: u64, has_long_file: bool) -> WriteBatch {
         3_000
     };
     let mut batch = put_entry(7, round, &vec![round as u8; long]);
-    // The log is cut at its front, and a hard state is written anew.
+    // Truncate the front of the log and overwrite the hard state.
     batch.append(super::delete_entries(7, 0, round.saturating_sub(2)));
     batch.append(put_record(keys::raft_state(7), &round.to_le_bytes()));
     if round == 0 {
@@ -186,26 +187,26 @@ fn history_batch(round: u64, has_long_file: bool) -> WriteBatch {
 }
 
 #[test]
-fn process_that_is_killed_loses_nothing_though_nothing_was_synced() {
+fn killed_process_loses_no_unsynced_writes() {
     let dir = MemDir::default();
     let mut expected = Content::new();
     let mut rng = ChaCha8Rng::seed_from_u64(3);
-    let mut maker = Maker::new(false);
+    let mut generator = BatchGenerator::new(false);
     for _ in 0..40 {
         let log = open_with(&dir, FILE_BYTES);
         assert_eq!(all(&log), expected);
         for _ in 0..rng.random_range(0..20) {
-            let batch = maker.batch(&mut rng);
+            let batch = generator.batch(&mut rng);
             write(&log, &batch);
             change(&mut expected, &batch);
         }
     }
 }
 
-/// A killed process had written what it had not synced. The next one shows it, and whoever reads it
-/// takes it for promised: it must be on disk before anything is written.
+/// A killed process leaves unsynced writes. The next process returns them to readers, who assume
+/// that they are durable, so opening must sync them.
 #[test]
-fn what_a_start_shows_is_on_disk() {
+fn recovered_data_is_durable_after_opening() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let dir = MemDir::default();
@@ -221,10 +222,10 @@ fn what_a_start_shows_is_on_disk() {
     }
 }
 
-/// A generation that begins syncs the one before. Whoever waits for that has the marker speak of it, and not
-/// of what was written since: the marker may reach the disk alone.
+/// Starting a generation syncs the previous one. A thread waiting for that sync must write a marker
+/// that excludes later records, because the marker may reach the disk without them.
 #[test]
-fn marker_never_speaks_of_what_a_new_life_has_not_synced() {
+fn marker_excludes_unsynced_records_of_a_new_generation() {
     for seed in 0..40 {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
@@ -244,10 +245,10 @@ fn marker_never_speaks_of_what_a_new_life_has_not_synced() {
     }
 }
 
-/// What the killed process wrote counts as written, so it must become durable with what the
-/// next one writes behind it.
+/// The killed process's writes are visible, so they must become durable together with the next
+/// process's writes.
 #[test]
-fn synced_write_after_a_kill_makes_durable_what_the_killed_process_wrote() {
+fn sync_after_a_kill_persists_the_killed_process_writes() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let dir = MemDir::default();
@@ -267,10 +268,10 @@ fn synced_write_after_a_kill_makes_durable_what_the_killed_process_wrote() {
     }
 }
 
-/// Records of one length: what lies behind a torn one would fit behind whatever is written in
-/// its place.
+/// All records have the same length, so a record after a torn one would line up with any record
+/// written in the torn one's place.
 #[test]
-fn record_behind_a_torn_one_never_comes_back() {
+fn records_after_a_torn_record_never_reappear() {
     let mut gaps = 0;
     for seed in 0..60 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -293,7 +294,7 @@ fn record_behind_a_torn_one_never_comes_back() {
             expected = all(&log);
             let kept = states.iter().position(|state| *state == expected);
             gaps += usize::from(kept.unwrap() + 1 < states.len());
-            // In the place of the torn one, of the same length and on disk.
+            // Sync a record of the same length, which takes the torn record's sequence number.
             let batch = put_entry(2, u64::from(generation), &[generation; 900]);
             super::write_synced(&log, &batch);
             change(&mut expected, &batch);

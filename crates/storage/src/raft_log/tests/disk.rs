@@ -1,4 +1,4 @@
-//! The log in a folder of the disk.
+//! Tests of the log on a real disk.
 
 use std::ops::ControlFlow;
 
@@ -35,7 +35,7 @@ fn names(dir: &std::path::Path) -> Vec<String> {
 }
 
 #[test]
-fn log_on_disk_is_found_again_and_its_files_are_used_again() {
+fn log_survives_reopening_and_recycles_its_files() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("raft");
     for start in 0..5 {
@@ -81,7 +81,7 @@ fn snapshot_outlives_the_engine() {
 }
 
 #[test]
-fn log_that_is_only_looked_at_stays_as_it_is() {
+fn read_only_open_does_not_modify_the_log() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("raft");
     let none = RaftLogEngine::open_read_only(&dir, None).unwrap();
@@ -104,9 +104,9 @@ fn log_that_is_only_looked_at_stays_as_it_is() {
     assert!(contents() == before, "a reader wrote");
 }
 
-/// As whoever repairs a folder by hand would have it.
+/// Follows the steps of an operator who repairs a directory by hand.
 #[test]
-fn log_that_lost_its_end_or_its_newest_file_is_refused_with_what_to_do() {
+fn log_with_a_missing_tail_is_refused_with_advice() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("raft");
     let engine = open(&dir);
@@ -121,7 +121,7 @@ fn log_that_lost_its_end_or_its_newest_file_is_refused_with_what_to_do() {
     };
     let newest = dir.join("000002.log");
     let whole = std::fs::read(&newest).unwrap();
-    // Nothing but the last record.
+    // Truncate only the last record.
     let filled = whole.iter().rposition(|byte| *byte != 0).unwrap();
     std::fs::write(&newest, &whole[..filled]).unwrap();
     let line = refusal();
@@ -143,11 +143,15 @@ fn log_that_lost_its_end_or_its_newest_file_is_refused_with_what_to_do() {
     assert!(line.contains("remove it to start without"), "{line}");
     std::fs::remove_file(&marker).unwrap();
     assert_eq!(indexes(&open(&dir), 1, Direction::Forward).len(), 100);
-    assert_eq!(std::fs::read(&marker).unwrap(), kept, "it is made anew");
+    assert_eq!(
+        std::fs::read(&marker).unwrap(),
+        kept,
+        "the marker is recreated"
+    );
 }
 
 #[test]
-fn other_files_in_the_folder_are_left_alone_and_what_is_no_file_is_refused() {
+fn unrelated_files_are_ignored_but_a_dir_named_like_a_log_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let others = [
         "1.log",

@@ -1,4 +1,5 @@
-//! Writes and syncs that fail: the first one refuses all that follow, and reads go on.
+//! Tests of failed writes and syncs: after the first failure, writes are refused but reads
+//! continue.
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -22,10 +23,10 @@ fn check_poisoned(log: &Log<MemDir>, first: &str) {
 }
 
 #[test]
-fn failed_write_refuses_all_that_follow_and_reads_go_on() {
+fn failed_write_blocks_later_writes_but_not_reads() {
     for (fault, detail) in [
         (Fault::Write, "injected failure"),
-        (Fault::NoRoom, "free up space on this disk"),
+        (Fault::NoSpace, "free up space on this disk"),
     ] {
         let dir = MemDir::default();
         let log = open(&dir);
@@ -47,7 +48,7 @@ fn failed_write_refuses_all_that_follow_and_reads_go_on() {
 }
 
 #[test]
-fn failed_sync_refuses_all_that_follow_and_reads_go_on() {
+fn failed_sync_blocks_later_writes_but_not_reads() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
@@ -58,7 +59,7 @@ fn failed_sync_refuses_all_that_follow_and_reads_go_on() {
         panic!("{failed:?}");
     };
     check_poisoned(&log, &first);
-    // What was written is seen, as any unsynced write.
+    // The record is visible, like any unsynced write.
     let mut after = before.clone();
     super::change(&mut after, &put_entry(1, 2, b"second"));
     assert_eq!(all(&log), after);
@@ -69,10 +70,10 @@ fn failed_sync_refuses_all_that_follow_and_reads_go_on() {
     }
 }
 
-/// The system tells once of a sync that failed, and holds in memory what is not on disk. The next
-/// process reads it there, and must not take it for durable.
+/// The operating system reports a failed sync only once, and keeps the unwritten data in the page
+/// cache. The next process reads it from there, and must not assume that it is durable.
 #[test]
-fn what_a_failed_sync_left_in_memory_is_written_once_more_by_the_next_process() {
+fn next_process_rewrites_the_records_of_a_failed_sync() {
     for seed in 0..40 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let dir = MemDir::default();
@@ -96,9 +97,9 @@ fn what_a_failed_sync_left_in_memory_is_written_once_more_by_the_next_process() 
     }
 }
 
-/// Lets each change of a history fail that is no filling of a file.
+/// Fails each file operation in turn, except preallocation.
 #[test]
-fn failure_at_any_change_loses_nothing_that_was_synced() {
+fn failure_of_any_file_operation_keeps_synced_data() {
     for stop in 0..200 {
         let dir = MemDir::default();
         let log = open(&dir);
@@ -121,10 +122,10 @@ fn failure_at_any_change_loses_nothing_that_was_synced() {
         if let Some(first) = first {
             check_poisoned(&log, &first);
         }
-        // The last batch is there or not, to those who read on and to those who come later.
+        // The last batch is either complete or absent, both in the open log and after reopening.
         let last_two = &states[states.len() - 2..];
         assert!(last_two.contains(&all(&log)), "stopped at {stop}");
-        dir.go_on();
+        dir.resume();
         assert!(last_two.contains(&all(&open(&dir))), "stopped at {stop}");
     }
 }
@@ -145,9 +146,9 @@ fn failed_read_changes_nothing() {
     write_synced(&log, &put_entry(1, 2, b"second"));
 }
 
-/// The live values of the oldest file cannot be copied: to go on would lose them.
+/// The live values of the oldest file cannot be copied, so continuing would lose them.
 #[test]
-fn damage_that_is_found_while_files_are_walked_refuses_all_that_follows() {
+fn corruption_found_during_gc_blocks_later_writes() {
     let dir = MemDir::default();
     let log = open(&dir);
     write(&log, &put_entry(9, 1, &[1; 1_000]));
@@ -164,8 +165,8 @@ fn damage_that_is_found_while_files_are_walked_refuses_all_that_follows() {
     let Some(EngineError::WriteFailed { detail, .. }) = failure else {
         panic!("{failure:?}");
     };
-    let place = "memory/000001.log: damaged record at offset 4096; ";
-    assert!(detail.starts_with(place), "{detail}");
+    let location = "memory/000001.log: damaged record at offset 4096; ";
+    assert!(detail.starts_with(location), "{detail}");
     check_poisoned(&log, &detail);
     assert!(log.used_bytes() < 10 * FILE_BYTES);
 }

@@ -1,17 +1,17 @@
-//! The index against a plain map of keys, mostly at the bounds of ranges.
+//! Compares the index with a plain map, mostly at range boundaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::maker;
+use super::generator;
 use crate::keys;
-use crate::raft_log::index::{Held, Index, Key, LiveValues, Place};
+use crate::raft_log::index::{Index, IndexedValue, Key, LiveValues, Location};
 
-/// A place of its own for each value, in one of three files.
-fn place(number: u32) -> Place {
-    Place {
+/// Returns a distinct location for each value, in one of three files.
+fn location(number: u32) -> Location {
+    Location {
         file: number % 3,
         length: number % 50,
         offset: u64::from(number) * 100,
@@ -19,10 +19,10 @@ fn place(number: u32) -> Place {
     }
 }
 
-type Model = BTreeMap<Vec<u8>, Place>;
+type Model = BTreeMap<Vec<u8>, Location>;
 
-/// Keys around all bounds: regions 0 and the last one, indexes 0 and the last one, keys that are
-/// shorter and longer than an entry's.
+/// Returns boundary keys: the lowest and highest regions and indexes, and keys that are shorter or
+/// longer than an entry's key.
 fn bounds() -> Vec<Vec<u8>> {
     let mut found: BTreeSet<Vec<u8>> = BTreeSet::new();
     found.extend([vec![], vec![0], vec![1], vec![1, 1], vec![1, 3], vec![b'z']]);
@@ -42,12 +42,12 @@ fn bounds() -> Vec<Vec<u8>> {
 }
 
 fn put(index: &mut Index, model: &mut Model, key: &[u8], number: u32) {
-    let value = vec![number as u8; place(number).length as usize];
-    index.put(key, &value, place(number));
-    model.insert(key.to_vec(), place(number));
+    let value = vec![number as u8; location(number).length as usize];
+    index.put(key, &value, location(number));
+    model.insert(key.to_vec(), location(number));
 }
 
-/// An index with something under each bound, or under each other one.
+/// Returns an index with a value at every `step`-th boundary key.
 fn filled(step: usize) -> (Index, Model) {
     let (mut index, mut model) = (Index::default(), Model::new());
     for (number, key) in bounds().iter().enumerate().step_by(step) {
@@ -56,12 +56,14 @@ fn filled(step: usize) -> (Index, Model) {
     (index, model)
 }
 
-fn check_item((key, held): &(Key, Held), expected: (&Vec<u8>, &Place)) {
+fn check_item((key, held): &(Key, IndexedValue), expected: (&Vec<u8>, &Location)) {
     key.with(|key| assert_eq!(key, &expected.0[..]));
     let is_entry = keys::parse_raft_log(expected.0).is_some();
     match held {
-        Held::Entry(place) => assert!(is_entry && place == expected.1, "{expected:?}"),
-        Held::Record(value) => {
+        IndexedValue::Entry(location) => {
+            assert!(is_entry && location == expected.1, "{expected:?}")
+        }
+        IndexedValue::Record(value) => {
             let number = expected.1.checksum;
             let expected = vec![number as u8; expected.1.length as usize];
             assert!(!is_entry && value[..] == expected[..]);
@@ -79,13 +81,13 @@ fn check_range(index: &Index, model: &Model, start: &[u8], end: Option<&[u8]>) {
     }
 }
 
-/// What is counted for each file is what a plain sum gives.
+/// Checks the index's per-file counts against sums over the model.
 fn check_counts(index: &Index, model: &Model) {
     let mut sums: BTreeMap<u32, LiveValues> = BTreeMap::new();
-    for place in model.values() {
-        let sum = sums.entry(place.file).or_default();
+    for location in model.values() {
+        let sum = sums.entry(location.file).or_default();
         sum.values += 1;
-        sum.bytes += u64::from(place.length) + 48;
+        sum.bytes += u64::from(location.length) + 48;
     }
     for file in 0..4 {
         let expected = sums.get(&file).copied().unwrap_or_default();
@@ -105,7 +107,7 @@ fn index_finds_every_range_between_any_two_bounds() {
             for end in &bounds {
                 check_range(&index, &model, start, Some(end));
             }
-            assert_eq!(index.place_of(start), model.get(start).copied());
+            assert_eq!(index.location_of(start), model.get(start).copied());
             assert_eq!(index.get(start).is_some(), model.contains_key(start));
         }
     }
@@ -134,15 +136,15 @@ fn index_removes_every_range_between_any_two_bounds() {
 }
 
 #[test]
-fn index_counts_live_values_through_any_changes() {
+fn live_value_counts_stay_correct_under_random_changes() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut index, mut model) = (Index::default(), Model::new());
         for number in 0..2_000 {
-            let key = maker::key(&mut rng);
+            let key = generator::key(&mut rng);
             match rng.random_range(0..20) {
                 0 => {
-                    let end = maker::key(&mut rng);
+                    let end = generator::key(&mut rng);
                     index.delete_range(&key, &end);
                     model.retain(|at, _| !(key <= *at && *at < end));
                 }
@@ -163,9 +165,9 @@ fn index_counts_live_values_through_any_changes() {
     }
 }
 
-/// A log that is appended to and cut at its front, as peers do it; with a hole now and then.
+/// Appends to a log and truncates its front, as peers do, with occasional gaps.
 #[test]
-fn index_finds_entries_of_a_log_that_moves_on() {
+fn index_finds_entries_across_appends_and_truncations() {
     let (mut index, mut model) = (Index::default(), Model::new());
     let mut at = 5;
     for number in 0..5_000 {
@@ -178,7 +180,7 @@ fn index_finds_entries_of_a_log_that_moves_on() {
         }
         for back in [0, 1, 19, 30, 500, 50_000] {
             let key = keys::raft_log(4, u64::saturating_sub(at, back));
-            assert_eq!(index.place_of(&key), model.get(&key).copied());
+            assert_eq!(index.location_of(&key), model.get(&key).copied());
         }
     }
     check_counts(&index, &model);

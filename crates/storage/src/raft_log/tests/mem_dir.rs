@@ -1,15 +1,15 @@
-//! A folder of the log's files in memory, which loses at a crash what was not synced.
+//! An in-memory log directory that loses unsynced data in a crash.
 //!
-//! Clones are handles of the same folder: to open one again is what a process does that was
-//! killed, as the system still has all that was written. [`MemDir::crash`] makes another
-//! folder of what a power cut left:
+//! Clones are handles to the same directory. Reopening it simulates a restart after a kill, because
+//! the operating system still has all writes. [`MemDir::crash`] returns a new directory with the
+//! state after a power cut:
 //!
-//! * Of each file what was synced, and of the changes since, for each sector on its own, the first
-//!   few: a sector is written whole, and sectors in any order.
-//! * Its length is one that it had since the sync, or lies between two of them at the end of a
-//!   sector.
-//! * A file is there whole once `create` returned. A removed one may come back, until the folder was
-//!   synced by the next `create`.
+//! * Each file keeps its synced data. Each sector independently keeps a prefix of the later
+//!   changes, because sectors are written atomically but in any order.
+//! * A file has a length that it had since the sync, or ends at a sector boundary between two such
+//!   lengths.
+//! * A file is durable once `create` has returned. A removed file may reappear until the next
+//!   `create` syncs the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,29 +24,29 @@ use rand_chacha::ChaCha8Rng;
 use super::super::files::{LogDir, LogFile};
 
 const SECTOR_BYTES: usize = 512;
-/// The marker, among the numbers of files.
+/// The file number that represents the marker.
 pub const MARKER: u32 = u32::MAX;
 
-/// A failure to be played once.
+/// A failure to inject once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// The next write fails.
     Write,
-    /// The next write finds no room.
-    NoRoom,
+    /// The next write fails because the disk is full.
+    NoSpace,
     /// The next sync fails.
     Sync,
     /// The next read fails.
     Read,
 }
 
-/// See the module.
+/// An in-memory log directory.
 #[derive(Clone, Default)]
 pub struct MemDir {
     shared: Arc<Shared>,
 }
 
-/// A file of it.
+/// A file in a `MemDir`.
 pub struct MemFile {
     shared: Arc<Shared>,
     content: Arc<Mutex<Content>>,
@@ -57,63 +57,64 @@ pub struct MemFile {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Told when something was counted or the gate was opened.
+    /// Notified when a count changes or the gate opens.
     changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     files: BTreeMap<u32, Arc<Mutex<Content>>>,
-    /// Removed since the folder was synced.
+    /// Files removed since the directory was last synced.
     removed: BTreeMap<u32, Arc<Mutex<Content>>>,
     faults: BTreeSet<Fault>,
-    /// Changes that still succeed; all after them fail.
+    /// Number of changes that will still succeed. All later ones fail.
     left: Option<usize>,
     counts: Counts,
     /// Syncs wait while this is set.
     is_gate_shut: bool,
-    /// As it is told; no limit unless set, and none that is kept.
+    /// The free space to report, unlimited by default. It is not enforced.
     free_bytes: Option<u64>,
 }
 
-/// What was done so far.
+/// Counts of the operations so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Changes that can be stopped: writes, syncs, cuts, files made and removed.
+    /// Changes at which the node can be stopped: writes, syncs, truncations, creations and
+    /// removals.
     pub changes: usize,
-    /// Writes, without those of the marker, as all below.
+    /// Writes, excluding those to the marker.
     pub writes: usize,
-    /// Bytes of them.
+    /// Bytes written, excluding the marker.
     pub bytes: u64,
-    /// Bytes that were read.
+    /// Bytes read.
     pub bytes_read: u64,
-    /// Syncs that began.
+    /// Syncs started.
     pub syncs: usize,
-    /// Files made.
+    /// Log files created.
     pub created: usize,
-    /// Files made, and writes to the begin of a file: each is a new generation.
+    /// Generations started, either by creating a file or by overwriting its header.
     pub generations: usize,
 }
 
 #[derive(Clone, Default)]
 struct Content {
     data: Vec<u8>,
-    /// As it was at the last sync.
+    /// The data as of the last sync.
     synced: Vec<u8>,
-    /// What was done since.
+    /// The changes since the last sync.
     since: Vec<Change>,
-    /// Number of changes before these.
+    /// Number of changes before those in `since`.
     before: usize,
 }
 
 #[derive(Clone)]
 enum Change {
     Write(usize, Vec<u8>),
-    Cut(usize),
+    Truncate(usize),
 }
 
 impl Content {
-    /// Of bytes that are on disk.
+    /// Creates contents that are already synced.
     fn of(data: Vec<u8>) -> Self {
         Self {
             synced: data.clone(),
@@ -123,8 +124,8 @@ impl Content {
         }
     }
 
-    /// Takes out the changes before the one with this number. Another sync may have begun later
-    /// and ended before: then there are none.
+    /// Removes and returns the changes numbered below `until`. There are none if a later sync has
+    /// already finished.
     fn take_since(&mut self, until: usize) -> Vec<Change> {
         let done = until.saturating_sub(self.before);
         self.before += done;
@@ -136,10 +137,11 @@ impl Content {
         self.since.push(Change::Write(at, data.to_vec()));
     }
 
-    /// What a power cut leaves.
+    /// Returns the file's contents after a power cut.
     fn crash(&self, rng: &mut ChaCha8Rng) -> Vec<u8> {
         let count = self.since.len();
-        // Besides any mixture: all of it, nothing, and a prefix, as mixtures seldom are.
+        // Random mixtures rarely keep everything, nothing or a prefix, so choose these cases
+        // explicitly.
         let any = match rng.random_range(0..6) {
             0 => Some(0),
             1 => Some(count),
@@ -152,25 +154,25 @@ impl Content {
         let mut left = self.synced.clone();
         let mut length = self.synced.len();
         let mut next_length = length;
-        for (place, change) in self.since.iter().enumerate() {
+        for (position, change) in self.since.iter().enumerate() {
             match change {
                 Change::Write(at, data) => {
                     for (at, piece) in in_sectors(*at, data) {
                         let of_sector = sectors.entry(at / SECTOR_BYTES);
-                        if place < *of_sector.or_insert_with(|| reached(rng)) {
+                        if position < *of_sector.or_insert_with(|| reached(rng)) {
                             put(&mut left, at, piece);
                         }
                     }
                     next_length = next_length.max(at + data.len());
                 }
-                Change::Cut(to) => {
+                Change::Truncate(to) => {
                     next_length = next_length.min(*to);
-                    if place < lengths {
+                    if position < lengths {
                         left.truncate(*to);
                     }
                 }
             }
-            if place < lengths {
+            if position < lengths {
                 length = next_length;
             }
         }
@@ -191,20 +193,20 @@ fn put(into: &mut Vec<u8>, at: usize, data: &[u8]) {
     into[at..end].copy_from_slice(data);
 }
 
-/// The pieces of what is written at `at`, none of which spans two sectors.
+/// Splits a write at offset `at` along sector boundaries.
 fn in_sectors(at: usize, data: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let from = at + done;
-        let room = SECTOR_BYTES - from % SECTOR_BYTES;
-        let piece = &data[done..(done + room).min(data.len())];
+        let space = SECTOR_BYTES - from % SECTOR_BYTES;
+        let piece = &data[done..(done + space).min(data.len())];
         done += piece.len();
         (!piece.is_empty()).then_some((from, piece))
     })
 }
 
 impl MemDir {
-    /// A folder of files whose bytes are on disk.
+    /// Creates a directory of synced files.
     fn of(files: BTreeMap<u32, Vec<u8>>) -> Self {
         let dir = Self::default();
         for (number, bytes) in files {
@@ -213,7 +215,7 @@ impl MemDir {
         dir
     }
 
-    /// A power cut: what the next process finds. This folder stays as it is.
+    /// Returns the directory as the next process finds it after a power cut. `self` is unchanged.
     pub fn crash(&self, rng: &mut ChaCha8Rng) -> Self {
         let state = self.shared.state.lock();
         let mut files = BTreeMap::new();
@@ -228,87 +230,87 @@ impl MemDir {
         Self::of(files)
     }
 
-    /// A copy whose bytes are all on disk.
+    /// Returns a copy in which all data is synced.
     pub fn copy(&self) -> Self {
         let numbers: Vec<u32> = self.shared.state.lock().files.keys().copied().collect();
         let numbers = numbers.into_iter();
         Self::of(numbers.map(|number| (number, self.bytes(number))).collect())
     }
 
-    /// Numbers of all files, ascending, without the marker.
+    /// Returns the numbers of all files except the marker, in ascending order.
     pub fn numbers(&self) -> Vec<u32> {
         let state = self.shared.state.lock();
         let numbers = state.files.keys().copied();
         numbers.filter(|number| *number != MARKER).collect()
     }
 
-    /// The bytes of a file.
+    /// Returns a file's contents.
     pub fn bytes(&self, number: u32) -> Vec<u8> {
         self.shared.state.lock().files[&number].lock().data.clone()
     }
 
-    /// Puts a file there, or others bytes into one, as they are on disk.
+    /// Creates or replaces a file with synced contents.
     pub fn replace(&self, number: u32, bytes: Vec<u8>) {
         let content = Arc::new(Mutex::new(Content::of(bytes)));
         self.shared.state.lock().files.insert(number, content);
     }
 
-    /// Takes a file away, as someone would by mistake.
+    /// Deletes a file, as an operator might by mistake.
     pub fn lose(&self, number: u32) {
         let lost = self.shared.state.lock().files.remove(&number);
-        assert!(lost.is_some(), "file {number} is lost and was not there");
+        assert!(lost.is_some(), "file {number} does not exist");
     }
 
-    /// Flips one bit, as a disk may do by itself.
+    /// Flips one bit, simulating disk corruption.
     pub fn flip_bit(&self, number: u32, bit: usize) {
         let mut bytes = self.bytes(number);
         bytes[bit / 8] ^= 1 << (bit % 8);
         self.replace(number, bytes);
     }
 
-    /// Flips bits of a byte, also for readers that have the file open.
+    /// Corrupts a byte in place, so that readers with the file open see it too.
     pub fn damage_in_use(&self, number: u32, byte: usize) {
         let state = self.shared.state.lock();
         state.files[&number].lock().data[byte] ^= 0x55;
     }
 
-    /// Plays `fault` once, at the next operation that it fits.
+    /// Injects `fault` once, into the next operation that it applies to.
     pub fn fail_next(&self, fault: Fault) {
         self.shared.state.lock().faults.insert(fault);
     }
 
-    /// Lets `changes` more succeed; all after them fail, as if the node had stopped.
+    /// Allows `changes` more changes and fails all later ones, as if the node had stopped.
     pub fn stop_after(&self, changes: usize) {
         self.shared.state.lock().left = Some(changes);
     }
 
-    /// Lets changes succeed again: another process has begun.
-    pub fn go_on(&self) {
+    /// Allows changes again, as if a new process had started.
+    pub fn resume(&self) {
         self.shared.state.lock().left = None;
     }
 
-    /// What was done so far.
+    /// Returns the counts of the operations so far.
     pub fn counts(&self) -> Counts {
         self.shared.state.lock().counts
     }
 
     /// Reports `bytes` free bytes from now on.
-    pub fn tell_free_bytes(&self, bytes: u64) {
+    pub fn set_free_bytes(&self, bytes: u64) {
         self.shared.state.lock().free_bytes = Some(bytes);
     }
 
-    /// Lets syncs wait from now on.
+    /// Blocks syncs until the gate is opened.
     pub fn shut_gate(&self) {
         self.shared.state.lock().is_gate_shut = true;
     }
 
-    /// Lets syncs pass.
+    /// Unblocks syncs.
     pub fn open_gate(&self) {
         self.shared.state.lock().is_gate_shut = false;
         self.shared.changed.notify_all();
     }
 
-    /// Waits until what was done fulfils `condition`.
+    /// Waits until the operation counts satisfy `condition`.
     pub fn wait_until(&self, condition: impl Fn(&Counts) -> bool) {
         let mut state = self.shared.state.lock();
         while !condition(&state.counts) {
@@ -327,17 +329,17 @@ impl MemDir {
 }
 
 impl State {
-    fn plays(&mut self, fault: Fault) -> io::Result<()> {
+    fn trigger(&mut self, fault: Fault) -> io::Result<()> {
         match self.faults.remove(&fault) {
             false => Ok(()),
-            true if fault == Fault::NoRoom => Err(io::ErrorKind::StorageFull.into()),
+            true if fault == Fault::NoSpace => Err(io::ErrorKind::StorageFull.into()),
             true => Err(io::Error::other("injected failure")),
         }
     }
 }
 
 impl Shared {
-    /// Counts a change, and fails where the node has stopped.
+    /// Counts a change, or fails it if the node has stopped.
     fn change(&self, count: impl FnOnce(&mut State) -> io::Result<()>) -> io::Result<()> {
         let mut state = self.state.lock();
         match &mut state.left {
@@ -418,7 +420,7 @@ impl LogDir for MemDir {
     }
 
     fn random_number(&self) -> u64 {
-        // Of all folders, as a crash makes another one.
+        // Shared by all directories, because a crash creates a new one.
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -428,12 +430,12 @@ impl LogDir for MemDir {
 impl LogFile for MemFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let mut state = self.shared.state.lock();
-        state.plays(Fault::Read)?;
+        state.trigger(Fault::Read)?;
         state.counts.bytes_read += into.len() as u64;
         drop(state);
         let content = self.content.lock();
         let from = usize::try_from(offset).unwrap();
-        // As the system has it: to read nothing is possible everywhere.
+        // As with a real file, an empty read succeeds at any offset.
         if into.is_empty() {
             return Ok(());
         }
@@ -444,8 +446,8 @@ impl LogFile for MemFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.shared.change(|state| {
-            state.plays(Fault::Write)?;
-            state.plays(Fault::NoRoom)?;
+            state.trigger(Fault::Write)?;
+            state.trigger(Fault::NoSpace)?;
             let at = usize::try_from(offset).unwrap();
             self.content.lock().write(at, data);
             if !self.is_marker {
@@ -461,19 +463,19 @@ impl LogFile for MemFile {
         if self.sync_failed.load(Ordering::SeqCst) {
             return Err(io::Error::other("an earlier sync failed"));
         }
-        // Only what was written when it begins is promised, so no more is kept.
+        // A sync guarantees only the writes before its start, so later ones are not made durable.
         let until = {
             let content = self.content.lock();
             content.before + content.since.len()
         };
         let synced = self.shared.change(|state| {
-            state.plays(Fault::Sync)?;
+            state.trigger(Fault::Sync)?;
             state.counts.syncs += 1;
             Ok(())
         });
         if let Err(error) = synced {
             self.sync_failed.store(true, Ordering::SeqCst);
-            // It stays in memory, counts as written, and is not on disk.
+            // The data stays in memory and is treated as written, but never reaches the disk.
             self.content.lock().take_since(until);
             return Err(error);
         }
@@ -486,7 +488,7 @@ impl LogFile for MemFile {
         for change in content.take_since(until) {
             match change {
                 Change::Write(at, data) => put(&mut content.synced, at, &data),
-                Change::Cut(length) => content.synced.truncate(length),
+                Change::Truncate(length) => content.synced.truncate(length),
             }
         }
         Ok(())
@@ -496,12 +498,12 @@ impl LogFile for MemFile {
         Ok(self.content.lock().data.len() as u64)
     }
 
-    fn cut(&self, length: u64) -> io::Result<()> {
+    fn truncate(&self, length: u64) -> io::Result<()> {
         self.shared.change(|_| {
             let mut content = self.content.lock();
             let length = usize::try_from(length).unwrap();
             content.data.truncate(length);
-            content.since.push(Change::Cut(length));
+            content.since.push(Change::Truncate(length));
             Ok(())
         })
     }

@@ -1,11 +1,11 @@
-//! Random batches to the log and to the engine in memory: the answers must be equal.
+//! Writes random batches to the log and the in-memory engine, and checks that their reads agree.
 
 use std::ops::ControlFlow;
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::maker::{self, Maker};
+use super::generator::{self, BatchGenerator};
 use super::mem_dir::MemDir;
 use super::{FILE_BYTES, open_with};
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView};
@@ -16,13 +16,13 @@ type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 type Range<'a> = (&'a [u8], Option<&'a [u8]>);
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// The log or a view of it.
-trait Responses {
+/// Reads from the log or a view of it.
+trait LogReads {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>>;
     fn visit(&self, range: Range<'_>, direction: Direction, visit: Visitor<'_>);
 }
 
-impl Responses for Log<MemDir> {
+impl LogReads for Log<MemDir> {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.get(Cf::RaftLog, key)
             .unwrap()
@@ -34,7 +34,7 @@ impl Responses for Log<MemDir> {
     }
 }
 
-impl Responses for LogView<MemDir> {
+impl LogReads for LogView<MemDir> {
     fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.get(Cf::RaftLog, key)
             .unwrap()
@@ -46,7 +46,7 @@ impl Responses for LogView<MemDir> {
     }
 }
 
-/// What is visited, up to `limit` pairs.
+/// Collects up to `limit` pairs from a scan.
 fn pairs(limit: usize, scan: impl FnOnce(Visitor<'_>)) -> Pairs {
     let mut found = Vec::new();
     scan(&mut |key, value| {
@@ -59,14 +59,9 @@ fn pairs(limit: usize, scan: impl FnOnce(Visitor<'_>)) -> Pairs {
     found
 }
 
-fn compare_range(
-    responses: &impl Responses,
-    model: &impl ReadView,
-    range: Range<'_>,
-    limit: usize,
-) {
+fn compare_range(log: &impl LogReads, model: &impl ReadView, range: Range<'_>, limit: usize) {
     for direction in [Direction::Forward, Direction::Backward] {
-        let found = pairs(limit, |visit| responses.visit(range, direction, visit));
+        let found = pairs(limit, |visit| log.visit(range, direction, visit));
         let expected = pairs(limit, |visit| {
             let (start, end) = range;
             model
@@ -77,16 +72,16 @@ fn compare_range(
     }
 }
 
-fn compare(responses: &impl Responses, model: &impl ReadView, rng: &mut ChaCha8Rng) {
-    compare_range(responses, model, (b"", None), usize::MAX);
+fn compare(log: &impl LogReads, model: &impl ReadView, rng: &mut ChaCha8Rng) {
+    compare_range(log, model, (b"", None), usize::MAX);
     for _ in 0..10 {
-        let (start, end) = (maker::key(rng), maker::key(rng));
-        let found = responses.value(&start);
+        let (start, end) = (generator::key(rng), generator::key(rng));
+        let found = log.value(&start);
         let expected = model.get(Cf::RaftLog, &start).unwrap();
         assert_eq!(found.as_deref(), expected.as_deref(), "under {start:?}");
         let limit = [1, 3, usize::MAX][rng.random_range(0..3)];
-        compare_range(responses, model, (&start, Some(&end)), limit);
-        compare_range(responses, model, (&start, None), limit);
+        compare_range(log, model, (&start, Some(&end)), limit);
+        compare_range(log, model, (&start, None), limit);
     }
 }
 
@@ -96,7 +91,7 @@ struct Run {
     log: Log<MemDir>,
     model: MemEngine,
     views: Vec<(LogView<MemDir>, MemSnapshot)>,
-    maker: Maker,
+    generator: BatchGenerator,
     rng: ChaCha8Rng,
 }
 
@@ -111,7 +106,7 @@ impl Run {
             file_bytes,
             model: MemEngine::new(EngineKind::Raft),
             views: Vec::new(),
-            maker: Maker::new(rng.random_bool(0.5)),
+            generator: BatchGenerator::new(rng.random_bool(0.5)),
             rng,
         }
     }
@@ -126,14 +121,14 @@ impl Run {
                 compare(&view, &model, &mut self.rng);
             }
             2 => {
-                // The system has everything: another process finds it.
+                // Simulate a kill: the next process sees all writes.
                 self.log = open_with(&self.dir, self.file_bytes);
-                // A reader that was opened before would not see that files are recycled.
+                // The reopened log does not know about older views, and may recycle their files.
                 self.views.clear();
             }
             3..6 => compare(&self.log, &self.model, &mut self.rng),
             _ => {
-                let batch = self.maker.batch(&mut self.rng);
+                let batch = self.generator.batch(&mut self.rng);
                 let durability = match self.rng.random_bool(0.3) {
                     true => Durability::Synced,
                     false => Durability::Unsynced,
@@ -146,7 +141,7 @@ impl Run {
 }
 
 #[test]
-fn log_gives_the_answers_of_the_engine_in_memory() {
+fn log_matches_the_in_memory_engine() {
     let (mut reused, mut removed) = (0, 0);
     for seed in 0..60 {
         eprintln!("seed {seed}");
@@ -170,7 +165,7 @@ fn log_gives_the_answers_of_the_engine_in_memory() {
 }
 
 #[test]
-fn log_without_anything_in_it_gives_no_answers() {
+fn empty_log_has_no_keys_and_no_files() {
     let dir = MemDir::default();
     let log = open_with(&dir, FILE_BYTES);
     let model = MemEngine::new(EngineKind::Raft);
@@ -185,7 +180,7 @@ fn log_without_anything_in_it_gives_no_answers() {
 }
 
 #[test]
-fn log_has_no_other_column_family_and_writes_nothing_of_a_batch_with_one() {
+fn batch_with_a_foreign_column_family_is_refused_entirely() {
     let dir = MemDir::default();
     let log = open_with(&dir, FILE_BYTES);
     let foreign = EngineError::ForeignColumnFamily {

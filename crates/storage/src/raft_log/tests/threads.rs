@@ -1,4 +1,4 @@
-//! Several threads on one log. No test waits for a time: each waits for what the others did.
+//! Tests of concurrent access to the log. Threads wait for events, never for a fixed time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -16,16 +16,16 @@ use crate::raft_log::recovery::LogFault;
 
 const THREADS: u64 = 8;
 
-/// A generation that begins syncs what was written before. Who waits for that hears of it only when the
-/// marker says so.
+/// Starting a generation syncs the earlier records. A thread waiting for them must still update the
+/// marker before it returns.
 #[test]
-fn what_another_has_synced_is_promised_with_the_marker() {
+fn marker_is_updated_even_if_rotation_did_the_sync() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
     let before = dir.bytes(MARKER);
     write(&log, &put_entry(1, 2, b"second"));
-    // Too large for the file: a generation begins, and syncs the one before.
+    // This record does not fit, so a new generation starts and syncs the previous one.
     write(&log, &put_entry(1, 3, &[7; FILE_BYTES as usize]));
     assert_eq!(dir.bytes(MARKER), before);
     let syncs = dir.counts().syncs;
@@ -39,7 +39,7 @@ fn what_another_has_synced_is_promised_with_the_marker() {
 }
 
 #[test]
-fn records_that_come_during_a_sync_share_the_next_one() {
+fn writes_that_arrive_during_a_sync_share_the_next_sync() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(0, 1, b"begins the first file"));
@@ -50,7 +50,7 @@ fn records_that_come_during_a_sync_share_the_next_one() {
             let log = &log;
             scope.spawn(move || write_synced(log, &put_entry(region, 5, b"value")));
         }
-        // The first one holds the sync up until all have written.
+        // The first sync is blocked until all threads have written.
         dir.wait_until(|counts| {
             let written = counts.writes - before.writes;
             written as u64 == THREADS && counts.syncs > before.syncs
@@ -63,10 +63,10 @@ fn records_that_come_during_a_sync_share_the_next_one() {
     assert_eq!(all(&open(&left)), all(&log));
 }
 
-/// Two files begin while a sync of an earlier one is under way: what it makes durable is not
-/// taken for more than it is.
+/// New generations start while an older file is being synced. That sync must not be treated as
+/// covering their records.
 #[test]
-fn write_into_a_new_life_is_synced_though_an_older_sync_ends_later() {
+fn synced_writes_are_durable_despite_concurrent_rotation() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(0, 1, b"begins the first file"));
@@ -101,7 +101,7 @@ fn batch_of(region: u64, index: u64, rng: &mut ChaCha8Rng) -> WriteBatch {
     batch
 }
 
-/// Writes entries, and after each of the synced ones asks what a crash would leave.
+/// Writes entries, and periodically checks that a synced entry would survive a crash.
 fn write_entries(log: &Log<MemDir>, dir: &MemDir, region: u64) {
     let mut rng = ChaCha8Rng::seed_from_u64(region);
     for index in 1..=200 {
@@ -120,7 +120,7 @@ fn write_entries(log: &Log<MemDir>, dir: &MemDir, region: u64) {
     }
 }
 
-/// Entries of a region that a view finds: no hole, each with its own value.
+/// Checks that a view has a region's entries without gaps and with the right values.
 fn check_view(log: &Log<MemDir>, region: u64, rng: &mut ChaCha8Rng) {
     let view = log.view();
     let (start, end) = keys::raft_log_range(region);
@@ -147,7 +147,7 @@ fn check_view(log: &Log<MemDir>, region: u64, rng: &mut ChaCha8Rng) {
 }
 
 #[test]
-fn acknowledged_writes_of_all_threads_survive_and_readers_see_whole_logs() {
+fn concurrent_writes_survive_and_readers_see_no_gaps() {
     let dir = MemDir::default();
     let log = open(&dir);
     let is_over = AtomicBool::new(false);
@@ -178,9 +178,9 @@ fn acknowledged_writes_of_all_threads_survive_and_readers_see_whole_logs() {
     assert_eq!(all(&open(&left)), all(&log));
 }
 
-/// A view reads what it has seen, while all files of then are collected and used again.
+/// A view can still read its entries while garbage collection retires their files.
 #[test]
-fn view_keeps_its_files_from_being_used_again() {
+fn view_prevents_its_files_from_being_recycled() {
     let dir = MemDir::default();
     let log = open(&dir);
     for index in 0..30 {
@@ -200,7 +200,7 @@ fn view_keeps_its_files_from_being_used_again() {
         assert_eq!(found.as_deref(), Some(&[index as u8; 1_500][..]));
     }
     drop(view);
-    // Then they are.
+    // Once the view is dropped, its files are recycled.
     let before = dir.counts();
     for index in 300..400 {
         write(&log, &put_entry(2, index, &[0xee; 1_500]));
@@ -210,9 +210,9 @@ fn view_keeps_its_files_from_being_used_again() {
     assert!(log.used_bytes() < 8 * FILE_BYTES);
 }
 
-/// A writer whose sync fails takes the others along: none of them is told that it was synced.
+/// If one writer's sync fails, all waiting writers fail too.
 #[test]
-fn failed_sync_fails_all_that_wait_for_it() {
+fn failed_sync_fails_all_waiting_writers() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(0, 1, b"begins the first file"));

@@ -1,15 +1,16 @@
 //! Frees the space of deleted and expired values while the disk is nearly full.
 //!
-//! RocksDB compacts when it is written to, but writes are refused then: the space of deleted values
-//! would return only after the next start. So overlapping tables are compacted together if their
-//! live data is surely smaller than they are, and the new tables fit beside the old ones.
+//! RocksDB compacts in response to writes, but writes are refused on a full disk, so the space
+//! would be freed only after a restart. This module compacts a group of overlapping tables if its
+//! live data is certainly smaller than the tables, and the output fits next to the input.
 //!
-//! A scan counts live data uncompressed, so the estimate is never too low. An open snapshot keeps deleted
-//! data alive: nothing is compacted then. Tables that were not worth compacting are skipped until they
-//! are replaced or there is more free space.
+//! A scan measures the live data uncompressed, so the estimate is never too low. Nothing is
+//! compacted while a snapshot is open, because it keeps deleted data alive. Tables that were not
+//! worth compacting are skipped until they are replaced or more space is free.
 //!
-//! Limit: one table with a wide range joins all that it overlaps into one group. On a large store with
-//! little free space, the space of a part that was deleted then returns only with later writes.
+//! Limitation: one table with a wide range merges all tables that it overlaps into one group. On a
+//! large store with little free space, deleted data in that group is then freed only by later
+//! writes.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -25,30 +26,33 @@ use crate::rocks::engine::RocksEngine;
 /// Smaller groups are not worth a compaction.
 const GROUP_BYTES_MIN: u64 = 1 << 20;
 
-/// Groups of tables that were not worth compacting, by the names of their tables, with the free
-/// space at that time.
+/// Groups that were not worth compacting. Maps their table names to the space available at the
+/// time.
 #[derive(Debug, Default)]
-pub(crate) struct LeftGroups(Mutex<BTreeMap<Vec<String>, u64>>);
+pub(crate) struct SkippedGroups(Mutex<BTreeMap<Vec<String>, u64>>);
 
-impl LeftGroups {
-    /// True if a group may be skipped: the same tables, and at most a quarter more space.
-    fn hold(&self, names: &Vec<String>, room: u64) -> bool {
-        let left = self.0.lock();
-        left.get(names).is_some_and(|before| room / 5 <= before / 4)
+impl SkippedGroups {
+    /// Returns whether a group can be skipped: it has the same tables, and at most 25 % more space
+    /// is available.
+    fn can_skip(&self, names: &Vec<String>, space: u64) -> bool {
+        let skipped = self.0.lock();
+        skipped
+            .get(names)
+            .is_some_and(|before| space / 5 <= before / 4)
     }
 }
 
-/// Tables whose ranges overlap, directly or by others between them.
+/// Tables whose ranges overlap, directly or transitively.
 #[derive(Debug, PartialEq, Eq)]
 struct Group {
     names: Vec<String>,
     bytes: u64,
     start: Vec<u8>,
-    /// The last key.
+    /// The last key (inclusive).
     end: Vec<u8>,
 }
 
-/// Puts the tables that overlap together.
+/// Groups the tables that overlap.
 fn groups_of(mut tables: Vec<Table>) -> Vec<Group> {
     tables.sort_by(|one, other| one.start.cmp(&other.start));
     let mut groups: Vec<Group> = Vec::new();
@@ -74,27 +78,27 @@ fn groups_of(mut tables: Vec<Table>) -> Vec<Group> {
 }
 
 impl RocksEngine {
-    /// Compacts one group of tables of which much is deleted, if there is one whose new tables take at
-    /// most half of `free_bytes`. Returns whether it did.
+    /// Compacts one group of tables with much deleted data, if its output takes at most half of
+    /// `free_bytes`. Returns whether a compaction ran.
     ///
     /// # Errors
-    /// As a flush; `ReadFailed`, `Corruption`.
+    /// The errors of a flush, `ReadFailed` and `Corruption`.
     pub(in crate::rocks) fn compact_group(&self, free_bytes: u64) -> Result<bool, EngineError> {
         let _turn = self.inner.surveys.pause();
-        // Deletions in memtables do not show in the tables yet, so flush. Without space for that the
-        // process would end.
+        // Flush, because deletions in memtables are not in the tables yet. First check for space,
+        // because a failed flush would stop the process.
         let free_bytes = free_bytes.min(self.free_bytes());
         if self.pressure().memtable_bytes > free_bytes / 2 {
             return Ok(false);
         }
         self.flush()?;
-        let room = free_bytes / 2;
-        let mut left = BTreeMap::new();
+        let space = free_bytes / 2;
+        let mut skipped = BTreeMap::new();
         for cf in self.kind().column_families() {
             for group in groups_of(self.tables(*cf)?) {
-                let is_known = self.inner.left_groups.hold(&group.names, room);
-                if is_known || !self.is_worth_it(*cf, &group, room)? {
-                    left.insert(group.names, room);
+                let is_known = self.inner.skipped_groups.can_skip(&group.names, space);
+                if is_known || !self.is_worth_compacting(*cf, &group, space)? {
+                    skipped.insert(group.names, space);
                     continue;
                 }
                 let handle = self.inner.handle(*cf)?;
@@ -103,47 +107,47 @@ impl RocksEngine {
                     .db
                     .property_int_value_cf(handle, "rocksdb.num-snapshots");
                 if snapshots.ok().flatten() != Some(0) {
-                    // Another time.
+                    // An open snapshot may keep the deleted data alive, so try again later.
                     return Ok(false);
                 }
                 let range = (Some(&group.start), Some(&group.end));
                 self.inner.db.compact_range_cf(handle, range.0, range.1);
                 for group in groups_of(self.tables(*cf)?) {
-                    left.insert(group.names, room);
+                    skipped.insert(group.names, space);
                 }
-                *self.inner.left_groups.0.lock() = left;
+                *self.inner.skipped_groups.0.lock() = skipped;
                 return Ok(true);
             }
         }
-        *self.inner.left_groups.0.lock() = left;
+        *self.inner.skipped_groups.0.lock() = skipped;
         Ok(false)
     }
 
-    /// Whether the live data of a group fits into `room` and is at least a quarter smaller than its
+    /// Returns whether a group's live data fits in `space` and is at least 25 % smaller than its
     /// tables.
-    fn is_worth_it(&self, cf: Cf, group: &Group, room: u64) -> Result<bool, EngineError> {
+    fn is_worth_compacting(&self, cf: Cf, group: &Group, space: u64) -> Result<bool, EngineError> {
         if group.bytes < GROUP_BYTES_MIN {
             return Ok(false);
         }
-        let most = room.min(group.bytes - group.bytes / GARBAGE_PART);
-        let mut alive = 0;
+        let max = space.min(group.bytes - group.bytes / GARBAGE_PART);
+        let mut live_bytes = 0;
         let clocks = self.inner.clocks.usable();
-        let behind = [&group.end[..], b"\0"].concat();
-        self.scan_once(cf, &group.start, Some(&behind), &mut |key, value| {
+        let end = [&group.end[..], b"\0"].concat();
+        self.scan_once(cf, &group.start, Some(&end), &mut |key, value| {
             let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
             if !(is_raw
                 && clocks
                     .as_deref()
                     .is_some_and(|c| may_drop(c, cf, key, value)))
             {
-                alive += (key.len() + value.len()) as u64;
+                live_bytes += (key.len() + value.len()) as u64;
             }
-            match alive > most {
+            match live_bytes > max {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }
         })?;
-        Ok(alive <= most)
+        Ok(live_bytes <= max)
     }
 }
 
@@ -165,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_overlap_are_one_group() {
+    fn overlapping_tables_form_one_group() {
         let tables = [
             ("3", "d", "f"),
             ("1", "a", "c"),
@@ -191,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn room_of_deleted_values_comes_back_where_the_rest_fits() {
+    fn deleted_values_are_compacted_if_the_live_data_fits() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();
         const VALUE: usize = 100_000;
@@ -224,7 +228,8 @@ mod tests {
             "the rest does not fit"
         );
         assert!(!engine.compact_deleted(VALUE as u64).unwrap());
-        // What was left is looked at again when there is more room, but not while it is in use.
+        // A skipped group is checked again when more space is free, but not while a snapshot is
+        // open.
         let snapshot = engine.snapshot();
         assert!(
             !engine.compact_deleted(4 * before).unwrap(),

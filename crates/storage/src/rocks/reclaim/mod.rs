@@ -1,19 +1,21 @@
 //! Frees the disk space of expired and deleted values.
 //!
-//! RocksDB compacts only where it is written to, and merely moves tables of ascending keys. So this module
-//! starts compactions. It never drops a file, which could revive older values beneath it.
+//! RocksDB compacts only the ranges that are written to, and merely moves tables of ascending keys
+//! between levels. So this module triggers compactions itself. It never deletes a file directly,
+//! which could resurrect older values in lower levels.
 //!
-//! [`survey`] samples each table once, and again after a range deletion in it. It runs all the time.
-//! [`full_disk`] reads whole tables, and so also
-//! finds what samples miss; it runs only while the disk is nearly full.
+//! [`survey`] runs continuously. It samples each table once, and again after a range deletion in
+//! it. [`full_disk`] runs only while the disk is nearly full. It reads whole tables, so it also
+//! finds garbage that sampling misses.
 
 mod full_disk;
 mod sample;
 mod survey;
 mod tables;
 
-pub(super) use full_disk::LeftGroups;
+pub(super) use full_disk::SkippedGroups;
 pub(super) use survey::Surveys;
 
-/// A compaction must free at least one in this many bytes, which bounds its write amplification.
+/// A compaction must free at least `1 / GARBAGE_PART` of its input, which bounds write
+/// amplification.
 const GARBAGE_PART: u64 = 4;

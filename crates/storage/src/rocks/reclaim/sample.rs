@@ -7,7 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::live_spans::LiveSpan;
 use crate::raw_value;
 
-/// Expiry times in a sample.
+/// Number of expiry times in a sample.
 const SLOTS: usize = 32;
 
 /// The expiring data of one span.
@@ -15,13 +15,14 @@ pub(super) struct Sample {
     /// The span's first key, which selects the region clock.
     pub key: Bytes,
     pub expiries_ms: Vec<u64>,
-    /// The file space that each of them stands for.
+    /// The file space that each expiry time represents.
     pub bytes_each: u64,
 }
 
-/// Reservoir sampling: each slot holds the expiry of a random byte of all entries so far.
+/// Reservoir sampling: each slot holds the expiry time of one entry so far, chosen at random by
+/// size.
 pub(super) struct Sampler {
-    /// The expiry, and the total of bytes at which it is replaced.
+    /// Each slot's expiry time, and the value of `total_bytes` at which it is replaced.
     slots: [(Option<u64>, u64); SLOTS],
     total_bytes: u64,
     random: ChaCha8Rng,
@@ -46,7 +47,7 @@ impl Sampler {
         }
     }
 
-    /// `None` if no sampled value expires.
+    /// Returns the sample, or `None` if no sampled value expires.
     pub fn finish(self, span: LiveSpan) -> Option<Sample> {
         let expiries_ms: Vec<u64> = self.slots.iter().filter_map(|slot| slot.0).collect();
         (!expiries_ms.is_empty()).then_some(Sample {

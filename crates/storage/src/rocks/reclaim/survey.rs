@@ -1,13 +1,15 @@
-//! Estimates the garbage in the range of each table from samples, and compacts where it pays.
+//! Estimates the garbage in each table's range by sampling, and compacts where that is worthwhile.
 //!
-//! Survey    The range of a new table is divided into spans of live keys. File space outside them is deleted
-//!           data. The entries at both ends of a span suggest when its bytes expire.
-//! Verify    Those ends are biased: in time series they are the oldest and newest points. So a range that
-//!           seems to have expired is read whole, which gives a fair sample and the space that it needs.
-//! Compact   The compaction filter alone decides what has expired.
+//! 1. Survey: a new table's range is divided into spans of live keys. File space outside the spans
+//!    is deleted data. The entries at both ends of a span give an estimate of when its data
+//!    expires.
+//! 2. Verify: the ends are biased; in a time series they are the oldest and newest points. So a
+//!    range that appears to have expired is read in full, which gives an unbiased sample and the
+//!    space that a compaction needs.
+//! 3. Compact: only the compaction filter decides which values have expired.
 //!
-//! Table properties would be exact, but RocksDB's C API cannot collect them. Samples also cover tables that
-//! came with a snapshot or from an earlier release.
+//! Table properties would be exact, but RocksDB's C API cannot collect them. Sampling also covers
+//! tables from snapshots and earlier releases.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -26,22 +28,23 @@ use crate::rocks::engine::RocksEngine;
 
 /// A table's range is divided into at least this many spans.
 const SPANS: u64 = 8;
-/// Expiry is sampled only for a table that holds at least one in this many bytes of its range. Otherwise the
-/// tables beneath it cover that data, and verifying could read the whole store.
+/// Expiry is sampled only if a table holds at least `1 / OWN_PART` of the bytes in its range.
+/// Otherwise the tables below it cover that data, and verifying could read the whole store.
 const OWN_PART: u64 = 6;
-/// Most entries that are read from each end of a span.
+/// Maximum number of entries read from each end of a span.
 const END_ENTRIES_MAX: usize = 8;
-/// No further entry is read from an end after this many bytes.
+/// Reading from one end of a span stops after this many bytes.
 const END_BYTES_MAX: usize = 32 << 10;
-/// A sample ends at this many consecutive tombstones.
+/// Sampling stops after this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
-/// Smaller tables of locks are left to RocksDB. Each flush writes one with little but tombstones, and compacting
-/// it would cause the next flush.
+/// Smaller lock tables are left to RocksDB. Each flush writes one that contains mostly tombstones,
+/// and compacting it would trigger another flush.
 const LOCK_TABLE_BYTES_MIN: u64 = 1 << 20;
-/// Deleted ranges that are remembered between two rounds. The last one grows to cover any further ones.
+/// Maximum number of deleted ranges remembered between rounds. The last one grows to cover any
+/// more.
 const DELETED_RANGES_MAX: usize = 256;
 
-/// The surveys of an engine's tables: at most a few KiB for each.
+/// The surveys of an engine's tables, which take at most a few KiB each.
 #[derive(Default)]
 pub(crate) struct Surveys {
     by_table: Mutex<BTreeMap<String, Survey>>,
@@ -50,12 +53,12 @@ pub(crate) struct Surveys {
 }
 
 impl Surveys {
-    /// Holds back compactions by survey, which would count on the same free space as the caller.
+    /// Pauses survey compactions, which would compete with the caller for the same free space.
     pub fn pause(&self) -> impl Drop {
         self.by_table.lock()
     }
 
-    /// Notes the range tombstones of a batch that was written.
+    /// Records the range tombstones of a batch that was written.
     pub fn on_written(&self, batch: &WriteBatch) {
         let mut deleted = self.deleted.lock();
         for change in batch.changes() {
@@ -81,12 +84,13 @@ struct Survey {
     /// File space of the range in all tables.
     bytes: u64,
     deleted_bytes: u64,
-    /// A lower bound of what a compaction frees.
+    /// A lower bound on the bytes that a compaction frees.
     certain_bytes: u64,
     samples: Vec<Sample>,
     /// Snapshots below this number may still see the deleted data, which a compaction would then keep.
     next_snapshot: u64,
-    /// Set if a range was deleted since: its place among the tables that wait to be sampled again.
+    /// Set if a range was deleted after the survey: the table's position in the queue for
+    /// resampling.
     stale_turn: Option<u64>,
 }
 
@@ -98,7 +102,7 @@ enum Depth {
 }
 
 impl Survey {
-    /// Estimated bytes that a compaction frees, given the clock for each key.
+    /// Estimates the bytes that a compaction frees, given the clock for each key.
     fn garbage(&self, clock_ms: impl Fn(&[u8]) -> Option<u64>) -> u64 {
         let expired = self.samples.iter().map(|sample| {
             let clock_ms = clock_ms(&sample.key);
@@ -117,7 +121,7 @@ fn is_worthwhile(garbage_bytes: u64, compacted_bytes: u64) -> bool {
 }
 
 impl RocksEngine {
-    /// As [`Engine::find_garbage`](crate::Engine::find_garbage).
+    /// Implements [`Engine::find_garbage`](crate::Engine::find_garbage).
     pub(in crate::rocks) fn survey_tables(
         &self,
         now_ms: u64,
@@ -134,7 +138,8 @@ impl RocksEngine {
         }
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
-        // The flushed table alone would not reveal them: it also spans all other recent writes.
+        // Resample the tables that the deletions overlap. The flushed table alone would not reveal
+        // the deletions, because it also spans all other recent writes.
         let turn = previous
             .values()
             .filter_map(|survey| survey.stale_turn)
@@ -156,7 +161,8 @@ impl RocksEngine {
                 due.extend(turn.map(|turn| (turn, cf, table)));
             }
         }
-        // New tables before stale ones. Then oldest first, by file number: RocksDB soon replaces many of the newest.
+        // Sample new tables before stale ones, and older files first, because RocksDB soon replaces
+        // many of the newest.
         due.sort_by_cached_key(|(turn, _, table)| (*turn, table.name.len(), table.name.clone()));
         for (_, cf, table) in due.into_iter().take_while(|_| proceed()) {
             let survey = self.survey(cf, &table, Depth::Ends)?;
@@ -174,7 +180,7 @@ impl RocksEngine {
         Ok(expired.collect())
     }
 
-    /// As [`Engine::compact_garbage`](crate::Engine::compact_garbage).
+    /// Implements [`Engine::compact_garbage`](crate::Engine::compact_garbage).
     pub(in crate::rocks) fn compact_surveyed(
         &self,
         proceed: &mut dyn FnMut() -> bool,
@@ -195,7 +201,7 @@ impl RocksEngine {
             let Some(table) = tables.iter().find(|table| table.name == *name) else {
                 continue;
             };
-            // Tables are rewritten whole, however little of them is in the range.
+            // Tables are rewritten in full, however little they overlap the range.
             let overlapping = tables.iter().filter(|t| t.range().overlaps(&survey.range));
             let cost = overlapping.map(|t| t.bytes).fold(survey.bytes, u64::max);
             let input = compaction_input_bytes(&tables, &survey.range);

@@ -1,4 +1,4 @@
-//! The tables of an engine, and the free space beside them.
+//! Lists an engine's tables and the free space on its disk.
 
 use nix::sys::statvfs::statvfs;
 
@@ -13,7 +13,7 @@ pub(super) struct Table {
     pub level: i32,
     pub bytes: u64,
     pub start: Vec<u8>,
-    /// The last key.
+    /// The last key (inclusive).
     pub end: Vec<u8>,
 }
 
@@ -23,8 +23,8 @@ impl Table {
     }
 }
 
-/// Bytes of the tables that a compaction of `range` rewrites: those that overlap it, and those of level 0 and
-/// of the level below it that they pull in.
+/// Returns the size of the tables that a compaction of `range` rewrites: those that overlap it,
+/// plus the level 0 and base level tables that they pull in.
 pub(super) fn compaction_input_bytes(tables: &[Table], range: &KeyRange) -> u64 {
     let level_0 = || {
         tables
@@ -52,8 +52,8 @@ pub(super) fn compaction_input_bytes(tables: &[Table], range: &KeyRange) -> u64 
 }
 
 impl RocksEngine {
-    /// Free bytes on the engine's disk now: another engine may have used some since the caller
-    /// measured.
+    /// Returns the current free space on the engine's disk. Another engine may have used some since
+    /// the caller measured it.
     pub(super) fn free_bytes(&self) -> u64 {
         statvfs(self.inner.db.path()).map_or(u64::MAX, |found| {
             let blocks = found.blocks_available();

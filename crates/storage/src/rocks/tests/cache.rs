@@ -1,11 +1,11 @@
-//! What a get reads from disk when the data exceeds the block cache.
+//! Tests how much a get reads from disk when the data exceeds the block cache.
 
 use rocksdb::PerfMetric::BlockReadByte;
 
 use super::work::{count, key, noise, write};
 use super::*;
 
-/// Their filter is about twice as large as the cache.
+/// Enough keys that their bloom filter is about twice as large as the cache.
 const KEYS: u64 = 400_000;
 
 fn open_with_small_cache(directory: &Path) -> RocksEngine {
@@ -43,7 +43,7 @@ fn get_reads_a_few_small_blocks_of_a_large_table() {
 }
 
 #[test]
-fn get_reads_little_of_an_unpartitioned_table_of_an_earlier_release() {
+fn get_reads_few_bytes_from_an_unpartitioned_table() {
     let directory = tempfile::tempdir().unwrap();
     let mut format = rocksdb::BlockBasedOptions::default();
     format.set_bloom_filter(10.0, false);
@@ -61,16 +61,17 @@ fn get_reads_little_of_an_unpartitioned_table_of_an_earlier_release() {
     assert_gets_read_little(&engine);
 }
 
-/// With more tables than open files, so that tables, index partitions and data blocks all go missing.
+/// There are more tables than open files, so tables, index partitions and data blocks all miss the
+/// cache.
 #[test]
-fn cached_get_reads_nothing_and_never_returns_an_older_value() {
+fn cached_get_never_reads_the_disk_or_returns_a_stale_value() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open_with_small_cache(directory.path());
     write(&engine, |b| {
         (0..2000).for_each(|n| b.put(Cf::Raw, key(n), "old"))
     });
     engine.compact(Cf::Raw).unwrap();
-    engine.hold_writers_up(Cf::Raw, false);
+    engine.stall_writes(Cf::Raw, false);
     for n in 0..2000 {
         write(&engine, |b| b.put(Cf::Raw, key(n), noise(n, 1000)));
         if n % 25 == 24 {

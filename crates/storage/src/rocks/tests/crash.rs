@@ -1,6 +1,6 @@
-//! The rules for crashes on real files.
+//! Tests the crash rules on real files.
 //!
-//! A crash is played by copying an engine's folder while it is open (`image.rs`).
+//! A crash is simulated by copying an engine's directory while it is open (`image.rs`).
 
 use std::fs;
 use std::io::Write as _;
@@ -36,12 +36,12 @@ fn open_raft(dir: &Path) -> Result<DiskEngine, OpenError> {
     DiskEngine::open(EngineKind::Raft, dir, &options())
 }
 
-/// The newest log in a folder.
+/// Returns the newest log file in a directory.
 fn log_file(dir: &Path) -> PathBuf {
     let mut logs: Vec<_> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|ending| ending == "log"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
         .collect();
     logs.sort();
     logs.pop().expect("there is a log")
@@ -53,7 +53,7 @@ fn flip(file: &Path, byte: u64, mask: u8) {
     fs::write(file, bytes).unwrap();
 }
 
-fn cut(file: &Path, length: u64) {
+fn truncate(file: &Path, length: u64) {
     fs::OpenOptions::new()
         .write(true)
         .open(file)
@@ -68,7 +68,7 @@ fn length(file: &Path) -> u64 {
 
 const KEYS: usize = 1000;
 
-/// A crashed raft engine with 1,000 synced keys, each a batch.
+/// Returns the directory of a crashed Raft engine with 1,000 synced keys, one per batch.
 fn thousand_keys() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let engine = open_raft(dir.path()).unwrap();
@@ -80,9 +80,9 @@ fn thousand_keys() -> TempDir {
     copy(dir.path())
 }
 
-/// Bytes of the records of `thousand_keys`.
+/// Size of each record in `thousand_keys`.
 const RECORD: u64 = 32 + 1 + 1 + 4 + 2 + 200;
-/// Where they begin.
+/// Offset of the first record.
 const FIRST_RECORD: u64 = 4096;
 
 fn count(engine: &DiskEngine) -> usize {
@@ -104,24 +104,24 @@ fn count(engine: &DiskEngine) -> usize {
 }
 
 #[test]
-fn crash_rule_raft_wal_recovery() {
+fn crash_rule_raft_wal_recovery_keeps_synced_records_or_refuses() {
     // Synced records survive.
     let dir = thousand_keys();
     assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS);
 
-    // A tail that was synced and is cut is refused. Where a power cut has left no marker of that
-    // sync it looks like a torn write: the record that it hits is lost, no other.
+    // Truncating a synced tail is refused. If a power cut also lost the marker, it looks like a
+    // torn write, and only the truncated record is lost.
     let dir = thousand_keys();
     let end = FIRST_RECORD + KEYS as u64 * RECORD;
-    cut(&log_file(dir.path()), end - 10);
+    truncate(&log_file(dir.path()), end - 10);
     let line = open_raft(dir.path()).unwrap_err().to_string();
-    let place = format!("at offset {}", end - RECORD);
-    assert!(line.contains(&place), "{place}: {line}");
+    let location = format!("at offset {}", end - RECORD);
+    assert!(line.contains(&location), "{location}: {line}");
     std::fs::remove_file(dir.path().join("synced")).unwrap();
     assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS - 1);
 
-    // A flipped bit before the last record never drops a synced record in silence: it is
-    // refused, with file and offset.
+    // A flipped bit before the last record never drops a synced record silently. The log is
+    // refused, and the error gives the file and offset.
     let original = thousand_keys();
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     for _ in 0..30 {
@@ -138,7 +138,7 @@ fn crash_rule_raft_wal_recovery() {
     assert_eq!(damage(dir.path()), (log, LogFault::Header));
 }
 
-/// Why the raft engine in a folder is refused.
+/// Returns the file and the corruption for which the Raft engine in `dir` is refused.
 fn damage(dir: &Path) -> (PathBuf, LogFault) {
     match open_raft(dir).unwrap_err() {
         OpenError::DamagedRaftLog(damage) => (damage.file, damage.fault),
@@ -146,9 +146,9 @@ fn damage(dir: &Path) -> (PathBuf, LogFault) {
     }
 }
 
-/// RocksDB would loop for ever on a recycled type where nothing is recycled.
+/// RocksDB would loop forever on a recyclable record type if WAL recycling is off.
 #[test]
-fn crash_rule_kv_wal_recovery_refuses_recycled_type_before_open() {
+fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let mut batch = WriteBatch::new();
@@ -156,7 +156,7 @@ fn crash_rule_kv_wal_recovery_refuses_recycled_type_before_open() {
     engine.write(&batch, Durability::Synced).unwrap();
     let crashed = copy(dir.path());
     let log = log_file(crashed.path());
-    // Bit 2 of the first record's type; it lies in the last block as well.
+    // Flip bit 2 of the first record's type. This record is also in the last block.
     flip(&log, 6, 4);
     let before = fs::read(&log).unwrap();
     let error = open(crashed.path()).unwrap_err();
@@ -168,7 +168,7 @@ fn crash_rule_kv_wal_recovery_refuses_recycled_type_before_open() {
     assert_eq!(before, fs::read(&log).unwrap(), "the log is as it was");
 }
 
-/// Versions before format 2 had the raft engine in RocksDB, with logs of the same names.
+/// Before format 2, this directory held a RocksDB database, whose WAL files have the same names.
 #[test]
 fn raft_engine_of_an_earlier_version_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -179,7 +179,7 @@ fn raft_engine_of_an_earlier_version_is_refused() {
 }
 
 #[test]
-fn crash_rule_kv_wal_off_refused() {
+fn crash_rule_kv_wal_off_is_refused_without_atomic_flush() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let settings = EngineOptions {
@@ -198,7 +198,7 @@ fn crash_rule_kv_wal_off_refused() {
     assert!(!path.exists(), "nothing is touched");
 }
 
-/// Settings of a kv engine without a log.
+/// Returns settings for a data engine without a WAL.
 fn without_wal(kv_memtable_bytes: usize) -> EngineOptions {
     EngineOptions {
         kv_wal: false,
@@ -208,9 +208,9 @@ fn without_wal(kv_memtable_bytes: usize) -> EngineOptions {
     }
 }
 
-/// With atomic flush the log may be off: a crash leaves the state of one moment.
+/// With atomic flush the WAL may be off, because a crash leaves a consistent state.
 #[test]
-fn crash_rule_kv_wal_off_with_atomic_flush() {
+fn crash_rule_atomic_flush_keeps_families_consistent_without_a_wal() {
     let dir = tempfile::tempdir().unwrap();
     let settings = without_wal(options().kv_memtable_bytes);
     let engine = RocksEngine::open(dir.path(), &settings).unwrap();
@@ -231,10 +231,10 @@ fn crash_rule_kv_wal_off_with_atomic_flush() {
     }
 }
 
-/// RocksDB flushes when one column family is full. The others must be flushed with it, as of the same
-/// batch: an applied index behind the data has entries applied twice, one ahead of them not at all.
+/// When one column family is full, RocksDB must flush all of them up to the same batch. If the
+/// applied index lagged the data, entries would be applied twice; if it led, they would be skipped.
 #[test]
-fn crash_rule_kv_wal_off_flushes_all_families_at_one_moment() {
+fn crash_rule_full_memtable_flushes_all_families_atomically() {
     let dir = tempfile::tempdir().unwrap();
     let settings = without_wal(256 << 10);
     let engine = RocksEngine::open(dir.path(), &settings).unwrap();
@@ -248,7 +248,7 @@ fn crash_rule_kv_wal_off_flushes_all_families_at_one_moment() {
     drop(engine);
     let after = RocksEngine::open(crashed.path(), &settings).unwrap();
     let applied = after.get(Cf::Raft, b"applied").unwrap();
-    let applied: u32 = String::from_utf8(applied.expect("it was flushed by itself").to_vec())
+    let applied: u32 = String::from_utf8(applied.expect("it was flushed automatically").to_vec())
         .unwrap()
         .parse()
         .unwrap();
@@ -259,10 +259,11 @@ fn crash_rule_kv_wal_off_flushes_all_families_at_one_moment() {
     }
 }
 
-/// A synced write is in the tables when it returns, also where others flush at the same time. RocksDB
-/// alone does not promise that: it waits for the memtable of one column family by the number of another's.
+/// A synced write is in the SST files when it returns, even during concurrent flushes. RocksDB
+/// alone does not guarantee this, because it waits for one column family's memtable by another's
+/// ID.
 #[test]
-fn crash_rule_synced_write_is_durable_beside_other_flushes() {
+fn crash_rule_synced_write_is_durable_despite_concurrent_flushes() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksEngine::open(dir.path(), &without_wal(64 << 10)).unwrap();
     std::thread::scope(|scope| {
@@ -273,7 +274,7 @@ fn crash_rule_synced_write_is_durable_beside_other_flushes() {
                     let key = format!("{writer}-{n}");
                     let mut batch = WriteBatch::new();
                     batch.put(Cf::Raft, key.clone(), "state");
-                    // So that the column families have memtables of different numbers.
+                    // This gives the column families different memtable IDs.
                     if (writer + n) % 3 == 0 {
                         batch.put(Cf::Raw, format!("z{key}"), vec![7; 4 << 10]);
                     }
@@ -286,10 +287,10 @@ fn crash_rule_synced_write_is_durable_beside_other_flushes() {
     });
 }
 
-/// What lies in a memtable is not durable without a log, until RocksDB flushes it by itself, all
-/// column families at once; with a log it is unknown.
+/// Without a WAL, memtable contents become durable when RocksDB flushes all column families. With a
+/// WAL, the durable state is unknown.
 #[test]
-fn what_was_flushed_is_known_to_be_durable() {
+fn get_durable_returns_only_flushed_values() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksEngine::open(dir.path(), &without_wal(256 << 10)).unwrap();
     assert!(engine.is_durable_by_flush());
@@ -307,26 +308,26 @@ fn what_was_flushed_is_known_to_be_durable() {
     assert_eq!(applied().as_deref(), Some(&b"1"[..]));
     let mut next = 3;
     while applied().as_deref() == Some(&b"1"[..]) {
-        assert!(next < 100_000, "nothing is flushed by itself");
+        assert!(next < 100_000, "no automatic flush happened");
         write(next);
         next += 1;
     }
-    let said = applied();
+    let reported = applied();
     let crashed = copy(dir.path());
     let after = RocksEngine::open(crashed.path(), &without_wal(256 << 10)).unwrap();
     let number = |found: Option<Bytes>| {
         let text = String::from_utf8(found.unwrap().to_vec()).unwrap();
         text.parse::<u32>().unwrap()
     };
-    // What was said to be durable is there after a crash, and it was not all.
+    // Everything reported as durable survives a crash.
     let left = after.get(Cf::Raft, b"applied").unwrap();
     assert!(
-        number(said.clone()) <= number(left.clone()),
-        "{said:?} {left:?}"
+        number(reported.clone()) <= number(left.clone()),
+        "{reported:?} {left:?}"
     );
     let left = number(left);
     assert!(left < next);
-    // All column families at once.
+    // All column families were flushed together.
     for n in 1..next {
         let found = after.get(Cf::Raw, format!("z{n:04}").as_bytes()).unwrap();
         assert_eq!(found.is_some(), n <= left, "key {n}, applied {left}");
@@ -341,21 +342,21 @@ fn what_was_flushed_is_known_to_be_durable() {
     assert_eq!(engine.get_durable(Cf::Raft, b"applied").unwrap(), None);
 }
 
-/// Set in the process that `crash_rule_failed_sync_on_real_files` starts.
-const CHILD: &str = "STRATA_TEST_FAILED_SYNC_FOLDER";
+/// Set in the process that `crash_rule_failed_write_on_real_files_poisons_the_engine` starts.
+const CHILD: &str = "STRATA_TEST_FAILED_SYNC_DIR";
 
-/// A real failed write: the system refuses to let the log grow. After it the engine
-/// refuses everything, also when the system would write again.
+/// Causes a real write failure with a file size limit. The engine then refuses all writes, even
+/// after the limit is lifted.
 #[test]
-fn crash_rule_failed_sync_on_real_files() {
+fn crash_rule_failed_write_on_real_files_poisons_the_engine() {
     if let Some(dir) = std::env::var_os(CHILD) {
         return fail_a_real_write(Path::new(&dir));
     }
     let dir = tempfile::tempdir().unwrap();
-    // The limit holds for a whole process, so the test runs itself as a child.
+    // The limit applies to a whole process, so the test runs itself as a child.
     let output = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "--nocapture"])
-        .arg("rocks::tests::crash::crash_rule_failed_sync_on_real_files")
+        .arg("rocks::tests::crash::crash_rule_failed_write_on_real_files_poisons_the_engine")
         .env(CHILD, dir.path())
         .output()
         .unwrap();
@@ -367,7 +368,7 @@ fn crash_rule_failed_sync_on_real_files() {
         .and_then(|(_, count)| count.trim().parse().ok())
         .unwrap_or_else(|| panic!("the child did not report: {text}"));
     assert!(acknowledged > 0);
-    // What was acknowledged is there after the process has ended.
+    // All acknowledged writes survive the child's exit.
     let engine = open_raft(dir.path()).unwrap();
     assert!(count(&engine) >= acknowledged);
 }
@@ -391,7 +392,7 @@ fn fail_a_real_write(dir: &Path) {
     assert!(matches!(first, EngineError::WriteFailed { .. }), "{first}");
     assert!(first.is_fatal());
     setrlimit(Resource::RLIMIT_FSIZE, hard, hard).unwrap();
-    let poisoned = |response| matches!(response, Err(EngineError::Poisoned { .. }));
+    let poisoned = |result| matches!(result, Err(EngineError::Poisoned { .. }));
     assert!(poisoned(write(acknowledged)));
     assert!(poisoned(engine.make_durable()));
     let line = format!("\nacknowledged {acknowledged}\n");
@@ -412,8 +413,8 @@ fn apply_state(applied: u64, truncated: u64) -> RaftApplyState {
     }
 }
 
-/// A node that has appended (synced) and applied (unsynced) entries up to `LAST` of one
-/// region, and was killed. The folders of its kv and raft engine.
+/// Simulates a node that appended (synced) and applied (unsynced) one region's entries up to
+/// `LAST`, and was then killed. Returns the directories of its data engine and Raft engine.
 fn killed_node() -> (TempDir, TempDir) {
     let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let engines = open_both(&dirs).unwrap();
@@ -484,20 +485,20 @@ fn load(engines: &Engines<DiskEngine>) -> Result<PeerStorage<DiskEngine>, Error>
 }
 
 #[test]
-fn bad_input_cut_raft_wal() {
-    // Nothing is cut: everything is there.
+fn bad_input_cut_raft_wal_is_refused() {
+    // Without truncation, everything is recovered.
     let storage = load(&open_both(&killed_node()).unwrap()).unwrap();
     assert_eq!(
         (storage.applied_index(), storage.last().index),
         (LAST, LAST)
     );
 
-    // Cut back by many records.
+    // Truncate many records.
     let dirs = killed_node();
-    cut(&log_file(dirs.1.path()), FIRST_RECORD + 2 * BLOCK);
+    truncate(&log_file(dirs.1.path()), FIRST_RECORD + 2 * BLOCK);
     let line = open_both(&dirs).unwrap_err().to_string();
     assert!(line.contains("damaged record at offset "), "{line}");
-    // Without a marker it may be a torn write, but the start check knows better.
+    // Without the marker this looks like a torn write, but the startup check detects the loss.
     std::fs::remove_file(dirs.1.path().join("synced")).unwrap();
     let engines = open_both(&dirs).unwrap();
     let error = load(&engines).unwrap_err();
@@ -514,7 +515,7 @@ fn bad_input_cut_raft_wal() {
 }
 
 #[test]
-fn bad_input_flipped_bit_raft_wal() {
+fn bad_input_flipped_bit_in_raft_wal_is_refused() {
     let dirs = killed_node();
     let log = log_file(dirs.1.path());
     flip(&log, 3 * BLOCK + 1234, 0x20);
@@ -526,7 +527,7 @@ fn bad_input_flipped_bit_raft_wal() {
     );
     assert!(line.contains(log.to_str().unwrap()), "{line}");
 
-    // Behind the last record nothing counts.
+    // Corruption after the last record is ignored.
     let (kv, raft) = killed_node();
     let log = log_file(raft.path());
     flip(&log, length(&log) - 100, 0x40);
@@ -535,8 +536,8 @@ fn bad_input_flipped_bit_raft_wal() {
 }
 
 #[test]
-fn bad_input_flipped_bit_kv_wal() {
-    // What the kv engine lost is replayed from the raft log.
+fn bad_input_flipped_bit_in_kv_wal_causes_replay_or_refusal() {
+    // Writes that the data engine lost are replayed from the Raft log.
     let dirs = killed_node();
     let log = log_file(dirs.0.path());
     flip(&log, BLOCK + 4321, 0x10);
@@ -552,7 +553,7 @@ fn bad_input_flipped_bit_kv_wal() {
         has(applied) && !has(applied + 1),
         "data and apply state agree"
     );
-    // A step of replay reads a part.
+    // Each call returns only some of the entries to replay.
     let mut replayed = applied;
     while replayed < LAST {
         let part = storage.entries(replayed + 1, LAST + 1, u64::MAX).unwrap();
@@ -563,7 +564,7 @@ fn bad_input_flipped_bit_kv_wal() {
     assert!(storage.hard_state().commit >= applied);
     drop((storage, engines));
 
-    // Where the raft log was compacted beyond what kv holds, the start check refuses.
+    // If the Raft log was compacted beyond the recovered applied index, the startup check fails.
     let (kv, raft) = killed_node();
     flip(&log_file(kv.path()), BLOCK + 4321, 0x10);
     let dirs = (kv, raft);
@@ -586,7 +587,7 @@ fn bad_input_flipped_bit_kv_wal() {
         }
     );
 
-    // A type that is not ours is refused before RocksDB sees it.
+    // An unexpected record type is refused before RocksDB reads it.
     let dirs = killed_node();
     flip(&log_file(dirs.0.path()), 6, 4);
     let error = open_both(&dirs).unwrap_err();

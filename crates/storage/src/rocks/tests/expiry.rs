@@ -1,4 +1,5 @@
-//! Compaction drops what expired by published clocks, and nothing that can be seen.
+//! Compaction drops values that have expired according to the published clocks, but no visible
+//! ones.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ fn ttl_filter_drops_expired_values_of_live_regions() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     for cf in [Cf::Raw, Cf::Raw2] {
-        // An older value that never expires lies in a deeper file.
+        // Put an older value that never expires in a lower level.
         write(&engine, cf, "za", None);
         engine.flush().unwrap();
         engine.compact(cf).unwrap();
@@ -44,16 +45,16 @@ fn ttl_filter_drops_expired_values_of_live_regions() {
         engine.compact(cf).unwrap();
         assert!(
             !present(&engine, cf, "za"),
-            "expired, and nothing older shows"
+            "expired, and no older value is visible"
         );
         assert!(present(&engine, cf, "zb"));
         assert!(present(&engine, cf, "zc"));
-        assert!(present(&engine, cf, "zz"), "of no live region");
+        assert!(present(&engine, cf, "zz"), "not in a live region");
     }
 }
 
 #[test]
-fn ttl_filter_spares_what_an_open_snapshot_sees() {
+fn ttl_filter_keeps_values_visible_to_an_open_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     write(&engine, Cf::Raw, "za", Some(100));
@@ -66,7 +67,7 @@ fn ttl_filter_spares_what_an_open_snapshot_sees() {
     assert!(present(&engine, Cf::Raw, "za"));
     drop(other);
     assert_eq!(engine.expiry_clocks().open_snapshots(), 0);
-    // RocksDB compacts again what a later write joins.
+    // RocksDB recompacts the table only together with a newer write.
     write(&engine, Cf::Raw, "zb", None);
     engine.flush().unwrap();
     engine.compact(Cf::Raw).unwrap();

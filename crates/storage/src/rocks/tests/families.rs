@@ -1,4 +1,4 @@
-//! Column families that are created with their first key, and scans that must not wait for the disk.
+//! Tests of column families that are created on demand, and of scans that must not read the disk.
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
@@ -11,7 +11,7 @@ use crate::{MemEngine, region_checksum};
 
 const ON_DEMAND: [Cf; 3] = [Cf::Default2, Cf::Lock2, Cf::Write2];
 
-/// Those of them that the database in a directory has.
+/// Returns the on-demand column families that exist in the database in `directory`.
 pub(crate) fn created_on_demand(directory: &Path) -> Vec<Cf> {
     let names = Database::list_cf(&rocksdb::Options::default(), directory).unwrap();
     let exists = |cf: &Cf| names.iter().any(|name| name == cf.name());
@@ -86,7 +86,7 @@ fn reads_and_deletions_create_no_family() {
 }
 
 #[test]
-fn the_first_put_creates_its_family_for_good() {
+fn first_put_creates_its_column_family_permanently() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
     let before = engine.snapshot();
@@ -111,7 +111,7 @@ fn the_first_put_creates_its_family_for_good() {
 }
 
 #[test]
-fn a_range_deletion_covers_keys_that_create_the_family_in_the_same_batch() {
+fn range_deletion_applies_to_a_family_created_in_the_same_batch() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
     let mut batch = WriteBatch::new();
@@ -155,7 +155,7 @@ fn crash_rule_atomic_flush_covers_families_that_were_created_later() {
 }
 
 #[test]
-fn checksums_cover_the_keys_of_these_families_and_not_their_existence() {
+fn checksum_ignores_empty_on_demand_families() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
     let region = Region {

@@ -1,6 +1,6 @@
-//! What a crash leaves of an engine's folder: a copy that is made while the engine is open.
+//! Simulates a crash by copying an engine's directory while the engine is open.
 //!
-//! It holds what the process has written and nothing that a close would add.
+//! The copy contains what the process has written, but nothing that a clean shutdown would add.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -9,16 +9,17 @@ use std::time::SystemTime;
 
 use tempfile::TempDir;
 
-/// Most attempts to make a copy. There are no writes meanwhile, so the background work ends.
-const TURNS_MAX: u32 = 10_000;
+/// Maximum number of copy attempts. Nothing is written meanwhile, so background work eventually
+/// ends.
+const ATTEMPTS_MAX: u32 = 10_000;
 
-/// The folder as of one moment.
+/// Returns a point-in-time copy of a directory.
 ///
-/// RocksDB flushes and compacts in the background: of a folder that changes under the copy, a manifest
-/// may name a table that was not there when the folder was listed, or is gone by now. Such a copy is
-/// of no moment, no crash leaves it, and it is made again.
+/// RocksDB flushes and compacts in the background. If the directory changes during the copy, the
+/// manifest may refer to a table that was not copied. No crash could leave such a state, so the
+/// copy is retried.
 pub(crate) fn copy(from: &Path) -> TempDir {
-    for _ in 0..TURNS_MAX {
+    for _ in 0..ATTEMPTS_MAX {
         let before = listing(from);
         let to = tempfile::tempdir().unwrap();
         for (path, _, _) in &before {
@@ -32,10 +33,10 @@ pub(crate) fn copy(from: &Path) -> TempDir {
             return to;
         }
     }
-    panic!("the folder changed under each of {TURNS_MAX} copies");
+    panic!("the directory changed during each of {ATTEMPTS_MAX} copies");
 }
 
-/// Each file of a folder with its length and when it was written last, by name.
+/// Lists a directory's files in name order, with their lengths and modification times.
 fn listing(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let of = |path: PathBuf| match fs::metadata(&path) {
         Ok(found) => Some((path, found.len(), found.modified().unwrap())),

@@ -1,11 +1,11 @@
-//! What the engine reports while its compactions lag, and their priority.
+//! Tests the pressure that the engine reports while compactions lag, and their CPU priority.
 
 use super::work::default_engine;
 use super::*;
 use crate::rocks::pressure::LEVEL0_FILES;
 
 #[test]
-fn pressure_rises_with_each_file_in_level_zero_before_rocksdb_delays_a_write() {
+fn pressure_rises_with_level_0_files_before_writes_are_delayed() {
     let (_directory, engine) = default_engine();
     let family = engine.inner.existing(Cf::Raw).unwrap().unwrap();
     // Disabling compactions would disable RocksDB's delays as well.
@@ -39,7 +39,7 @@ fn compactions_have_a_lower_priority_than_flushes() {
         let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
         let stats =
             threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
-        // Field 19 in proc(5), where the name is field 2.
+        // The nice value is field 19 in proc(5), and the name is field 2.
         let nice = |stat: String| {
             stat.split_once(name)?
                 .1

@@ -1,4 +1,4 @@
-//! Queues cost the same at any age, and skipping their tombstones changes no result.
+//! Tests that queue workloads do not slow down over time, and that skipping tombstones is correct.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,12 +32,13 @@ fn keys(
     found
 }
 
-/// Asserts that no tenth of the steps compares more than twice as many keys as the first.
+/// Asserts that each tenth of the steps needs less than twice the key comparisons of the first
+/// tenth.
 fn assert_flat(steps: u64, step: impl FnMut(u64)) {
     assert_growth_below(2, steps, step);
 }
 
-/// As [`assert_flat`], with any factor. A cost proportional to the queue's age grows 19-fold.
+/// Like [`assert_flat`], with a given factor. A cost proportional to the queue's age grows 19-fold.
 fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
     let mut tenth = |n: u64| {
         let steps = n * steps / 10..(n + 1) * steps / 10;
@@ -54,9 +55,10 @@ fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
 }
 
 #[test]
-fn trimming_a_queue_by_range_costs_the_same_at_any_age() {
-    // Point deletions, and range tombstones. The former cost little more than seeks in the memtable's
-    // skip list, whose shape is random and cannot be seeded: they can double by chance.
+fn trimming_a_queue_by_range_does_not_slow_down() {
+    // The first case uses point deletions, the second range tombstones. Point deletions cost little
+    // more than seeks in the memtable's skip list, whose random shape cannot be seeded, so their
+    // cost can double by chance.
     for (steps, jobs, factor) in [(10_000, 1, 3), (100, 1500, 2)] {
         let (_directory, engine) = default_engine();
         assert_growth_below(factor, steps, |n| {
@@ -72,7 +74,7 @@ fn trimming_a_queue_by_range_costs_the_same_at_any_age() {
 }
 
 #[test]
-fn consuming_a_queue_by_key_costs_the_same_at_any_age() {
+fn consuming_a_queue_by_key_does_not_slow_down() {
     for direction in [Forward, Backward] {
         // A job that is never consumed puts the tombstones into the middle of the scan.
         for stuck in [0, 1] {
@@ -92,7 +94,7 @@ fn consuming_a_queue_by_key_costs_the_same_at_any_age() {
 }
 
 #[test]
-fn consuming_a_queue_with_priorities_costs_the_same_at_any_age() {
+fn consuming_a_priority_queue_does_not_slow_down() {
     let (_directory, engine) = default_engine();
     let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(1);
     assert_flat(20_000, |n| {
@@ -103,9 +105,9 @@ fn consuming_a_queue_with_priorities_costs_the_same_at_any_age() {
     });
 }
 
-/// Replicas cut the same entries into different batches.
+/// Replicas group the same entries into different batches.
 #[test]
-fn range_deletion_has_the_same_result_at_every_batch_boundary() {
+fn range_deletion_result_is_independent_of_batch_boundaries() {
     let mut all = WriteBatch::new();
     all.put(Cf::Raw, key(1), "");
     all.put(Cf::Raw, key(4), "");
@@ -116,7 +118,11 @@ fn range_deletion_has_the_same_result_at_every_batch_boundary() {
     all.delete_range(Cf::Raw, key(0), key(3));
     all.put(Cf::Raw, key(0), "");
     let (_directory, engine) = default_engine();
-    assert_eq!(engine.write_at_once(&all), Ok(false), "it reads");
+    assert_eq!(
+        engine.write_at_once(&all),
+        Ok(false),
+        "range deletions need a read"
+    );
     for boundaries in 1 << (all.len() - 1)..1 << all.len() {
         write(&engine, |b| b.delete_range(Cf::Raw, ALL.0, ALL.1));
         let mut batch = WriteBatch::new();
@@ -190,7 +196,7 @@ fn concurrent_scans_always_find_a_key_that_moves_among_tombstones() {
         });
         let mut moves = 0;
         while !readers.iter().all(|reader| reader.is_finished()) {
-            // One move for each scan, so that the writer neither finishes early nor floods the readers.
+            // Move once per scan, so that the writer neither finishes early nor floods the readers.
             if moves > scans.load(Ordering::Relaxed) {
                 std::thread::yield_now();
                 continue;
@@ -221,7 +227,7 @@ fn table_that_is_ingested_into_a_deleted_range_is_visible() {
 }
 
 #[test]
-fn seeking_from_key_to_key_stays_in_its_range_and_ends_at_a_long_run_of_deleted_keys() {
+fn seek_each_stops_at_the_range_end_or_at_many_tombstones() {
     let (_directory, engine) = default_engine();
     write(&engine, |batch| {
         (0..2000).for_each(|number| batch.put(Cf::Write, key(number), "v"))

@@ -1,4 +1,4 @@
-//! The space of expired and deleted values returns without further writes.
+//! Tests that the space of expired and deleted values is freed without further writes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ fn write_table(
     engine.flush().unwrap();
 }
 
-/// One round with all clocks at `now_ms`. Returns the number of compactions.
+/// Runs one round of reclaiming with all clocks at `now_ms`. Returns the number of compactions.
 fn reclaim(engine: &RocksEngine, now_ms: u64) -> u64 {
     engine.find_garbage(now_ms, &mut || true).unwrap();
     engine.publish_expiry_clocks(Arc::new(move |_, _| Some(now_ms)));
@@ -57,7 +57,7 @@ fn tables_of_ascending_keys_are_reclaimed_as_they_expire() {
 }
 
 #[test]
-fn reclaiming_keeps_live_values_and_revives_no_older_one() {
+fn reclaiming_keeps_live_values_and_does_not_resurrect_old_ones() {
     let (_directory, engine) = default_engine();
     write_table(&engine, 0..4000, 10, |_| None);
     engine.compact(Cf::Raw).unwrap();
@@ -74,7 +74,7 @@ fn reclaiming_keeps_live_values_and_revives_no_older_one() {
 }
 
 #[test]
-fn little_garbage_causes_no_compaction() {
+fn small_amount_of_garbage_causes_no_compaction() {
     let (_directory, engine) = default_engine();
     write_table(&engine, 0..4000, 1000, |n| (n % 16 == 0).then_some(100));
     write_table(&engine, 50..60, 1000, |_| Some(100));
@@ -119,9 +119,9 @@ fn released_locks_cause_no_compaction() {
     assert_eq!(reclaim(&engine, 0), 0);
 }
 
-/// As when one region of many leaves a store that takes writes in all others.
+/// Simulates one region leaving a store while the others keep receiving writes.
 #[test]
-fn small_deleted_range_is_reclaimed_beside_scattered_writes() {
+fn small_deleted_range_is_reclaimed_despite_scattered_writes() {
     let (_directory, engine) = default_engine();
     for table in 0..12 {
         write_table(&engine, table * 1000..(table + 1) * 1000, 1000, |_| None);
@@ -167,7 +167,7 @@ fn full_disk_compaction_counts_expired_values_as_garbage() {
     assert_eq!(megabytes(&engine), 0);
 }
 
-/// Spans begin and end with a series, so their ends say little about the points in between.
+/// A span starts and ends at series boundaries, so its ends say little about the points in between.
 #[test]
 fn time_series_are_compacted_only_when_many_points_have_expired() {
     for newest_first in [false, true] {

@@ -1,4 +1,4 @@
-//! Random operations on both engines and on nothing else: the answers must be equal.
+//! Runs random operations on RocksDB and the in-memory engine, and checks that their reads agree.
 
 use std::ops::ControlFlow;
 
@@ -50,7 +50,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-/// Keys of one and two bytes, one of them empty.
+/// Maps a number to a key of zero, one or two bytes.
 fn key(number: u8) -> Vec<u8> {
     match number {
         0 => Vec::new(),
@@ -156,13 +156,13 @@ proptest! {
     #![proptest_config(crate::proptest_config::seeded(40))]
 
     #[test]
-    fn engines_in_memory_and_on_disk_give_the_same_answers(steps in steps()) {
+    fn rocksdb_matches_the_in_memory_engine(steps in steps()) {
         run(steps)?;
     }
 }
 
 #[test]
-fn rocks_snapshot_outlives_every_handle() {
+fn snapshot_stays_readable_after_the_engine_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     super::put(&engine, Cf::Raw, "a", "1", Durability::Unsynced);

@@ -1,4 +1,4 @@
-//! Data for tests that count work, and RocksDB's counters of that work.
+//! Helpers for tests that measure work with RocksDB's performance counters.
 
 use bytes::Bytes;
 use rand::{RngCore as _, SeedableRng as _};
@@ -8,19 +8,19 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// An engine with default options, and the directory that must outlive it.
+/// Returns an engine with default options, and the directory that must outlive it.
 pub(super) fn default_engine() -> (TempDir, RocksEngine) {
     let directory = tempfile::tempdir().unwrap();
     let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
     (directory, engine)
 }
 
-/// Ascending data keys between `zjob/` and `zjob0`.
+/// Returns a data key between `zjob/` and `zjob0` that sorts by `number`.
 pub(super) fn key(number: u64) -> Bytes {
     format!("zjob/{number:08}").into()
 }
 
-/// Bytes that do not compress.
+/// Returns incompressible bytes.
 pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
     ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut value);
@@ -33,7 +33,7 @@ pub(super) fn write(engine: &impl Engine, fill: impl FnOnce(&mut WriteBatch)) {
     engine.write(&batch, Durability::Unsynced).unwrap();
 }
 
-/// How far `work` raises a counter of this thread.
+/// Returns how much `work` increases one of this thread's performance counters.
 pub(super) fn count(metric: PerfMetric, work: impl FnOnce()) -> u64 {
     let mut context = PerfContext::default();
     context.reset();

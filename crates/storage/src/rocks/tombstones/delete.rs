@@ -1,10 +1,10 @@
-//! Range deletions of user data, with as few range tombstones as possible.
+//! Deletes ranges of user data with as few range tombstones as possible.
 //!
-//! Reorder   The ranges of a batch are merged and deleted first. A change that a later range covers is
-//!           dropped, so the result is the same wherever the batch begins and ends.
-//! Search    The keys of each range are looked up and deleted one by one. The search is bounded in keys,
-//!           bytes and skipped tombstones. It reads from disk, so such a batch is never written inline.
-//! Fall back A range that exceeds a bound gets a range tombstone, from its first live key on.
+//! 1. A batch's ranges are merged and deleted first. Changes that a later range covers are dropped,
+//!    so the result does not depend on batch boundaries.
+//! 2. The keys in each range are looked up and deleted individually. The search has limits on keys,
+//!    bytes and skipped tombstones. It reads from disk, so such a batch is never written inline.
+//! 3. A range that exceeds a limit gets a range tombstone instead, starting at its first live key.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -17,35 +17,36 @@ use crate::engine::{Cf, Direction};
 use crate::key_range::KeyRange;
 use crate::rocks::engine::Inner;
 
-/// Most bytes of keys and values that the search of one range reads.
+/// Maximum bytes of keys and values read when searching one range.
 const RANGE_BYTES_MAX: usize = 256 << 10;
-/// The same for all ranges of a batch.
+/// Maximum bytes of keys and values read for all ranges of a batch.
 const BATCH_BYTES_MAX: usize = 32 << 20;
-/// Each key and each seek counts as at least this many bytes: a range has at most 1,024 point deletions.
+/// Each key and seek counts as at least this many bytes, which limits a range to 1,024 point
+/// deletions.
 const STEP_BYTES: usize = 256;
 
-/// Whether the batch needs [`Inner::plan_deletions`].
+/// Returns whether the batch needs [`Inner::plan_deletions`].
 pub(crate) fn deletes_data_range(batch: &WriteBatch) -> bool {
     let mut changes = batch.changes().iter();
     changes.any(|change| matches!(change, Change::DeleteRange { cf, .. } if cf.holds_user_data()))
 }
 
-/// What to write in place of a batch with range deletions.
+/// The replacement for a batch with range deletions.
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// Has the same effect as the original.
+    /// A batch with the same effect as the original.
     pub batch: WriteBatch,
     /// Deleted ranges with enough tombstones to be remembered as empty.
     pub emptied: Vec<(Cf, KeyRange)>,
     read_bytes: usize,
 }
 
-/// Disjoint ranges: the end of each by column family and start.
+/// A set of disjoint ranges, as a map from column family and start key to end key.
 #[derive(Default)]
 struct Union<'a>(BTreeMap<(Cf, &'a [u8]), &'a [u8]>);
 
 impl<'a> Union<'a> {
-    /// The last range that starts at or before `key`.
+    /// Returns the last range that starts at or before `key`.
     fn before(&self, cf: Cf, key: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
         let ((_, start), end) = self.0.range((cf, &b""[..])..=(cf, key)).next_back()?;
         Some((start, end))

@@ -1,10 +1,11 @@
-//! Ranges that are known to hold no live key, kept correct beside concurrent writers.
+//! Tracks the ranges that are known to contain no live key, even with concurrent writers.
 //!
-//! Write   A writer takes its keys out of the ranges *before* RocksDB makes them visible.
-//! Read    A reader notes the [`Epoch`] *before* it takes its snapshot, and looks up ranges *after*. It uses
-//!         only ranges that were recorded by that epoch.
-//! Probe   To find a new range, a reader registers a candidate, which later writers shorten like a recorded
-//!         range. It waits for the writers that began earlier, and then searches a new snapshot.
+//! * A writer removes its keys from the ranges *before* RocksDB makes them visible.
+//! * A reader notes the [`Epoch`] *before* it takes its snapshot, and looks up ranges *after*. It
+//!   uses only ranges that were recorded up to that epoch.
+//! * To find a new range, a reader *probes*: it registers a candidate range, which later writers
+//!   shrink like a recorded range. It waits for earlier writers to finish, and then searches a new
+//!   snapshot.
 //!
 //! Invariant: a recorded range is empty in every state of the engine from its epoch until now.
 
@@ -26,7 +27,7 @@ const WRITER_WAIT: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Epoch(u64);
 
-/// The empty ranges of an engine. They are in memory only.
+/// The empty ranges of an engine, which are kept only in memory.
 #[derive(Default)]
 pub(crate) struct EmptyRanges {
     state: Mutex<State>,
@@ -38,7 +39,7 @@ pub(crate) struct EmptyRanges {
 #[derive(Default)]
 struct State {
     families: BTreeMap<Cf, RangeMap>,
-    /// Numbers writers and probes in the order in which they begin.
+    /// The last ticket issued. Writers and probes get tickets in the order in which they start.
     last_ticket: u64,
     /// Tickets of the writers in flight, ascending. At most one per thread, like `candidates`.
     writers: Vec<u64>,
@@ -90,14 +91,14 @@ impl EmptyRanges {
         }
     }
 
-    /// Announces a write. The guard must live until the write is visible or has failed.
+    /// Registers a write. The guard must be held until the write is visible or has failed.
     pub fn begin_write(&self, batch: &WriteBatch) -> Writer<'_> {
         let mut state = self.state.lock();
         state.remove_puts(batch);
         self.writer(&mut state)
     }
 
-    /// As [`EmptyRanges::begin_write`], for a table with unknown keys.
+    /// Like [`EmptyRanges::begin_write`], for a table whose keys are unknown.
     pub fn begin_ingest(&self, cf: Cf) -> Writer<'_> {
         let mut state = self.state.lock();
         state.families.remove(&cf);
@@ -114,8 +115,8 @@ impl EmptyRanges {
         }
     }
 
-    /// Records ranges that `batch` has just deleted, without the keys that it has put into them afterwards.
-    /// No other thread writes to them: see [`Engine::write`](crate::Engine::write).
+    /// Records the ranges that `batch` has just deleted, excluding keys that it then put into them.
+    /// No other thread writes to these ranges: see [`Engine::write`](crate::Engine::write).
     pub fn record_deleted(&self, deleted: &[(Cf, KeyRange)], batch: &WriteBatch) {
         let mut state = self.state.lock();
         for (cf, range) in deleted {
@@ -124,8 +125,8 @@ impl EmptyRanges {
         state.remove_puts(batch);
     }
 
-    /// Records the part of `range` before its first live key. `find_key` must search a snapshot that it
-    /// takes itself.
+    /// Records the part of `range` before its first live key as empty. `find_key` must take a new
+    /// snapshot and search it.
     pub(super) fn probe<E>(
         &self,
         cf: Cf,

@@ -4,9 +4,9 @@
 //! a scan from the prefix steps over the point tombstone of every consumed key, and overlapping range
 //! tombstones take quadratic time and memory.
 //!
-//! [`delete`] turns small range deletions into point deletions. [`empty_ranges`] remembers where only
-//! tombstones are, in a [`range_map`], and [`scan`] jumps over those ranges. None of this changes what a
-//! read returns, so replicas need not agree on it.
+//! [`delete`] turns small range deletions into point deletions. [`empty_ranges`] records the ranges
+//! that contain only tombstones in a [`range_map`], and [`scan`] skips them. None of this changes
+//! the result of a read, so replicas need not agree on it.
 
 mod delete;
 mod empty_ranges;
@@ -16,6 +16,6 @@ mod scan;
 pub(super) use delete::deletes_data_range;
 pub(super) use empty_ranges::{EmptyRanges, Epoch};
 
-/// Consecutive tombstones and overwritten values that an iterator steps over before their range is worth
-/// remembering. They cost about as much as a few seeks.
+/// Number of consecutive tombstones and overwritten values above which their range is worth
+/// remembering. Stepping over this many costs about as much as a few seeks.
 pub(super) const SKIPPED_MAX: u64 = 128;

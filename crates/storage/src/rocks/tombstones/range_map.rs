@@ -1,10 +1,11 @@
-//! The ranges of one column family that hold no live key, each with the time since when.
+//! The empty ranges of one column family, each with the epoch since which it has been empty.
 //!
-//! A reader may use only ranges that were empty when it took its snapshot. A growing range is therefore a
-//! chain of adjacent segments: if it were one, each extension would hide all of it from the scans in flight.
-//! Segments of similar age are merged, which keeps a chain short.
+//! A reader may use only ranges that were empty when it took its snapshot. A growing range is
+//! therefore stored as a chain of adjacent segments. With a single segment, each extension would
+//! make the whole range unusable for scans in flight. Segments of similar age are merged to keep
+//! the chain short.
 //!
-//! Invariant: segments do not overlap. Forgetting any of them is always correct.
+//! Invariant: segments do not overlap. It is always safe to drop a segment.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -12,7 +13,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use crate::engine::Direction;
 use crate::key_range::KeyRange;
 
-/// Memory of one map. Beyond it the half that was used least recently is dropped.
+/// Memory limit of one map. Above it, the least recently used half is dropped.
 const BYTES_MAX: usize = 4 << 20;
 /// Approximate memory of a segment without its keys.
 const SEGMENT_BYTES: usize = 160;
@@ -23,28 +24,29 @@ const MERGE_AGE: u64 = 4096;
 /// A longer chain is merged into one segment.
 const CHAIN_MAX: usize = 128;
 
-/// Which sides of a segment stay when a key is put into it, as a scan sees them. A segment is split only once:
-/// otherwise, writing a deleted range again would leave a useless segment between any two keys.
+/// Which sides of a segment, in scan order, are kept when a key is put into it. A segment is split
+/// only once. Otherwise, refilling a deleted range would leave a useless segment between every two
+/// keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keeps {
     Both,
     Near,
-    /// The segment begins at the tail of a queue, and may hold the tombstones of the next one, as with
-    /// several priorities under one prefix. It is not merged with what lies before it.
+    /// The segment starts at the tail of a queue and may hold the tombstones of the next queue, as
+    /// with several priorities under one prefix. It is not merged with the preceding segment.
     Far,
 }
 
 #[derive(Debug)]
 struct Segment {
     range: KeyRange,
-    /// All of the range has been empty since this epoch.
+    /// The whole range has been empty since this epoch.
     since: u64,
-    /// Epoch of its oldest part.
+    /// Epoch of the segment's oldest part.
     oldest: u64,
-    /// How scans enter the range.
+    /// The direction in which scans traverse the range.
     direction: Direction,
     keeps: Keeps,
-    /// Value of [`RangeMap::uses`] when it was last used.
+    /// Value of [`RangeMap::uses`] when the segment was last used.
     used: u64,
 }
 
@@ -62,7 +64,8 @@ pub(super) struct RangeMap {
 }
 
 impl RangeMap {
-    /// Takes from `rest` the next part that a scan at `epoch` must read, with the empty ranges before it.
+    /// Returns the next part of `rest` that a scan at `epoch` must read, and advances `rest` past
+    /// that part and any empty ranges before it.
     pub fn next_part(
         &mut self,
         rest: &mut KeyRange,
@@ -107,7 +110,7 @@ impl RangeMap {
         (!part.is_empty()).then_some(part)
     }
 
-    /// Records that `range` is empty from `epoch` on, which is the newest.
+    /// Records that `range` is empty from `epoch` on, which must be the newest epoch.
     pub fn insert(&mut self, range: &KeyRange, direction: Direction, epoch: u64) {
         if range.is_empty() {
             return;
@@ -128,7 +131,7 @@ impl RangeMap {
         self.evict();
     }
 
-    /// Takes `key` out of the empty ranges.
+    /// Removes `key` from the empty ranges.
     pub fn remove_key(&mut self, key: &[u8]) {
         let Some(start) = self.containing(key).map(<[u8]>::to_vec) else {
             return;
@@ -149,7 +152,7 @@ impl RangeMap {
         self.evict();
     }
 
-    /// The start of the segment that contains `key`.
+    /// Returns the start of the segment that contains `key`.
     fn containing(&self, key: &[u8]) -> Option<&[u8]> {
         let mut before = self.by_start.range::<[u8], _>((Unbounded, Included(key)));
         let (start, segment) = before.next_back()?;
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn growing_range_stays_a_short_chain_that_older_readers_can_use() {
+    fn growing_range_has_few_segments_and_stays_usable_by_old_readers() {
         let mut map = RangeMap::default();
         for epoch in 1..=20_000 {
             map.insert(&range(0, epoch), Direction::Forward, epoch);
@@ -241,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_ranges_in_use_stay() {
+    fn eviction_bounds_memory_and_keeps_recently_used_ranges() {
         let mut map = RangeMap::default();
         for n in 0..100_000 {
             map.insert(&range(2 * n, 2 * n + 1), Direction::Forward, n);

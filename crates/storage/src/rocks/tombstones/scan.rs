@@ -1,7 +1,8 @@
-//! Scans that jump over known empty ranges, and find new ones.
+//! Scans that skip known empty ranges and discover new ones.
 //!
-//! A scan starts with a limit on consecutive tombstones, which costs nothing while it meets few. If it hits
-//! the limit, it finishes without one, and then probes that run for the scans that follow.
+//! A scan starts with a limit on consecutive tombstones, which costs nothing unless it is reached.
+//! If it is, the scan finishes without the limit, and then probes that run of tombstones so that
+//! later scans can skip it.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,7 @@ use crate::rocks::snapshot::RocksSnapshot;
 const UNLIMITED: u64 = 0;
 
 impl RocksSnapshot {
-    /// As [`ReadView::scan`](crate::ReadView::scan).
+    /// Implements [`ReadView::scan`](crate::ReadView::scan) for user data.
     pub(in crate::rocks) fn scan_data(
         &self,
         cf: Cf,

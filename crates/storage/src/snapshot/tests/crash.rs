@@ -1,4 +1,4 @@
-//! Installing: what is refused, and what a crash leaves between any two writes.
+//! Tests of refused installations, and of crashes between any two installation writes.
 
 use strata_proto::eraftpb::Entry;
 use strata_proto::raft_serverpb::RaftLocalState;
@@ -10,17 +10,17 @@ use crate::{Error, StartFault};
 use prost::Message;
 use strata_raft::Storage;
 
-/// The receiver's log before the install: truncated and applied at 5, entries to 8.
+/// Last index of the receiver's log before the installation. It is truncated and applied at 5.
 const OLD_LAST: u64 = 8;
 const OLD_TERM: u64 = 5;
 
-/// A node that receives: both engines and its snapshot files.
+/// A receiving node: both engines and its snapshot files.
 struct Node {
     engines: Engines<MemEngine>,
     files: MemFiles,
 }
 
-/// The region as the receiver knows it before: wider than the snapshot's.
+/// Returns the receiver's old region, which is wider than the snapshot's.
 fn old_region() -> Region {
     Region {
         region_epoch: Some(RegionEpoch {
@@ -79,7 +79,7 @@ fn follower() -> Node {
     }
 }
 
-/// Stops before write or step number `stop`; true if all were done.
+/// Runs an installation, stopping before write or step number `stop`. Returns whether it finished.
 fn run_install(node: &Node, stop: usize) -> bool {
     let manager = open(&node.files);
     let snapshot = manager.find_received(REGION, INDEX, TERM).unwrap();
@@ -105,7 +105,7 @@ fn run_install(node: &Node, stop: usize) -> bool {
     (2..stop).any(|_| installer.step([]).unwrap() == Installed::Done)
 }
 
-/// What a start does; false if there was no install to go on with.
+/// Recovers as at startup. Returns false if there was no installation to resume.
 fn recover(node: &Node) -> bool {
     let Some(found) = recover_install(&node.engines, REGION).unwrap() else {
         return false;
@@ -132,12 +132,12 @@ fn assert_installed(node: &Node, sender: &MemEngine, context: &str) {
     let region = region(REGION);
     assert_eq!(state_of(&node.engines.kv), PeerState::Normal, "{context}");
     assert_eq!(
-        carried(&node.engines.kv, &region),
-        carried(sender, &region),
+        snapshot_data(&node.engines.kv, &region),
+        snapshot_data(sender, &region),
         "{context}"
     );
     for cf in DATA {
-        // Behind the new range, inside the old one: gone. Outside of both: untouched.
+        // Keys in the old range but not the new one are deleted. Keys outside both are untouched.
         assert_eq!(node.engines.kv.get(cf, b"zx").unwrap(), None, "{context}");
         assert_eq!(node.engines.kv.get(cf, b"za").unwrap(), None, "{context}");
         assert!(
@@ -156,11 +156,11 @@ fn assert_installed(node: &Node, sender: &MemEngine, context: &str) {
     );
 }
 
-/// After which a crash test has tried every step.
+/// Enough steps to complete any installation in these tests.
 const STEPS_MAX: usize = 40;
 
 #[test]
-fn crash_rule_snapshot_install_between_any_two_writes() {
+fn crash_rule_snapshot_install_recovers_from_a_crash_at_any_step() {
     let (kv, _, snapshot) = sender();
     let mut finished = false;
     let mut recovered = 0;
@@ -178,7 +178,7 @@ fn crash_rule_snapshot_install_between_any_two_writes() {
             let node = Node { engines, files };
             let context = format!("stop {stop}, seed {seed}");
             if stop == 0 {
-                // Nothing was begun: the replica is what it was.
+                // The installation never started, so the replica is unchanged.
                 assert!(!recover(&node), "{context}");
                 assert_eq!(load(&node).unwrap().last_index(), Ok(OLD_LAST));
                 assert!(node.engines.kv.get(Cf::Raw, b"zx").unwrap().is_some());
@@ -188,12 +188,15 @@ fn crash_rule_snapshot_install_between_any_two_writes() {
             assert_installed(&node, &kv, &context);
         }
     }
-    assert!(finished, "the last stop was reached before the end");
-    assert!(recovered > 80, "only {recovered} installs were cut off");
+    assert!(
+        finished,
+        "the install did not finish within STEPS_MAX steps"
+    );
+    assert!(recovered > 80, "only {recovered} installs were interrupted");
 }
 
 #[test]
-fn crash_rule_snapshot_install_cut_off_twice() {
+fn crash_rule_snapshot_install_recovers_from_two_crashes() {
     let (kv, _, snapshot) = sender();
     for first in 1..18 {
         for second in 0..18 {
@@ -230,12 +233,12 @@ fn crash_rule_snapshot_install_cut_off_twice() {
 }
 
 #[test]
-fn crash_rule_snapshot_install_keeps_what_was_appended_since() {
+fn crash_rule_snapshot_install_keeps_later_appends() {
     let (_, _, snapshot) = sender();
     let node = follower();
     drop(transfer(&snapshot, &open(&node.files)));
     run_install(&node, 4);
-    // The replica goes on in raft while the worker installs: an entry and a new vote.
+    // The replica continues to run Raft during the installation: it appends an entry and votes.
     let mut raft = WriteBatch::new();
     let entry = Entry {
         index: INDEX + 1,
@@ -267,7 +270,7 @@ fn crash_rule_snapshot_install_keeps_what_was_appended_since() {
 #[test]
 fn crash_rule_snapshot_install_keeps_the_higher_term_with_its_vote() {
     let (_, _, snapshot) = sender();
-    // Found in the raft engine; in the copy; after the raft batch is repeated.
+    // Each case has the (term, vote) in the Raft engine, in the copy, and expected after recovery.
     let cases = [
         ((9, 72), (6, 71), (9, 72)),
         ((9, 0), (6, 71), (9, 0)),
@@ -321,8 +324,8 @@ fn crash_rule_snapshot_install_keeps_the_higher_term_with_its_vote() {
 }
 
 #[test]
-fn start_between_the_two_batches_needs_recovery() {
-    // The start check finds the state that recover_install repairs: it must run first.
+fn crash_between_the_two_install_batches_needs_recovery() {
+    // The startup check rejects this state, so `recover_install` must run first.
     let (_, _, snapshot) = sender();
     let node = follower();
     drop(transfer(&snapshot, &open(&node.files)));
@@ -370,7 +373,7 @@ fn install_without_its_records_or_files_is_fatal() {
 }
 
 #[test]
-fn bad_input_overlapping_snapshot() {
+fn bad_input_overlapping_snapshot_is_refused() {
     let (_, _, snapshot) = sender();
     let meta = snapshot.meta();
     let overlapping = |other: &Region| {
@@ -384,7 +387,7 @@ fn bad_input_overlapping_snapshot() {
     assert!(overlapping(&with_range(8, "c", "d")));
     assert!(!overlapping(&with_range(8, "", "b")));
     assert!(!overlapping(&with_range(8, "m", "")));
-    // The worker looks again before it clears.
+    // The worker checks for overlaps again before it clears the range.
     let node = follower();
     let received = transfer(&snapshot, &open(&node.files));
     let mut installer = Installer::new(node.engines.kv.clone(), received);
@@ -400,7 +403,7 @@ fn bad_input_overlapping_snapshot() {
 }
 
 #[test]
-fn bad_input_snapshot_of_older_index_term_or_epoch() {
+fn bad_input_snapshot_with_a_stale_index_or_epoch_is_refused() {
     let (_, _, snapshot) = sender();
     let meta = snapshot.meta();
     let own = region(REGION);
@@ -422,15 +425,15 @@ fn bad_input_snapshot_of_older_index_term_or_epoch() {
             if current == epoch)
         );
     }
-    let behind = begin_install(None, [], meta, &hard_state(TERM - 1, 0, 0));
+    let stale_term = begin_install(None, [], meta, &hard_state(TERM - 1, 0, 0));
     assert!(matches!(
-        behind,
+        stale_term,
         Err(SnapshotError::TermBehind { term: 5, .. })
     ));
 }
 
 #[test]
-fn bad_input_flipped_bit_snapshot_file_clears_nothing() {
+fn bad_input_corrupt_snapshot_file_is_detected_before_clearing() {
     let (_, _, snapshot) = sender();
     let node = follower();
     let received = transfer(&snapshot, &open(&node.files));
@@ -453,7 +456,7 @@ fn bad_input_flipped_bit_snapshot_file_clears_nothing() {
 }
 
 #[test]
-fn old_remainder_of_another_live_replica_is_not_cleared() {
+fn install_keeps_old_keys_that_another_replica_now_covers() {
     let (_, _, snapshot) = sender();
     let node = follower();
     let (own, child) = (old_region(), with_range(8, "w", "y"));
@@ -465,6 +468,6 @@ fn old_remainder_of_another_live_replica_is_not_cleared() {
         .unwrap();
     assert!(node.engines.kv.get(Cf::Raw, b"zx").unwrap().is_some());
     assert_eq!(node.engines.kv.get(Cf::Raw, b"za").unwrap(), None);
-    // Inside the snapshot's range nothing is cleared before its files are checked.
+    // Nothing in the snapshot's range is cleared before its files are verified.
     assert!(node.engines.kv.get(Cf::Raw, b"zb1").unwrap().is_some());
 }

@@ -1,9 +1,9 @@
-//! Making a snapshot, its description, its names, its uses and the limit of bytes.
+//! Tests of snapshot generation, metadata, file names, reference counts and the size limit.
 
 use super::*;
 
 #[test]
-fn snap_gen_meta() {
+fn generated_snapshot_meta_describes_its_files() {
     let (_, manager, snapshot) = sender();
     let meta = snapshot.meta();
     assert_eq!(
@@ -32,7 +32,7 @@ fn snap_gen_meta() {
 }
 
 #[test]
-fn snap_display_path() {
+fn snapshot_display_path_lists_all_tables() {
     let (_, _, snapshot) = sender();
     let id = snapshot.meta().id;
     assert_eq!(
@@ -42,18 +42,18 @@ fn snap_display_path() {
 }
 
 #[test]
-fn snap_file() {
+fn snapshot_files_replace_only_the_regions_range() {
     let (kv, _, snapshot) = sender();
     let other = MemEngine::new_pair();
-    // What the receiver had inside the range goes, what it has outside stays.
+    // The receiver's data inside the range is replaced, and its data outside is kept.
     put(&other.kv, Cf::Raw, "zd", "old");
     put(&other.kv, Cf::Raw, "zy", "mine");
     let received = transfer(&snapshot, &open(&MemFiles::new()));
     assert_eq!(received.total_bytes(), snapshot.total_bytes());
     install(&other, received);
     assert_eq!(
-        carried(&other.kv, &region(REGION)),
-        carried(&kv, &region(REGION))
+        snapshot_data(&other.kv, &region(REGION)),
+        snapshot_data(&kv, &region(REGION))
     );
     assert_eq!(other.kv.get(Cf::Raw, b"zy").unwrap().unwrap(), "mine");
     assert_eq!(other.kv.get(Cf::Raw, b"za").unwrap(), None);
@@ -61,7 +61,7 @@ fn snap_file() {
 }
 
 #[test]
-fn session_table_in_snapshot() {
+fn session_table_is_included_in_snapshot() {
     let (_, _, snapshot) = sender();
     let other = MemEngine::new_pair();
     let mut batch = WriteBatch::new();
@@ -79,7 +79,7 @@ fn session_table_in_snapshot() {
 }
 
 #[test]
-fn system_region_carries_its_records_and_no_data() {
+fn system_region_snapshot_contains_only_its_records() {
     let engines = MemEngine::new_pair();
     fill(&engines.kv);
     let system = with_range(SYSTEM_REGION_ID, "", "");
@@ -95,7 +95,10 @@ fn system_region_carries_its_records_and_no_data() {
     other.kv.write(&batch, Durability::Unsynced).unwrap();
     let before: Vec<_> = DATA.map(|cf| dump(&other.kv, cf)).into();
     install(&other, transfer(&snapshot, &open(&MemFiles::new())));
-    assert_eq!(carried(&other.kv, &system), carried(&engines.kv, &system));
+    assert_eq!(
+        snapshot_data(&other.kv, &system),
+        snapshot_data(&engines.kv, &system)
+    );
     assert_eq!(DATA.map(|cf| dump(&other.kv, cf)).to_vec(), before);
 }
 
@@ -110,7 +113,7 @@ fn empty_snapshot_clears_the_range() {
     fill(&other.kv);
     let files = MemFiles::new();
     install(&other, transfer(&snapshot, &open(&files)));
-    for (content, keys) in carried(&other.kv, &region(REGION)) {
+    for (content, keys) in snapshot_data(&other.kv, &region(REGION)) {
         assert!(keys.is_empty(), "{content:?} holds {keys:?}");
     }
     assert_eq!(dump(&other.kv, Cf::Raw).len(), 3);
@@ -118,12 +121,12 @@ fn empty_snapshot_clears_the_range() {
 }
 
 #[test]
-fn crash_rule_snapshot_identity() {
-    // Data, position and range are those of one moment, whatever is applied meanwhile.
+fn crash_rule_snapshot_identity_matches_one_consistent_state() {
+    // The data, log position and range are consistent despite concurrent applies.
     let engines = MemEngine::new_pair();
     let kv = &engines.kv;
     fill(kv);
-    let before = carried(kv, &region(REGION));
+    let before = snapshot_data(kv, &region(REGION));
     let manager = open(&MemFiles::new());
     let view = kv.snapshot();
     let mut generator = Generator::<MemEngine>::begin(&manager, view, REGION).unwrap();
@@ -141,8 +144,8 @@ fn crash_rule_snapshot_identity() {
     );
     let other = MemEngine::new_pair();
     install(&other, transfer(&first, &open(&MemFiles::new())));
-    assert_eq!(carried(&other.kv, &region(REGION)), before);
-    // The id tells apart whatever differs: position, epoch, each length and checksum.
+    assert_eq!(snapshot_data(&other.kv, &region(REGION)), before);
+    // The ID changes with every field: log position, epoch, and each file's length and checksum.
     let second = generate(&manager, kv, REGION);
     assert_ne!(first.meta().id, second.meta().id);
     let mut ids = vec![first.meta().id];
@@ -216,10 +219,10 @@ fn snapshot_of_absent_or_installing_region_is_refused() {
 }
 
 #[test]
-fn files_in_use_are_kept_and_stale_ones_collected() {
+fn files_in_use_are_kept_and_unused_ones_are_removed() {
     let (kv, manager, snapshot) = sender();
     let again = generate(&manager, &kv, REGION);
-    assert_eq!(again.key(), snapshot.key(), "made twice, kept once");
+    assert_eq!(again.key(), snapshot.key(), "generated twice, stored once");
     assert_eq!(manager.list()[0].uses, 2);
     assert_eq!(manager.used_bytes(), snapshot.total_bytes());
     drop(again);
@@ -237,7 +240,7 @@ fn files_in_use_are_kept_and_stale_ones_collected() {
 }
 
 #[test]
-fn start_removes_leftovers_and_keeps_foreign_files() {
+fn startup_removes_leftovers_and_keeps_unrelated_files() {
     let (kv, manager, _snapshot) = sender();
     let mut generator = Generator::<MemEngine>::begin(&manager, kv.snapshot(), REGION).unwrap();
     generator.step(1).unwrap();
@@ -263,7 +266,7 @@ fn start_removes_leftovers_and_keeps_foreign_files() {
 }
 
 #[test]
-fn generator_that_is_dropped_leaves_nothing() {
+fn dropped_generator_leaves_no_files() {
     let (kv, manager, snapshot) = sender();
     write_states(&kv, &region(REGION), INDEX + 1);
     let before = names(manager.files());
@@ -278,14 +281,14 @@ fn generator_that_is_dropped_leaves_nothing() {
 }
 
 #[test]
-fn limit_on_bytes_holds_for_making_and_receiving() {
+fn size_limit_applies_to_generating_and_receiving() {
     let (kv, _, snapshot) = sender();
     let limit = snapshot.total_bytes() - 1;
     let small = SnapshotManager::open(MemFiles::new(), limit).unwrap();
     let refused = small.receive(snapshot.meta()).err().unwrap();
     assert_eq!(
         refused,
-        SnapshotError::TooMuch {
+        SnapshotError::SizeLimitExceeded {
             used: 0,
             wanted: limit + 1,
             bytes_max: limit
@@ -295,12 +298,12 @@ fn limit_on_bytes_holds_for_making_and_receiving() {
     let refused = loop {
         match generator.step(1 << 20) {
             Ok(Generated::Working) => {}
-            Ok(Generated::Done(_)) => panic!("the limit was passed"),
+            Ok(Generated::Done(_)) => panic!("the limit was exceeded"),
             Err(error) => break error,
         }
     };
     assert!(
-        matches!(refused, SnapshotError::TooMuch { .. }),
+        matches!(refused, SnapshotError::SizeLimitExceeded { .. }),
         "{refused}"
     );
     drop(generator);
@@ -310,7 +313,7 @@ fn limit_on_bytes_holds_for_making_and_receiving() {
 }
 
 #[test]
-fn names_are_read_back_only_in_their_one_form() {
+fn only_canonical_file_names_are_parsed() {
     use super::super::name::Role;
     let key = SnapshotKey {
         origin: Origin::Received,
@@ -346,7 +349,7 @@ fn names_are_read_back_only_in_their_one_form() {
 
 #[test]
 #[should_panic(expected = "stepped after its end")]
-fn generator_that_failed_never_names_a_snapshot_without_a_part() {
+fn stepping_a_failed_generator_panics() {
     let (kv, _, _) = sender();
     let files = MemFiles::new();
     let manager = open(&files);
@@ -362,7 +365,7 @@ fn generator_that_failed_never_names_a_snapshot_without_a_part() {
 }
 
 #[test]
-fn memory_files_lose_what_was_not_synced() {
+fn mem_files_lose_unsynced_changes_in_a_crash() {
     let files = MemFiles::new();
     files.create("kept").unwrap();
     files.append("kept", 0, b"synced").unwrap();
@@ -382,7 +385,7 @@ fn memory_files_lose_what_was_not_synced() {
     assert_eq!(found.kill().list().unwrap(), [("kept".to_owned(), 7)]);
 }
 
-/// A folder whose removals a test sees.
+/// A file store that notifies the test of each removal.
 #[derive(Clone)]
 struct Watched {
     files: MemFiles,
@@ -391,7 +394,7 @@ struct Watched {
 
 impl FileStore for Watched {
     const FORM: strata_proto::stratapb::SnapshotForm = MemFiles::FORM;
-    const ENDING: &'static str = MemFiles::ENDING;
+    const SUFFIX: &'static str = MemFiles::SUFFIX;
 
     fn remove(&self, name: &str) -> Result<(), SnapshotError> {
         (self.on_remove)(name);
@@ -429,10 +432,10 @@ impl FileStore for Watched {
     }
 }
 
-/// While a snapshot's files are removed, the same one may be offered again: it must wait,
-/// or the removal would take its new files along.
+/// A snapshot may be offered again while its files are being removed. The offer must be refused as
+/// busy, or the removal would delete the new files.
 #[test]
-fn a_removal_never_takes_the_files_of_the_same_snapshot_offered_again() {
+fn offer_is_refused_while_the_same_snapshot_is_being_removed() {
     type Shared = std::sync::Arc<parking_lot::Mutex<Option<SnapshotManager<Watched>>>>;
     let (_, _, snapshot) = sender();
     let meta = snapshot.meta().clone();
@@ -454,7 +457,7 @@ fn a_removal_never_takes_the_files_of_the_same_snapshot_offered_again() {
     let files = watched.files.clone();
     let opened = SnapshotManager::open(watched, BYTES_MAX).unwrap();
     let Offered::Receive(mut receiver) = opened.receive(&meta).unwrap() else {
-        panic!("it is not here yet");
+        panic!("the snapshot cannot be complete yet");
     };
     for file in 0..meta.files.len() as u32 {
         receiver
@@ -472,7 +475,7 @@ fn a_removal_never_takes_the_files_of_the_same_snapshot_offered_again() {
 }
 
 #[test]
-fn a_snapshot_that_could_not_be_named_leaves_nothing() {
+fn failed_rename_during_generation_leaves_no_files() {
     let engines = MemEngine::new_pair();
     fill(&engines.kv);
     let begin = |files: &MemFiles| {
@@ -491,7 +494,7 @@ fn a_snapshot_that_could_not_be_named_leaves_nothing() {
     for _ in 0..steps {
         generator.step(32).unwrap();
     }
-    // The first table gets its name, the second cannot.
+    // Renaming the first table succeeds, and renaming the second fails.
     files.remove("tmp_0_lock.tmp").unwrap();
     let error = generator.step(32).unwrap_err();
     assert!(matches!(error, SnapshotError::File { .. }), "{error}");
@@ -501,14 +504,14 @@ fn a_snapshot_that_could_not_be_named_leaves_nothing() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_given_to_nobody_until_it_is_made_anew() {
+fn damaged_snapshot_is_unavailable_until_regenerated() {
     let (kv, manager, snapshot) = sender();
     let (key, meta) = (*snapshot.key(), snapshot.meta().clone());
     assert!(manager.find_generated(&meta).is_some());
     manager.mark_damaged(&key);
     assert!(manager.find_generated(&meta).is_none());
     assert!(manager.get(&key).is_none());
-    // The files under the old reference are replaced; both see the new ones.
+    // Regenerating replaces the files, so both references see the new ones.
     let again = generate(&manager, &kv, REGION);
     assert_eq!(again.key(), &key);
     again.verify_file(0).unwrap();

@@ -1,4 +1,4 @@
-//! Any bytes where a snapshot is described, named, sent and kept.
+//! Fuzzes snapshot metadata, file names, chunks and stored files.
 
 use prost::Message;
 use rand::Rng;
@@ -9,10 +9,9 @@ use strata_proto::stratapb::{SnapshotChunk, SnapshotForm};
 use super::super::name::{Role, SnapshotKey as Key, is_leftover};
 use super::*;
 
-/// A description that came by the network is refused, or is one that fits together and says
-/// the same when it is sent on.
+/// Metadata from the network is either refused, or is consistent and round-trips.
 #[test]
-fn fuzz_descriptions() {
+fn fuzz_snapshot_metadata() {
     let (_, _, snapshot) = sender();
     let encoded = snapshot.meta().encode_to_vec();
     let in_message = to_raft(snapshot.meta()).encode_to_vec();
@@ -20,10 +19,10 @@ fn fuzz_descriptions() {
         let data = mutator.message(&encoded);
         if let Ok(mut meta) = SnapshotMeta::decode(&data[..]) {
             if check_meta(&meta, SnapshotForm::Memory).is_ok() {
-                // Only what is not part of the message may have changed.
+                // The mutation can only have changed bytes that decoding ignores.
                 assert_eq!(&meta, snapshot.meta());
             }
-            // With the id that belongs to it everything else is still asked.
+            // With a matching ID, all other checks must still apply.
             meta.id = snapshot_id(&meta);
             if check_meta(&meta, SnapshotForm::Memory).is_ok() {
                 let region = meta.region.as_ref().unwrap();
@@ -43,7 +42,7 @@ fn fuzz_descriptions() {
 }
 
 #[test]
-fn fuzz_names_of_files() {
+fn fuzz_snapshot_file_names() {
     run("snapshot file names", 20_000, |mutator| {
         let key = Key {
             origin: *mutator.pick(&[Origin::Generated, Origin::Received]),
@@ -78,10 +77,10 @@ fn mutated_chunk(mutator: &mut Mutator, chunk: &SnapshotChunk) -> SnapshotChunk 
     mutated.unwrap_or_else(|_| chunk.clone())
 }
 
-/// Chunks with anything in them, between the right ones: what is complete in the end is what
-/// was sent, or the receiver has said that it is not.
+/// Sends mutated chunks between the correct ones. The receiver either completes with exactly the
+/// data that was sent, or reports an error.
 #[test]
-fn fuzz_chunks() {
+fn fuzz_snapshot_chunks() {
     let (_, _, snapshot) = sender();
     run("snapshot chunks", 400, |mutator| {
         let manager = open(&MemFiles::new());
@@ -93,12 +92,12 @@ fn fuzz_chunks() {
                 let held = receiver.held_bytes();
                 let mutated = mutated_chunk(mutator, &chunk);
                 match receiver.accept(&mutated) {
-                    // As a chunk of this file, or of another one that looks the same so far:
-                    // then the whole file's checksum tells.
+                    // The chunk may have been accepted for another file at the same offset. That
+                    // file's checksum detects it later.
                     Ok(()) => assert_eq!(receiver.held_bytes(), held + mutated.data.len() as u64),
                     Err(error) => {
                         assert!(!error.is_fatal(), "{error}");
-                        assert_eq!(receiver.held_bytes(), held, "a refused chunk was taken");
+                        assert_eq!(receiver.held_bytes(), held, "a refused chunk was stored");
                         drop(receiver.accept(&chunk));
                     }
                 }
@@ -117,10 +116,10 @@ fn fuzz_chunks() {
     });
 }
 
-/// A folder of snapshot files with damage in names, records and tables: the start takes what
-/// is whole, and an install finds every damaged table before it clears anything.
+/// Corrupts the names, records and tables in a snapshot directory. Startup keeps the complete
+/// snapshots, and an installation detects corrupt tables before it clears anything.
 #[test]
-fn fuzz_folders_of_files() {
+fn fuzz_snapshot_dirs() {
     let (_, _, sent) = sender();
     let (mut kept, mut damaged) = (0, 0);
     run("snapshot folders", 1_500, |mutator| {
@@ -158,17 +157,21 @@ fn fuzz_folders_of_files() {
                 Ok(_) => {}
                 Err(SnapshotError::FileChecksum { .. } | SnapshotError::FileLength { .. }) => {
                     damaged += 1;
-                    assert_eq!(dump(&engines.kv, Cf::Raw), before, "cleared for nothing");
+                    assert_eq!(
+                        dump(&engines.kv, Cf::Raw),
+                        before,
+                        "data was cleared despite the error"
+                    );
                 }
                 Err(other) => panic!("{other}"),
             }
         }
-        // Whatever was found, the same snapshot can be received now.
+        // Whatever the damage, the same snapshot can be offered again.
         match manager.receive(sent.meta()).unwrap() {
             Offered::Complete(_) => {}
             Offered::Receive(mut receiver) => {
                 send(&sent, &mut receiver);
-                // A part that was damaged behind its progress begins again with the next.
+                // This may fail on a corrupt part, which then restarts with the next offer.
                 drop(receiver.finish());
             }
         }
@@ -197,9 +200,9 @@ fn change_file(mutator: &mut Mutator, files: &MemFiles, name: &str) {
     files.append(name, 0, &changed).unwrap();
 }
 
-/// A table of the in-memory engine with any bytes is taken in or refused.
+/// An in-memory table with arbitrary bytes is either ingested or refused.
 #[test]
-fn fuzz_tables() {
+fn fuzz_snapshot_tables() {
     let (_, _, sent) = sender();
     let table = |file: u32| sent.read_chunk(file, 0).unwrap().data;
     let tables: Vec<Bytes> = (0..sent.meta().files.len() as u32).map(table).collect();

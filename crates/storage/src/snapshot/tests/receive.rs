@@ -1,16 +1,16 @@
-//! Receiving: chunks that do not fit, restarts, power cuts, damaged and lying senders.
+//! Tests of receiving snapshots: invalid chunks, restarts, power cuts and incorrect metadata.
 
 use rand::Rng;
 use strata_proto::stratapb::SnapshotChunk;
 
 use super::*;
 
-/// Everything about a receiver that a refused chunk must leave alone.
+/// Returns the receiver state that a refused chunk must not change.
 fn state(receiver: &Receiver<MemFiles>) -> (u64, strata_proto::stratapb::SnapshotProgress) {
     (receiver.held_bytes(), receiver.progress())
 }
 
-/// The first chunk of file 0 cut in two.
+/// Splits the first chunk of file 0 in two.
 fn halves(snapshot: &SnapshotRef<MemFiles>) -> (SnapshotChunk, SnapshotChunk) {
     let whole = snapshot.read_chunk(0, 0).unwrap();
     let half = whole.data.len() / 2;
@@ -26,7 +26,7 @@ fn halves(snapshot: &SnapshotRef<MemFiles>) -> (SnapshotChunk, SnapshotChunk) {
     )
 }
 
-/// Changes a chunk, expects a refusal, and that the right one is taken after it.
+/// Modifies a chunk, and checks that it is refused and that the original is accepted afterwards.
 fn refused(change: impl FnOnce(&mut SnapshotChunk)) -> SnapshotError {
     let (_, _, snapshot) = sender();
     let manager = open(&MemFiles::new());
@@ -50,7 +50,7 @@ fn refused(change: impl FnOnce(&mut SnapshotChunk)) -> SnapshotError {
 }
 
 #[test]
-fn bad_input_flipped_bit_snapshot_chunk() {
+fn bad_input_flipped_bit_in_snapshot_chunk_is_refused() {
     for bit in [0, 5, 77] {
         let error = refused(|chunk| {
             let mut data = chunk.data.to_vec();
@@ -65,14 +65,14 @@ fn bad_input_flipped_bit_snapshot_chunk() {
 }
 
 #[test]
-fn bad_input_foreign_snapshot_id_in_stream() {
+fn bad_input_foreign_snapshot_id_in_stream_is_refused() {
     let error = refused(|chunk| chunk.id ^= 1);
     assert!(matches!(error, SnapshotError::ForeignId { expected, found }
         if expected ^ found == 1));
 }
 
 #[test]
-fn bad_input_chunk_beyond_end_of_file() {
+fn bad_input_chunk_beyond_end_of_file_is_refused() {
     let error = refused(|chunk| chunk.offset = 1 << 40);
     assert!(matches!(error, SnapshotError::BeyondEnd { .. }), "{error}");
     let error = refused(|chunk| chunk.offset = u64::MAX);
@@ -88,7 +88,7 @@ fn bad_input_chunk_beyond_end_of_file() {
 }
 
 #[test]
-fn bad_input_chunk_with_gap_or_overlap() {
+fn bad_input_chunk_with_gap_or_overlap_is_refused() {
     let cut = |chunk: &mut SnapshotChunk, by: u64| {
         chunk.offset += by;
         chunk.data = chunk.data.slice(by as usize..);
@@ -103,7 +103,7 @@ fn bad_input_chunk_with_gap_or_overlap() {
 }
 
 #[test]
-fn bad_input_chunk_of_unknown_file_or_size() {
+fn bad_input_chunk_with_invalid_file_or_size_is_refused() {
     let error = refused(|chunk| chunk.file = 6);
     assert!(matches!(
         error,
@@ -130,10 +130,10 @@ fn bad_input_read_beyond_end_is_refused() {
 }
 
 #[test]
-fn bad_input_length_that_lies() {
+fn bad_input_wrong_file_length_in_metadata_is_detected() {
     let (_, _, snapshot) = sender();
     let manager = open(&MemFiles::new());
-    // A length that the id does not cover.
+    // The length is changed without updating the ID.
     let mut meta = snapshot.meta().clone();
     meta.files[0].length += 1;
     let error = manager.receive(&meta).err().unwrap();
@@ -141,7 +141,7 @@ fn bad_input_length_that_lies() {
         error,
         SnapshotError::BadMeta(MetaFault::Id { .. })
     ));
-    // One that it covers: the end never comes, and what is here stays to be resumed.
+    // With a matching ID, the file never completes, and the received data is kept for resuming.
     meta.id = snapshot_id(&meta);
     let mut longer = receiver(&manager, &meta);
     let mut chunk = snapshot.read_chunk(0, 0).unwrap();
@@ -158,7 +158,7 @@ fn bad_input_length_that_lies() {
         }
     );
     assert_eq!(receiver(&manager, &meta).progress().parts[0].synced, held);
-    // Lengths beyond all bounds.
+    // An implausibly large length.
     meta.files[0].length = u64::MAX;
     meta.id = snapshot_id(&meta);
     let error = manager.receive(&meta).err().unwrap();
@@ -170,7 +170,7 @@ fn bad_input_length_that_lies() {
 }
 
 #[test]
-fn bad_input_description_that_contradicts_itself() {
+fn bad_input_inconsistent_metadata_is_refused() {
     let (_, _, snapshot) = sender();
     let manager = open(&MemFiles::new());
     let fault = |change: fn(&mut SnapshotMeta)| {
@@ -260,7 +260,7 @@ fn bad_input_flipped_bit_in_part_is_found_and_fetched_again() {
 }
 
 #[test]
-fn bad_input_disk_full_snapshot_receive() {
+fn bad_input_disk_full_during_snapshot_receive_can_be_retried() {
     let (_, _, snapshot) = sender();
     let files = MemFiles::new();
     let manager = open(&files);
@@ -272,7 +272,7 @@ fn bad_input_disk_full_snapshot_receive() {
     let error = receiver.accept(&second).unwrap_err();
     assert!(matches!(error, SnapshotError::DiskFull { .. }) && !error.is_fatal());
     assert_eq!(state(&receiver), before);
-    // There is room again: the same chunk is taken.
+    // Once there is space again, the same chunk is accepted.
     receiver.accept(&second).unwrap();
     receiver.sync().unwrap();
     send(&snapshot, &mut receiver);
@@ -295,7 +295,7 @@ fn failed_sync_of_a_part_is_fatal() {
 }
 
 #[test]
-fn one_receiver_for_a_region_at_a_time() {
+fn region_has_only_one_receiver_at_a_time() {
     let (kv, sending, snapshot) = sender();
     let manager = open(&MemFiles::new());
     let first = receiver(&manager, snapshot.meta());
@@ -315,7 +315,7 @@ fn one_receiver_for_a_region_at_a_time() {
 }
 
 #[test]
-fn crash_rule_snapshot_identity_of_parts_after_restart() {
+fn crash_rule_parts_are_resumed_only_for_the_same_snapshot_id() {
     let (kv, sending, snapshot) = sender();
     let files = MemFiles::new();
     let mut before = receiver(&open(&files), snapshot.meta());
@@ -326,8 +326,8 @@ fn crash_rule_snapshot_identity_of_parts_after_restart() {
     before.accept(&snapshot.read_chunk(3, 0).unwrap()).unwrap();
     let synced = before.progress();
     assert_eq!(synced.parts[0].synced, first.data.len() as u64);
-    assert_eq!(synced.parts[3].synced, 0, "taken, but not synced");
-    // The same id: resumed where it was synced, no byte of that is sent again.
+    assert_eq!(synced.parts[3].synced, 0, "accepted, but not synced");
+    // With the same ID, the transfer resumes and no synced byte is sent again.
     let manager = open(&files.crash_hard());
     let mut after = receiver(&manager, snapshot.meta());
     assert_eq!(after.progress(), synced);
@@ -340,7 +340,7 @@ fn crash_rule_snapshot_identity_of_parts_after_restart() {
         manager.receive(snapshot.meta()),
         Ok(Offered::Complete(_))
     ));
-    // Another id: the parts are discarded.
+    // With a different ID, the parts are discarded.
     let manager = open(&MemFiles::new());
     let mut old = receiver(&manager, snapshot.meta());
     old.accept(&first).unwrap();
@@ -357,7 +357,7 @@ fn crash_rule_snapshot_identity_of_parts_after_restart() {
 }
 
 #[test]
-fn power_cuts_at_random_never_lose_what_was_synced() {
+fn power_cuts_at_random_never_lose_synced_chunks() {
     let (kv, _, snapshot) = sender();
     for seed in 0..200 {
         let mut rng = rng(seed);
@@ -390,13 +390,13 @@ fn power_cuts_at_random_never_lose_what_was_synced() {
                 }
             }
             let synced = to.progress();
-            if to.is_whole() && rng.random_bool(0.5) {
+            if to.is_complete() && rng.random_bool(0.5) {
                 to.finish().unwrap();
             }
             files = files.crash(&mut rng);
             cuts += 1;
             assert!(cuts < 100, "seed {seed}: it never ends");
-            // Known again, with all that was promised.
+            // After the restart, all progress that was reported as synced is still there.
             match open(&files).receive(snapshot.meta()).unwrap() {
                 Offered::Receive(again) => {
                     for (now, promised) in again.progress().parts.iter().zip(&synced.parts) {
@@ -409,15 +409,15 @@ fn power_cuts_at_random_never_lose_what_was_synced() {
         let other = MemEngine::new_pair();
         install(&other, whole);
         assert_eq!(
-            carried(&other.kv, &region(REGION)),
-            carried(&kv, &region(REGION)),
+            snapshot_data(&other.kv, &region(REGION)),
+            snapshot_data(&kv, &region(REGION)),
             "seed {seed}"
         );
     }
 }
 
 #[test]
-fn finish_cut_off_after_any_operation_loses_nothing() {
+fn crash_at_any_point_of_finish_loses_nothing() {
     let (_, _, snapshot) = sender();
     let mut cut_off = 0;
     for stop in 0..60 {
@@ -444,13 +444,13 @@ fn finish_cut_off_after_any_operation_loses_nothing() {
     }
     assert!(
         (100..1200).contains(&cut_off),
-        "{cut_off} of 1200 were cut off"
+        "{cut_off} of 1200 were interrupted"
     );
 }
 
-/// Nothing but the id covers an offer on its way.
+/// Only the ID protects an offer's metadata in transit.
 #[test]
-fn bad_input_flipped_bit_in_an_offered_description() {
+fn bad_input_flipped_bit_in_offered_metadata_is_detected() {
     let (_, _, snapshot) = sender();
     let meta = snapshot.meta();
     let offered = to_raft(meta);

@@ -1,4 +1,4 @@
-//! The same over RocksDB and a folder of the disk.
+//! Snapshot tests with RocksDB and real files.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn node(dir: &Path, wal: bool) -> Node {
 }
 
 impl Node {
-    /// The process ends and starts again.
+    /// Simulates a process restart.
     fn reopen(self, wal: bool) -> Self {
         let dir = self.dir.clone();
         drop(self);
@@ -50,19 +50,19 @@ fn flip_bit(path: &Path, bit: usize) {
     bytes[bit / 8] ^= 1 << (bit % 8);
     let before = std::fs::metadata(path).unwrap().modified().unwrap();
     std::fs::write(path, bytes).unwrap();
-    // Also where the system's clock for files has not moved on since the last write.
+    // Advance the modification time, in case the file system's clock has not ticked since the last
+    // write.
     let file = std::fs::File::options().write(true).open(path).unwrap();
     file.set_modified(before + Duration::from_millis(10))
         .unwrap();
 }
 
-fn path_of(files: &DiskFiles, ending: &str) -> PathBuf {
-    let name = names(files).into_iter().find(|name| name.ends_with(ending));
+fn path_of(files: &DiskFiles, suffix: &str) -> PathBuf {
+    let name = names(files).into_iter().find(|name| name.ends_with(suffix));
     files.path(&name.unwrap())
 }
 
-/// A node with values of more than some chunks, of bytes that do not compress, and the beginning of
-/// its region's snapshot.
+/// Returns a node with several chunks of incompressible data, and a new generator for its region.
 fn large(dir: &Path) -> (Node, SnapshotManager<DiskFiles>, Generator<DiskEngine>) {
     let from = node(&dir.join("from"), true);
     fill(&from.engines.kv);
@@ -80,16 +80,16 @@ fn large(dir: &Path) -> (Node, SnapshotManager<DiskFiles>, Generator<DiskEngine>
 }
 
 #[test]
-fn generator_of_real_files_that_is_dropped_leaves_nothing() {
+fn dropped_generator_leaves_no_files_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (from, manager, mut generator) = large(dir.path());
-    let mut most = 0;
-    while most < 2 * CHUNK_BYTES as u64 {
+    let mut max = 0;
+    while max < 2 * CHUNK_BYTES as u64 {
         let worked = generator.step(64 << 10).unwrap();
-        assert!(matches!(worked, Generated::Working), "{most} bytes at most");
+        assert!(matches!(worked, Generated::Working), "{max} bytes at most");
         let lengths = names(&from.files).into_iter();
         let lengths = lengths.filter_map(|name| from.files.length(&name).unwrap());
-        most = lengths.max().unwrap_or(0);
+        max = lengths.max().unwrap_or(0);
     }
     drop(generator);
     assert!(names(&from.files).is_empty());
@@ -97,7 +97,7 @@ fn generator_of_real_files_that_is_dropped_leaves_nothing() {
 }
 
 #[test]
-fn snapshot_of_real_files_installs_and_keeps_them() {
+fn installing_sst_files_leaves_them_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let (from, _, mut generator) = large(dir.path());
     let mut steps = 0;
@@ -119,13 +119,13 @@ fn snapshot_of_real_files_installs_and_keeps_them() {
     install(&to.engines, received.clone());
     let region = region(REGION);
     assert_eq!(
-        carried(&to.engines.kv, &region),
-        carried(&from.engines.kv, &region)
+        snapshot_data(&to.engines.kv, &region),
+        snapshot_data(&from.engines.kv, &region)
     );
-    // A snapshot of before sees what was before.
+    // An older engine snapshot still sees the old data.
     assert_eq!(view.get(Cf::Raw, b"zd").unwrap().unwrap(), "old");
     drop(view);
-    // The files stay what they were, also when the engine writes and compacts.
+    // The snapshot files are unchanged, even after the engine compacts.
     for cf in DATA {
         to.engines.kv.as_kv().unwrap().compact(cf).unwrap();
     }
@@ -138,22 +138,22 @@ fn snapshot_of_real_files_installs_and_keeps_them() {
     assert!(names(&to.files).is_empty());
     let to = to.reopen(true);
     assert_eq!(
-        carried(&to.engines.kv, &region),
-        carried(&from.engines.kv, &region)
+        snapshot_data(&to.engines.kv, &region),
+        snapshot_data(&from.engines.kv, &region)
     );
     assert_eq!(to.engines.kv.get(Cf::Raw, b"zy").unwrap().unwrap(), "mine");
 }
 
 #[test]
-fn crash_rule_snapshot_install_over_real_files() {
+fn crash_rule_snapshot_install_recovers_with_real_files() {
     let dir = tempfile::tempdir().unwrap();
     let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
     let snapshot = generate(&open(&from.files), &from.engines.kv, REGION);
     for wal in [true, false] {
         for stop in [1, 2, 10, 11, 14, 17, 18] {
-            let place = dir.path().join(format!("to-{wal}-{stop}"));
-            let to = node(&place, wal);
+            let path = dir.path().join(format!("to-{wal}-{stop}"));
+            let to = node(&path, wal);
             for cf in DATA {
                 put(&to.engines.kv, cf, "zd", "old");
             }
@@ -188,8 +188,8 @@ fn crash_rule_snapshot_install_over_real_files() {
             let to = to.reopen(wal);
             let region = region(REGION);
             assert_eq!(
-                carried(&to.engines.kv, &region),
-                carried(&from.engines.kv, &region),
+                snapshot_data(&to.engines.kv, &region),
+                snapshot_data(&from.engines.kv, &region),
                 "wal {wal}, stop {stop}"
             );
             assert_eq!(state_of(&to.engines.kv), PeerState::Normal);
@@ -198,7 +198,7 @@ fn crash_rule_snapshot_install_over_real_files() {
 }
 
 #[test]
-fn bad_input_flipped_bit_sst() {
+fn bad_input_flipped_bit_in_sst_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
@@ -221,7 +221,7 @@ fn bad_input_flipped_bit_sst() {
         "{error}"
     );
     assert_eq!(to.engines.kv.get(Cf::Raw, b"zd").unwrap().unwrap(), "old");
-    // One that got past the checksums is refused by the engine, which goes on.
+    // The engine refuses a corrupt table that got past the checksums, and keeps working.
     let garbage = path_of(&to.files, "_lock.sst");
     std::fs::write(&garbage, vec![7; 4096]).unwrap();
     let name = garbage.file_name().unwrap().to_str().unwrap();
@@ -235,7 +235,7 @@ fn bad_input_flipped_bit_sst() {
 }
 
 #[test]
-fn disk_files_resume_after_restart_where_they_were_synced() {
+fn transfer_resumes_from_synced_data_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
@@ -252,7 +252,7 @@ fn disk_files_resume_after_restart_where_they_were_synced() {
     let mut after = receiver(&manager, snapshot.meta());
     assert_eq!(after.progress(), synced);
     drop(after);
-    // A bit that flipped in a part meanwhile: that part begins again.
+    // A part that was corrupted in the meantime starts over.
     flip_bit(&path_of(&files, "_raw2.part"), 99);
     let manager = open(&files);
     after = receiver(&manager, snapshot.meta());
@@ -268,7 +268,7 @@ fn disk_files_resume_after_restart_where_they_were_synced() {
 }
 
 #[test]
-fn disk_files_answer_with_typed_errors() {
+fn disk_files_return_typed_errors() {
     let dir = tempfile::tempdir().unwrap();
     let files = DiskFiles::open(&dir.path().join("deep/er")).unwrap();
     files.create("a").unwrap();
@@ -307,7 +307,7 @@ fn disk_files_answer_with_typed_errors() {
 }
 
 #[test]
-fn bad_input_disk_full_snapshot_receive_on_a_full_device() {
+fn bad_input_append_on_a_full_device_reports_disk_full() {
     // A device that is always full stands in for the file.
     let dir = tempfile::tempdir().unwrap();
     let files = DiskFiles::open(dir.path()).unwrap();
@@ -318,19 +318,19 @@ fn bad_input_disk_full_snapshot_receive_on_a_full_device() {
 }
 
 #[test]
-fn a_file_that_was_read_back_is_read_again_after_a_write_or_a_restart() {
+fn verified_file_is_checked_again_after_a_write_or_restart() {
     let dir = tempfile::tempdir().unwrap();
     let from = node(&dir.path().join("from"), true);
     fill(&from.engines.kv);
     let snapshot = generate(&open(&from.files), &from.engines.kv, REGION);
     let to = node(&dir.path().join("to"), true);
     let received = transfer(&snapshot, &open(&to.files));
-    let place = |name| received.meta().files.iter().position(|f| f.name == name);
-    let raw = place("raw").unwrap() as u32;
+    let position = |name| received.meta().files.iter().position(|f| f.name == name);
+    let raw = position("raw").unwrap() as u32;
     let damaged = |checked: Result<(), SnapshotError>| {
         matches!(checked, Err(SnapshotError::FileChecksum { .. }))
     };
-    // A disk that loses a bit says nothing of it: the file looks as it did.
+    // Silent disk corruption does not change the file's stamp.
     let path = path_of(&to.files, "_raw.sst");
     let written = std::fs::metadata(&path).unwrap().modified().unwrap();
     flip_bit(&path, 400);
@@ -345,7 +345,7 @@ fn a_file_that_was_read_back_is_read_again_after_a_write_or_a_restart() {
 }
 
 #[test]
-fn snapshot_creates_only_the_column_families_of_which_it_carries_keys() {
+fn install_creates_only_non_empty_column_families() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (
         node(&dir.path().join("from"), false),
@@ -389,8 +389,8 @@ fn snapshot_creates_only_the_column_families_of_which_it_carries_keys() {
         [Cf::Default2, Cf::Write2]
     );
     assert_eq!(
-        carried(&to.engines.kv, &region),
-        carried(&from.engines.kv, &region)
+        snapshot_data(&to.engines.kv, &region),
+        snapshot_data(&from.engines.kv, &region)
     );
     assert_eq!(checksum(&from.engines.kv), checksum(&to.engines.kv));
 }

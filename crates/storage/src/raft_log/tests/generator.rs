@@ -1,4 +1,4 @@
-//! Random batches: some as peers write them, others that no peer writes.
+//! Generates random batches, both realistic ones and ones that no peer would write.
 
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -8,23 +8,26 @@ use crate::engine::Cf;
 use crate::keys;
 
 const REGIONS: [u64; 5] = [0, 1, 2, 9, u64::MAX];
-/// Indexes of most entries.
+/// Most entries have an index below this.
 const INDEXES: u64 = 40;
 
-/// Makes batches; no two puts have the same value, unless it is very short.
-pub struct Maker {
-    made: u64,
-    /// Some values are longer than a file.
+/// Generates batches in which every put has a distinct value, unless the value is very short.
+pub struct BatchGenerator {
+    generated: u64,
+    /// Whether some values are larger than a file.
     has_large: bool,
 }
 
-impl Maker {
-    /// Has made nothing yet.
+impl BatchGenerator {
+    /// Creates a generator.
     pub fn new(has_large: bool) -> Self {
-        Self { made: 0, has_large }
+        Self {
+            generated: 0,
+            has_large,
+        }
     }
 
-    /// The next batch; it may be empty.
+    /// Returns the next batch, which may be empty.
     pub fn batch(&mut self, rng: &mut ChaCha8Rng) -> WriteBatch {
         let mut batch = WriteBatch::new();
         for _ in 0..rng.random_range(0..5) {
@@ -51,7 +54,7 @@ impl Maker {
                 let (start, end) = keys::region_raft_range(region_id);
                 batch.delete_range(Cf::RaftLog, start, end);
             }
-            // The log is cut at its front.
+            // Truncate the front of the log.
             _ => {
                 let (start, _) = keys::raft_log_range(region_id);
                 let end = keys::raft_log(region_id, index(rng));
@@ -60,7 +63,7 @@ impl Maker {
         }
     }
 
-    /// Entries from any index on, in place of those that are there, some of them with holes.
+    /// Adds entries from a random index on, replacing existing ones and sometimes leaving gaps.
     fn append(&mut self, batch: &mut WriteBatch, region_id: u64, rng: &mut ChaCha8Rng) {
         let mut at = index(rng);
         if rng.random_bool(0.5) {
@@ -76,14 +79,14 @@ impl Maker {
     }
 
     fn value(&mut self, rng: &mut ChaCha8Rng, longest: usize) -> Vec<u8> {
-        self.made += 1;
+        self.generated += 1;
         let length = match rng.random_range(0..200) {
             0..10 => 0,
             10 => 5_000,
             11 if self.has_large => 40_000,
             _ => rng.random_range(8..longest),
         };
-        let name = self.made.to_le_bytes();
+        let name = self.generated.to_le_bytes();
         name.into_iter().cycle().take(length).collect()
     }
 }
@@ -99,7 +102,7 @@ fn index(rng: &mut ChaCha8Rng) -> u64 {
     }
 }
 
-/// Any key, most of them near those of entries.
+/// Returns a random key, usually close to an entry's key.
 pub fn key(rng: &mut ChaCha8Rng) -> Vec<u8> {
     let mut key = match rng.random_range(0..10) {
         0 => return vec![0, 1, 2, 3, b'z', 0xff][..rng.random_range(0..=6)].to_vec(),

@@ -1,8 +1,7 @@
-//! Any bytes where this crate reads its own: records, keys, values, entries of a log.
+//! Fuzzes the decoders for records, keys, values and log entries.
 //!
-//! What holds for all of them: no bytes make a decoder panic, what it takes it writes the
-//! same way again, and what it refuses it refuses by a typed error. Snapshot files have their
-//! own tests beside them.
+//! For all of them: no input causes a panic, accepted input round-trips, and rejected input yields
+//! a typed error. Snapshot files have their own fuzz tests.
 
 use std::ops::ControlFlow;
 
@@ -78,8 +77,8 @@ fn region_state() -> RegionLocalState {
     }
 }
 
-/// A record of one kind: damaged in any way it is refused, and bytes that only look whole
-/// decode to what encodes the same, or are no such message.
+/// Checks that any corruption of a record is detected, and that a mutated message with a valid
+/// checksum either round-trips or fails to decode.
 fn try_record<M>(mutator: &mut Mutator, kind: RecordKind, key: &[u8], message: &M)
 where
     M: Message + Default + PartialEq + std::fmt::Debug,
@@ -91,8 +90,8 @@ where
         "{kind}"
     );
     for damaged in [mutator.flip(&stored), mutator.bytes(&stored)] {
-        let response = record::decode::<M>(kind, key, &Bytes::from(damaged.clone()));
-        match response {
+        let result = record::decode::<M>(kind, key, &Bytes::from(damaged.clone()));
+        match result {
             Ok(back) => assert!(
                 damaged == stored && back == *message,
                 "{kind}: {damaged:02x?}"
@@ -101,7 +100,7 @@ where
             Err(other) => panic!("{kind}: refused as {other}"),
         }
     }
-    // The checksum of its own: the message itself is no message, or another one.
+    // With a valid checksum, the mutated body is either malformed or a different message.
     let body = mutator.message(&message.encode_to_vec());
     let stored = with_checksum(key, &body);
     match record::decode::<M>(kind, key, &stored) {
@@ -114,7 +113,7 @@ where
     }
 }
 
-/// A record of any bytes, with the checksum that belongs to them.
+/// Builds a record from an arbitrary body and a valid checksum.
 fn with_checksum(key: &[u8], body: &[u8]) -> Bytes {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(key);
@@ -216,7 +215,7 @@ fn fuzz_engine_keys() {
         assert_eq!(keys::parse_raft_log(&corpus[0]), Some((id, index)));
         let (one, other) = (mutator.pick(&corpus).clone(), mutator.pick(&corpus).clone());
         for bytes in [mutator.bytes(&one), mutator.splice(&one, &other)] {
-            // What a key is taken for, it is.
+            // Any key that parses must encode to the same bytes.
             if let Some((region_id, index)) = keys::parse_raft_log(&bytes) {
                 assert_eq!(keys::raft_log(region_id, index), bytes);
             }
@@ -238,7 +237,7 @@ fn fuzz_engine_keys() {
                 assert_eq!(keys::data_key(compared), bytes);
             }
         }
-        // The ranges of a region hold its keys, also of the last one.
+        // A region's ranges contain its keys, even for the highest region ID.
         let (start, end) = keys::region_raft_range(id);
         assert!(start < corpus[0] && corpus[0] < end, "region {id}");
         let (start, end) = keys::session_range(id);
@@ -247,7 +246,7 @@ fn fuzz_engine_keys() {
 }
 
 #[test]
-fn fuzz_memcomparable_encodings_keep_their_order() {
+fn fuzz_memcomparable_encoding_preserves_order() {
     run("memcomparable", 20_000, |mutator| {
         let plain = mutator.noise(40);
         let encoded = memcomparable::encode(&plain);
@@ -271,7 +270,7 @@ fn fuzz_memcomparable_encodings_keep_their_order() {
 }
 
 #[test]
-fn fuzz_raw_values_and_what_compaction_may_drop() {
+fn fuzz_compaction_drops_only_expired_raw_values() {
     run("raw values", 20_000, |mutator| {
         let expiry = mutator.rng().random::<bool>().then(|| mutator.number());
         let value = mutator.noise(20);
@@ -287,14 +286,14 @@ fn fuzz_raw_values_and_what_compaction_may_drop() {
                     let left = read.ttl_seconds(clock);
                     assert_eq!(left == Some(0), read.is_expired(clock));
                 }
-                // Nobody knows whether it has expired.
+                // A value that cannot be decoded is kept, because its expiry is unknown.
                 Err(_) => assert!(!droppable),
             }
         }
     });
 }
 
-/// A store with one region whose log has entries 6 to 9.
+/// Creates a store with one region whose log has entries 6 to 9.
 fn engines() -> Engines<MemEngine> {
     let engines = MemEngine::new_pair();
     let mut kv = WriteBatch::new();
@@ -334,8 +333,8 @@ fn all(view: &impl ReadView, cf: Cf) -> Vec<(Bytes, Bytes)> {
     found
 }
 
-/// Damages one key or value of a column family. State records get the checksum of what they
-/// are then in half of the cases, so that more than the checksum is asked.
+/// Corrupts one key or value in a column family. Half of the corrupted state records get a valid
+/// checksum, so that the checks after the checksum are exercised too.
 fn damage(mutator: &mut Mutator, engine: &MemEngine, cf: Cf) {
     let stored = all(engine, cf);
     let (key, value) = mutator.pick(&stored).clone();
@@ -357,7 +356,8 @@ fn damage(mutator: &mut Mutator, engine: &MemEngine, cf: Cf) {
     engine.write(&batch, Durability::Synced).unwrap();
 }
 
-/// A damaged store starts or says what is wrong; what it then reads is there or an error.
+/// A damaged store either opens or reports a fatal error. Reads then return gapless entries or an
+/// error.
 #[test]
 fn fuzz_start_check_and_reads_of_a_damaged_log() {
     let (mut opened, mut refused) = (0, 0);
@@ -395,7 +395,7 @@ fn fuzz_start_check_and_reads_of_a_damaged_log() {
                 match storage.entries(first, last + 1, u64::MAX) {
                     Ok(entries) => assert!(
                         entries.iter().map(|entry| entry.index).eq(first..=last),
-                        "a hole that nobody found"
+                        "undetected gap in the log"
                     ),
                     Err(error) => drop(error.to_string()),
                 }
@@ -411,7 +411,7 @@ fn fuzz_start_check_and_reads_of_a_damaged_log() {
 }
 
 #[test]
-fn fuzz_identity_of_a_folder() {
+fn fuzz_store_identity() {
     let spec = ClusterSpec::new(&[1, 2, 3], "strata", 8, 3).unwrap();
     run("identity", 1_000, |mutator| {
         let engines = MemEngine::new_pair();
@@ -432,7 +432,7 @@ fn fuzz_identity_of_a_folder() {
         };
         engine.write(&batch, Durability::Synced).unwrap();
         drop(read_ident(&engines));
-        // The layout follows from the identity, or the identity is none.
+        // The identity either yields a layout of bounded size or is rejected.
         if let Ok(ident) = StoreIdent::decode(&body[..])
             && let Ok(layout) = layout_of_ident(&ident)
         {

@@ -1,11 +1,11 @@
-//! The layout byte for byte, and its order against a plain model.
+//! Tests the exact bytes of the key layout, and compares its order with a simple model.
 
 use proptest::prelude::*;
 
 use super::*;
 
 #[test]
-fn boundaries_among_keys_of_version_2_are_encoded() {
+fn boundaries_in_the_api_v2_range_must_be_encoded() {
     let encoded = memcomparable::encode(b"r\0\0\0some-longer-key");
     for key in [&encoded[..], b"", b"user5", b"r", b"records:000001"] {
         assert!(may_be_boundary(key), "{key:?}");
@@ -22,7 +22,7 @@ fn boundaries_among_keys_of_version_2_are_encoded() {
 }
 
 #[test]
-fn boundary_between_neighbours_is_an_encoding_where_there_is_one() {
+fn boundary_between_keys_is_encoded_if_possible() {
     let between = |one: &str, other: &str| boundary_between(one.as_bytes(), other.as_bytes());
     for (one, other) in [
         ("a", "b"),
@@ -40,12 +40,12 @@ fn boundary_between_neighbours_is_an_encoding_where_there_is_one() {
             "{found:?}"
         );
     }
-    let same_beginning = between("usertable:1", "usertable:2");
-    assert_eq!(same_beginning.as_deref(), Some(&b"usertable:2"[..]));
+    let common_prefix = between("usertable:1", "usertable:2");
+    assert_eq!(common_prefix.as_deref(), Some(&b"usertable:2"[..]));
     let records = between("records:000001", "records:000002");
     assert_eq!(records.as_deref(), Some(&b"records:000002"[..]));
     let (one, other) = ("r\0\0\0plain1", "r\0\0\0plain2");
-    assert_eq!(between(one, other), None, "among the keys of version 2");
+    assert_eq!(between(one, other), None, "within the API v2 range");
     let (one, other) = (
         memcomparable::encode(b"r\0\0\0a"),
         memcomparable::encode(b"r\0\0\0b"),
@@ -82,7 +82,7 @@ fn keys_have_the_documented_bytes() {
 }
 
 #[test]
-fn keys_ranges_cover_exactly_one_region() {
+fn local_key_ranges_cover_exactly_one_region() {
     for region_id in [0, 1, 255, 256, u64::MAX - 1, u64::MAX] {
         let (start, end) = region_raft_range(region_id);
         for key in [
@@ -108,7 +108,7 @@ fn keys_ranges_cover_exactly_one_region() {
 }
 
 #[test]
-fn keys_data_range_ends() {
+fn data_range_is_half_open_and_empty_end_is_unbounded() {
     assert_eq!(data_range(b"", b""), (b"z".to_vec(), b"{".to_vec()));
     assert_eq!(data_range(b"a", b"b"), (b"za".to_vec(), b"zb".to_vec()));
     assert!(range_contains(b"", b"", b""));
@@ -131,18 +131,18 @@ fn spaces() -> impl Strategy<Value = RawSpace> {
 proptest! {
     #![proptest_config(crate::proptest_config::seeded(256))]
 
-    /// The model is the order of the plain keys.
+    /// Engine keys sort in the same order as the plain keys.
     #[test]
-    fn key_encoding_order_of_engine_keys(space in spaces(), a in user_keys(), b in user_keys()) {
+    fn engine_keys_sort_like_plain_keys(space in spaces(), a in user_keys(), b in user_keys()) {
         prop_assert_eq!(raw_key(space, &a).cmp(&raw_key(space, &b)), a.cmp(&b));
         let back = parse_raw_key(space, &raw_key(space, &a)).unwrap().into_owned();
         prop_assert_eq!(back, a);
     }
 
-    /// Whether a key is in a region by its boundaries, and whether its engine key is in
-    /// the region's slice of the column family, is one question.
+    /// A key is within a region's boundaries exactly if its engine key is in the region's engine
+    /// key range.
     #[test]
-    fn key_encoding_order_agrees_with_boundaries(
+    fn engine_key_range_agrees_with_region_boundaries(
         space in spaces(), start in user_keys(), end in user_keys(), key in user_keys(),
         timestamp: Option<u64>,
     ) {
@@ -161,13 +161,13 @@ proptest! {
     }
 
     #[test]
-    fn key_encoding_order_of_versions(key in user_keys(), a: u64, b: u64) {
+    fn newer_versions_sort_first(key in user_keys(), a: u64, b: u64) {
         let of = |timestamp| mvcc_key(&key, Some(timestamp));
         prop_assert_eq!(of(a).cmp(&of(b)), b.cmp(&a));
     }
 
     #[test]
-    fn keys_local_round_trip(region_id: u64, index: u64) {
+    fn local_keys_round_trip(region_id: u64, index: u64) {
         prop_assert_eq!(parse_raft_log(&raft_log(region_id, index)), Some((region_id, index)));
         prop_assert_eq!(parse_raft_state(&raft_state(region_id)), Some(region_id));
         prop_assert_eq!(parse_region_state(&region_state(region_id)), Some(region_id));
@@ -176,7 +176,7 @@ proptest! {
     }
 
     #[test]
-    fn keys_parsing_never_panics(space in spaces(), mut key in user_keys(), local: bool) {
+    fn key_parsing_never_panics(space in spaces(), mut key in user_keys(), local: bool) {
         if local && key.len() > 1 {
             key[0] = LOCAL;
             key[1] %= 8;

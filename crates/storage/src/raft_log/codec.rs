@@ -1,60 +1,63 @@
-//! The bytes of the log's files.
+//! The file format of the log.
 //!
-//! A file has a header of one page and records behind it. A record is one write batch:
+//! A file consists of a one-page header followed by records. Each record is one write batch:
 //!
 //! | bytes | header | bytes | record |
 //! |---|---|---|---|
-//! | 0..8 | `STRATAL1` | 0..4 | CRC-32 of everything behind it |
-//! | 8..16 | generation of the file | 4..8 | bytes of the payload |
-//! | 16..24 | sequence of its first record | 8..16 | mark of the generation |
-//! | 24..32 | oldest generation that counts | 16..24 | sequence, one more than the last record's |
-//! | 32..40 | mark of the generation, a random number | 24..32 | last sequence that was synced when this was written |
-//! | 40..44 | CRC-32 of these | 32.. | payload: changes, one after the other |
+//! | 0..8 | `STRATAL1` | 0..4 | CRC-32 of the rest of the record |
+//! | 8..16 | generation of the file | 4..8 | payload length |
+//! | 16..24 | sequence number of its first record | 8..16 | mark of the generation |
+//! | 24..32 | oldest generation in use | 16..24 | sequence number, consecutive across records |
+//! | 32..40 | mark of the generation, a random number | 24..32 | last synced sequence number at the time of writing |
+//! | 40..44 | CRC-32 of the preceding fields | 32.. | payload: a list of changes |
 //!
-//! A change is a byte (1 put, 2 delete, 3 delete a range), then a key and a value, a key, or two
-//! keys, each behind its length as a varint. Integers are little-endian. CRC-32 is IEEE's.
+//! A change is a type byte (1 put, 2 delete, 3 delete range), followed by a key and a value, a key,
+//! or two keys. Each of these is prefixed with its length as a varint. Integers are little-endian,
+//! and the CRC-32 is the IEEE variant.
 //!
-//! Files are recycled: the bytes behind the last record of a file are of an earlier generation, or were
-//! never written. A header is written over an earlier one: it lies in one sector, of which a disk writes all
-//! or nothing. A record counts only with the mark of its file's generation and the next sequence. Marks are
-//! secret and random, so no value that a client writes can look like a record. Nothing here panics on what
-//! is read from disk.
+//! Files are recycled, so the bytes after a file's last record are either from an earlier
+//! generation or unwritten. A new header overwrites the old one; it fits in one sector, which a
+//! disk writes atomically. A record is valid only if it has the mark of its file's generation and
+//! the next sequence number. Marks are random and secret, so no value that a client writes can be
+//! mistaken for a record. Decoding never panics on data from disk.
 
 use crate::batch::{Change, WriteBatch};
 
-/// Bytes before the first record: a page, so that no write of a record touches the header.
+/// Offset of the first record. It is a full page, so that writing a record never touches the
+/// header.
 pub(super) const FILE_HEADER_BYTES: u64 = 4096;
-/// Bytes of a record before its payload.
+/// Size of a record's header.
 pub(super) const RECORD_HEADER_BYTES: usize = 32;
 
 const MAGIC: [u8; 8] = *b"STRATAL1";
-/// Bytes of a header that are used.
+/// Size of the used part of a file header.
 pub(super) const FILE_HEADER_FIELDS_BYTES: usize = 44;
-/// Bytes of a header that its checksum covers.
+/// Size of the part of a file header that its checksum covers.
 const HEADER_SUMMED_BYTES: usize = 40;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
-/// Generations and sequences on disk are lower, so that later ones never overflow.
+/// Exclusive upper limit for stored generations and sequence numbers, so that later ones never
+/// overflow.
 const NUMBER_END: u64 = 1 << 62;
-/// Longest varint of a length: 32 bits.
+/// Maximum size of a varint that encodes a 32-bit length.
 const VARINT_BYTES_MAX: usize = 5;
 
 /// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileHeader {
-    /// Number of this use of the file; each use of any file has the next.
+    /// Identifies this use of the file. Generations are consecutive across all files.
     pub generation: u64,
-    /// Sequence of the first record.
+    /// Sequence number of the first record.
     pub first_sequence: u64,
     /// Files of earlier generations were obsolete when this generation began.
     pub oldest_generation: u64,
-    /// Stands in each record of this generation, and nowhere else.
+    /// A random number that appears in each record of this generation, and nowhere else.
     pub mark: u64,
 }
 
 impl FileHeader {
-    /// The header's bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; FILE_HEADER_FIELDS_BYTES] {
         let mut out = [0; FILE_HEADER_FIELDS_BYTES];
         out[..8].copy_from_slice(&MAGIC);
@@ -67,7 +70,7 @@ impl FileHeader {
         out
     }
 
-    /// Reads the beginning of a file, as far as it goes; `None` if it is no header.
+    /// Decodes the header at the start of a file. Returns `None` if it is truncated or invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.get(..FILE_HEADER_FIELDS_BYTES)?;
         let (summed, sum) = fields.split_at(HEADER_SUMMED_BYTES);
@@ -77,31 +80,32 @@ impl FileHeader {
             oldest_generation: u64_at(fields, 24),
             mark: u64_at(fields, 32),
         };
-        let holds = fields[..8] == MAGIC && *sum == crc32fast::hash(summed).to_le_bytes();
+        let checksum_matches =
+            fields[..8] == MAGIC && *sum == crc32fast::hash(summed).to_le_bytes();
         let sane = header.oldest_generation <= header.generation
             && header.generation < NUMBER_END
             && header.first_sequence < NUMBER_END;
-        (holds && sane).then_some(header)
+        (checksum_matches && sane).then_some(header)
     }
 }
 
 /// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
-    /// Of everything behind it.
+    /// CRC-32 of the rest of the record.
     pub checksum: u32,
-    /// Bytes of the payload.
+    /// Length of the payload.
     pub length: usize,
-    /// Of the generation of the file that the record was written to.
+    /// The mark of the generation that the record was written to.
     pub mark: u64,
-    /// Place among all records.
+    /// The record's sequence number in the log.
     pub sequence: u64,
-    /// This record and all before it were on disk when this one was written.
+    /// The sequence number up to which the log was synced when this record was written.
     pub synced: u64,
 }
 
 impl RecordHeader {
-    /// Reads a header; `None` where the bytes end before.
+    /// Decodes a header. Returns `None` if `bytes` is too short.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.get(..RECORD_HEADER_BYTES)?;
         Some(Self {
@@ -113,21 +117,21 @@ impl RecordHeader {
         })
     }
 
-    /// True if `record`, from its own header on, has this checksum.
-    pub fn holds(&self, record: &[u8]) -> bool {
+    /// Returns whether `record`, which includes its header, matches this checksum.
+    pub fn checksum_matches(&self, record: &[u8]) -> bool {
         record
             .get(4..RECORD_HEADER_BYTES + self.length)
             .is_some_and(|summed| crc32fast::hash(summed) == self.checksum)
     }
 }
 
-/// A record that is being made: room for the header, then the payload.
+/// Builds a record: space for the header, followed by the payload.
 pub(super) struct RecordBuilder {
     bytes: Vec<u8>,
 }
 
 impl RecordBuilder {
-    /// An empty one, with room for about `payload_bytes`.
+    /// Creates an empty record with capacity for `payload_bytes` of payload.
     pub fn with_capacity(payload_bytes: usize) -> Self {
         let mut bytes = Vec::with_capacity(RECORD_HEADER_BYTES + payload_bytes);
         bytes.resize(RECORD_HEADER_BYTES, 0);
@@ -159,18 +163,18 @@ impl RecordBuilder {
         }
     }
 
-    /// Bytes so far, with the header's.
+    /// Returns the current size, including the header.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Completes the record.
+    /// Fills in the header and returns the complete record.
     ///
     /// # Panics
     /// If the payload is 4 GiB or more.
     pub fn finish(&mut self, mark: u64, sequence: u64, synced: u64) -> &[u8] {
         let length = self.bytes.len() - RECORD_HEADER_BYTES;
-        let length = u32::try_from(length).expect("a batch of 4 GiB or more");
+        let length = u32::try_from(length).expect("a batch is smaller than 4 GiB");
         self.bytes[4..8].copy_from_slice(&length.to_le_bytes());
         self.bytes[8..16].copy_from_slice(&mark.to_le_bytes());
         self.bytes[16..24].copy_from_slice(&sequence.to_le_bytes());
@@ -180,7 +184,7 @@ impl RecordBuilder {
         &self.bytes
     }
 
-    /// Appends a key or a value behind its length.
+    /// Appends a length-prefixed key or value.
     fn field(&mut self, field: &[u8]) {
         let mut rest = field.len();
         while rest >= 0x80 {
@@ -192,39 +196,39 @@ impl RecordBuilder {
     }
 }
 
-/// A change as it lies in a payload.
+/// A change decoded from a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StoredChange<'a> {
-    /// Key, value, and where in the payload the value begins.
+    /// The key, the value, and the value's offset in the payload.
     Put(&'a [u8], &'a [u8], usize),
-    /// Key.
+    /// The key to delete.
     Delete(&'a [u8]),
-    /// First key, and first key behind.
+    /// The start key and the exclusive end key.
     DeleteRange(&'a [u8], &'a [u8]),
 }
 
-/// What is no change.
+/// The error for a payload that cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unparsed;
 
-/// Reads the changes of a payload; ends with `Err` where it does not parse.
+/// Iterates over the changes in a payload. A parse error is the last item.
 pub(super) struct StoredChanges<'a> {
     payload: &'a [u8],
     at: usize,
 }
 
 impl<'a> StoredChanges<'a> {
-    /// The changes of a payload.
+    /// Creates an iterator over the changes in `payload`.
     pub fn of(payload: &'a [u8]) -> Self {
         Self { payload, at: 0 }
     }
 
     fn field(&mut self) -> Option<&'a [u8]> {
         let mut length = 0usize;
-        for place in 0..VARINT_BYTES_MAX {
+        for position in 0..VARINT_BYTES_MAX {
             let byte = *self.payload.get(self.at)?;
             self.at += 1;
-            length |= usize::from(byte & 0x7f) << (7 * place);
+            length |= usize::from(byte & 0x7f) << (7 * position);
             if byte < 0x80 {
                 let field = self.payload.get(self.at..self.at.checked_add(length)?)?;
                 self.at += length;
@@ -280,7 +284,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_header_is_read_as_it_was_written_and_every_flipped_bit_is_found() {
+    fn header_round_trips_and_detects_every_flipped_bit() {
         let header = FileHeader {
             generation: 7,
             first_sequence: 1 << 40,
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_written_and_every_flipped_bit_is_found() {
+    fn record_round_trips_and_detects_every_flipped_bit() {
         let mut batch = WriteBatch::new();
         batch.put(Cf::RaftLog, "key", vec![9; 300]);
         batch.delete(Cf::RaftLog, "gone");
@@ -311,9 +315,10 @@ mod tests {
         let record = builder.finish(3, 44, 43).to_vec();
         let header = RecordHeader::decode(&record).unwrap();
         assert_eq!((header.mark, header.sequence, header.synced), (3, 44, 43));
-        assert!(header.holds(&record));
+        assert!(header.checksum_matches(&record));
         let payload = &record[RECORD_HEADER_BYTES..];
-        // Behind a kind, a key behind its length of a byte, and a length of two bytes.
+        // The value follows the type byte, the key's length (1 byte), the key and its own length (2
+        // bytes).
         let first = 1 + 1 + 3 + 2;
         let expected = [
             Ok(StoredChange::Put(b"key", &[9; 300], first)),
@@ -326,19 +331,19 @@ mod tests {
             let mut damaged = record.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             let header = RecordHeader::decode(&damaged).unwrap();
-            assert!(!header.holds(&damaged), "bit {bit}");
+            assert!(!header.checksum_matches(&damaged), "bit {bit}");
         }
-        assert!(!header.holds(&record[..record.len() - 1]));
+        assert!(!header.checksum_matches(&record[..record.len() - 1]));
     }
 
     proptest! {
         #![proptest_config(crate::proptest_config::seeded(256))]
 
         #[test]
-        fn noise_is_no_change_and_never_a_panic(noise: Vec<u8>) {
+        fn decoding_random_bytes_never_panics(noise: Vec<u8>) {
             let count = StoredChanges::of(&noise).count();
             prop_assert!(count <= noise.len());
-            let _ = RecordHeader::decode(&noise).map(|header| header.holds(&noise));
+            let _ = RecordHeader::decode(&noise).map(|header| header.checksum_matches(&noise));
             let _ = FileHeader::decode(&noise);
         }
     }

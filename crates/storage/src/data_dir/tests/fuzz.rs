@@ -1,4 +1,5 @@
-//! The small files of a data folder, damaged in every way: a start, or one line.
+//! Corrupts the small files of a data directory. Opening must succeed or fail with a one-line
+//! error.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,12 +8,12 @@ use nix::sys::stat::Mode;
 use strata_fuzz::{Mutator, run};
 use tempfile::TempDir;
 
-use super::*;
 use crate::bootstrap::ClusterSpec;
+use crate::data_dir::*;
 use crate::engine::{Cf, Durability, Engine, ReadView};
 use crate::{WriteBatch, keys};
 
-/// Files that are read or written at a start beside tables, logs and manifests.
+/// The files that startup reads or writes, other than tables, logs and manifests.
 const SMALL_FILES: [&str; 10] = [
     "FORMAT",
     "IDENT",
@@ -38,7 +39,7 @@ fn key() -> Vec<u8> {
     keys::data_key(b"k")
 }
 
-/// A folder of store 1 with one key, half of it in tables and half in logs.
+/// Creates the directory of store 1, with its bootstrap state in tables and one key in the WAL.
 fn store() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut open = DataDir::open(dir.path(), &options(), &ExpectedIdentity::default()).unwrap();
@@ -64,7 +65,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Takes away whatever is there.
+/// Removes the file, link or directory at `path`, if any.
 fn clear(path: &Path) {
     if path.is_dir() {
         fs::remove_dir_all(path).unwrap();
@@ -75,8 +76,8 @@ fn clear(path: &Path) {
 
 /// Damages one of the files.
 fn damage(mutator: &mut Mutator, file: &Path) {
-    // A case may pick a file twice, and reading the pipe from the first time would block.
-    let whole = if file.is_file() {
+    // A case may pick a file twice. If it became a pipe the first time, reading it would block.
+    let original = if file.is_file() {
         fs::read(file).unwrap()
     } else {
         b"strata 2\n".to_vec()
@@ -93,30 +94,30 @@ fn damage(mutator: &mut Mutator, file: &Path) {
             .text(&["strata", "MANIFEST-000001", "2"])
             .into_bytes(),
         7 => format!("strata {}\n", mutator.number()).into_bytes(),
-        _ => mutator.bytes(&whole),
+        _ => mutator.bytes(&original),
     };
     fs::write(file, bytes).unwrap();
 }
 
-/// One line that names the folder, or the engine in it.
+/// Checks that the error is a single line that names the directory and gives advice.
 fn check_line(dir: &Path, error: &DataDirError) {
     let line = error.to_string();
     assert!(!line.chars().any(char::is_control), "{line:?}");
     assert!(line.len() < 1_000, "{} bytes", line.len());
     assert!(line.contains(dir.to_str().unwrap()), "{line}");
-    assert!(line.contains(';'), "what is to be done? {line}");
+    assert!(line.contains(';'), "no advice: {line}");
 }
 
-fn check_whole(open: &DataDir) {
+fn check_intact(open: &DataDir) {
     assert_eq!(open.ident().unwrap().incarnation, 42);
     let found = open.engines().kv.get(Cf::Raw2, &key()).unwrap();
     assert_eq!(found.as_deref(), Some(&b"v"[..]));
 }
 
-/// A start takes the folder with all that is in it, or refuses it; then it is as good as
-/// before once the files are restored. A look never writes.
+/// Opening either succeeds with all data intact, or is refused. After a refusal, restoring the
+/// files makes the directory usable again. Opening read-only never writes.
 #[test]
-fn fuzz_small_files_of_a_folder() {
+fn fuzz_small_files_of_a_data_dir() {
     let original = store();
     let (mut started, mut refused) = (0, 0);
     run("small files of a folder", 50, |mutator| {
@@ -135,7 +136,7 @@ fn fuzz_small_files_of_a_folder() {
         match DataDir::open(&path, &options(), &ExpectedIdentity::default()) {
             Ok(open) => {
                 started += 1;
-                check_whole(&open);
+                check_intact(&open);
             }
             Err(error) => {
                 refused += 1;
@@ -145,7 +146,7 @@ fn fuzz_small_files_of_a_folder() {
                     let name = file.strip_prefix(&path).unwrap();
                     let _ = fs::copy(original.path().join(name), file);
                 }
-                check_whole(
+                check_intact(
                     &DataDir::open(&path, &options(), &ExpectedIdentity::default()).unwrap(),
                 );
             }
@@ -159,9 +160,9 @@ fn fuzz_small_files_of_a_folder() {
     }
 }
 
-/// A new database in its place would remove the tables of the old one.
+/// Creating a new database in its place would delete the tables of the old one.
 #[test]
-fn bad_input_engine_without_current_is_refused_not_made_anew() {
+fn bad_input_engine_without_current_file_is_refused() {
     for (engine, ident) in [("kv", true), ("kv", false)] {
         let dir = store();
         let current = dir.path().join(engine).join("CURRENT");
@@ -170,10 +171,10 @@ fn bad_input_engine_without_current_is_refused_not_made_anew() {
         if !ident {
             fs::write(dir.path().join("IDENT"), "damaged").unwrap();
         }
-        // Twice: a first start that made CURRENT would let the second one remove the tables.
+        // Open twice: if the first attempt created CURRENT, the second would delete the tables.
         for _ in 0..2 {
             let error = DataDir::open(dir.path(), &options(), &ExpectedIdentity::default());
-            let error = error.expect_err("the folder must be refused");
+            let error = error.expect_err("the directory must be refused");
             let missing = matches!(
                 error,
                 DataDirError::Engine(crate::OpenError::CurrentMissing { .. })
@@ -182,6 +183,6 @@ fn bad_input_engine_without_current_is_refused_not_made_anew() {
             check_line(dir.path(), &error);
         }
         fs::write(&current, kept).unwrap();
-        check_whole(&DataDir::open(dir.path(), &options(), &ExpectedIdentity::default()).unwrap());
+        check_intact(&DataDir::open(dir.path(), &options(), &ExpectedIdentity::default()).unwrap());
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshot files: made, sent, damaged, received, installed, and cut off at each instant.
+//! Tests of generating, sending, receiving and installing snapshots, with corruption and crashes.
 
 mod crash;
 mod files;
@@ -33,7 +33,7 @@ fn rng(seed: u64) -> ChaCha8Rng {
     ChaCha8Rng::seed_from_u64(seed)
 }
 
-/// A region over [b, m) with two replicas.
+/// Returns a region over `[b, m)` with two replicas.
 fn region(id: u64) -> Region {
     let peer = |store_id| Peer {
         id: id * 10 + store_id,
@@ -89,8 +89,8 @@ fn session_key(region_id: u64, mark: u8) -> Vec<u8> {
     keys::session(region_id, &[mark; SESSION_ID_BYTES])
 }
 
-/// Fills an engine with the region's data, data on both sides of it, sessions of it and
-/// of another region, and records of the system region.
+/// Fills an engine with data inside and on both sides of the region, sessions of this and another
+/// region, and system region records.
 fn fill(kv: &impl Engine) {
     write_states(kv, &region(REGION), INDEX);
     for cf in DATA {
@@ -106,7 +106,7 @@ fn fill(kv: &impl Engine) {
     kv.write(&batch, Durability::Unsynced).unwrap();
 }
 
-/// All keys and values of a column family, in order.
+/// Returns all keys and values of a column family, in order.
 fn dump(view: &impl ReadView, cf: Cf) -> Vec<(Bytes, Bytes)> {
     let mut all = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
@@ -118,8 +118,8 @@ fn dump(view: &impl ReadView, cf: Cf) -> Vec<(Bytes, Bytes)> {
     all
 }
 
-/// What a snapshot of `region` carries, as an engine holds it.
-fn carried(view: &impl ReadView, region: &Region) -> Vec<(Content, Vec<(Bytes, Bytes)>)> {
+/// Returns the data in `view` that a snapshot of `region` would contain.
+fn snapshot_data(view: &impl ReadView, region: &Region) -> Vec<(Content, Vec<(Bytes, Bytes)>)> {
     let contents = Content::ALL.into_iter();
     let share = |content: Content| {
         let (start, end) = content.range(region)?;
@@ -154,7 +154,7 @@ fn receiver<F: FileStore>(manager: &SnapshotManager<F>, meta: &SnapshotMeta) -> 
     }
 }
 
-/// Sends what is missing.
+/// Sends the chunks that the receiver is missing.
 fn send<F: FileStore>(from: &SnapshotRef<F>, to: &mut Receiver<F>) {
     for (file, part) in (0..).zip(to.progress().parts) {
         let length = from.meta().files[file as usize].length;
@@ -170,11 +170,11 @@ fn send<F: FileStore>(from: &SnapshotRef<F>, to: &mut Receiver<F>) {
 fn transfer<F: FileStore>(from: &SnapshotRef<F>, manager: &SnapshotManager<F>) -> SnapshotRef<F> {
     let mut receiver = receiver(manager, from.meta());
     send(from, &mut receiver);
-    assert!(receiver.is_whole());
+    assert!(receiver.is_complete());
     receiver.finish().unwrap()
 }
 
-/// Installs a received snapshot from its beginning to its end.
+/// Runs all steps of installing a received snapshot.
 fn install<E: SnapshotEngine>(engines: &Engines<E>, snapshot: SnapshotRef<E::Files>) {
     let hard_state = hard_state(TERM, 1, INDEX);
     let begun = begin_install(None, [], snapshot.meta(), &hard_state).unwrap();
@@ -193,7 +193,7 @@ fn state_of(kv: &impl ReadView) -> PeerState {
     state.unwrap().state()
 }
 
-/// A sender's engine, manager and snapshot in memory.
+/// Returns a sender's in-memory engine, manager and snapshot.
 fn sender() -> (MemEngine, SnapshotManager<MemFiles>, SnapshotRef<MemFiles>) {
     let engines = MemEngine::new_pair();
     fill(&engines.kv);
