@@ -1,4 +1,4 @@
-//! Errors of requests, with the data that clients need for their next step.
+//! Request errors, with the details that clients need to decide what to do next.
 
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region};
@@ -6,9 +6,9 @@ use strata_proto::metapb::{Peer, Region};
 /// Free space of a disk that is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskShortage {
-    /// Bytes that are free.
+    /// Free space in bytes.
     pub free_bytes: u64,
-    /// Bytes that must stay free for earlier writes.
+    /// Space that is reserved for writes that were already accepted, in bytes.
     pub reserve_bytes: u64,
 }
 
@@ -22,57 +22,57 @@ impl std::fmt::Display for DiskShortage {
     }
 }
 
-/// Answer to a request that was not served.
+/// The reason why a request was not served.
 ///
-/// Every variant but [`Error::Undetermined`] promises that the request has had no effect
-/// and never will have one.
+/// Every variant except [`Error::Undetermined`] guarantees that the request has not taken effect
+/// and never will.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// Another replica leads, or none does. The client retries there, or asks the scheduler.
+    /// This peer is not the leader. The client retries on the leader, or asks the scheduler.
     #[error("region {region_id}: this peer is not the leader, the leader is {leader:?}")]
     NotLeader {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// Leader that this peer knows; `None`: no leader is known.
+        /// The leader according to this peer, or `None` if it knows of no leader.
         leader: Option<Peer>,
     },
-    /// No peer of the region lives on this store, or the region is not for clients.
+    /// This store has no peer of the region, or clients may not access the region.
     #[error("region {region_id} is not on this store")]
     RegionNotFound {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
     },
-    /// The key lies outside the region.
+    /// The key is outside the region.
     #[error("the key is not in region {region_id}")]
     KeyNotInRegion {
         /// Key as the client sent it.
         key: Bytes,
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// First boundary of the region, as it is compared.
+        /// The region's start key, in boundary form.
         start_key: Bytes,
-        /// Exclusive last boundary of the region; empty: unbounded.
+        /// The region's exclusive end key, or empty if it is unbounded.
         end_key: Bytes,
     },
-    /// The region has changed since the client looked it up. The error names the present regions.
+    /// The region has changed since the client looked it up. The error lists the current regions.
     #[error("region {region_id}: the epoch does not match")]
     EpochNotMatch {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// Regions of this store that now hold its range, the addressed one first.
+        /// This store's regions that now cover the range, starting with the requested region.
         current: Vec<Region>,
     },
-    /// The sender's term is too old, or another entry was committed at the index of the command. It was not
-    /// executed, and the client repeats it.
+    /// The sender's term is stale, or a different entry was committed at the command's index. The
+    /// command was not executed, and the client retries it.
     #[error("region {region_id}: the command is stale")]
     StaleCommand {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
     },
     /// The request was meant for another store.
     #[error("the request is for store {requested}, this is store {actual}")]
     StoreNotMatch {
-        /// Store named by the request.
+        /// The store that the request specified.
         requested: u64,
         /// This store.
         actual: u64,
@@ -80,51 +80,52 @@ pub enum Error {
     /// The request was meant for another peer of the region.
     #[error("the request is for peer {requested}, this is peer {actual}")]
     MismatchPeerId {
-        /// Peer named by the request.
+        /// The peer that the request specified.
         requested: u64,
         /// Peer of the region on this store.
         actual: u64,
     },
-    /// A queue was full, or the request would have waited for too long.
+    /// A queue was full, or the request would have waited too long.
     #[error("the server is busy: {reason}")]
     ServerIsBusy {
-        /// What was full.
+        /// The queue or limit that was exhausted.
         reason: &'static str,
-        /// When it makes sense to try again, in milliseconds.
+        /// Suggested delay before a retry, in milliseconds.
         backoff_ms: u64,
     },
-    /// The command alone is larger than an entry may be.
+    /// The command alone exceeds the maximum entry size.
     #[error(
         "region {region_id}: an entry of {entry_bytes} bytes exceeds the limit of {limit_bytes}"
     )]
     RaftEntryTooLarge {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
         /// Encoded size of the entry.
         entry_bytes: u64,
-        /// Largest size that is allowed.
+        /// Maximum entry size.
         limit_bytes: u64,
     },
-    /// The pairs of a read exceed the limit of an answer. The client must ask for fewer rows or keys. The
-    /// protocol has no region error for this: on the wire it is RaftEntryTooLarge, which existing clients
-    /// report without a retry.
+    /// The result of a read exceeds the maximum response size. The client must request fewer rows
+    /// or keys. The protocol has no region error for this, so it is sent as RaftEntryTooLarge,
+    /// which existing clients report without retrying.
     #[error(
         "region {region_id}: the response is larger than {limit_bytes} bytes \
          (store.max-answer-size): request fewer rows or keys at a time"
     )]
     ResponseTooLarge {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// Largest answer that is allowed.
+        /// Maximum response size.
         limit_bytes: u64,
     },
     /// The leader is new and has not committed an entry of its term yet.
     #[error("region {region_id}: no read index yet")]
     ReadIndexNotReady {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
     },
-    /// The disk is nearly full; writes are refused, but not reads, raw deletes and range deletions.
+    /// The disk is nearly full. Writes are refused, but reads, raw deletes and range deletions
+    /// still work.
     #[error(
         "the disk of store {store_id} is nearly full ({shortage}): writes resume when space is \
          available; reads, raw deletes and `strata txn delete-range` still work"
@@ -132,7 +133,7 @@ pub enum Error {
     DiskFull {
         /// This store.
         store_id: u64,
-        /// How much there is, and should be.
+        /// The free and the reserved space.
         shortage: DiskShortage,
     },
     /// The deadline passed before the request was proposed or read.
@@ -141,14 +142,15 @@ pub enum Error {
     /// The sender cancelled the request before it was proposed or read.
     #[error("the request was cancelled")]
     Cancelled,
-    /// The write was proposed and this store cannot tell whether it takes effect: it lost
-    /// the leadership, it stops, or the deadline passed first. It may be executed later. On the
-    /// wire: NotLeader where the leader is another peer, else a retryable error.
+    /// The write was proposed, but this store cannot tell whether it will take effect, because the
+    /// peer lost leadership, the store is stopping, or the deadline passed. The write may still be
+    /// executed later. Sent as NotLeader if another peer is the leader, and as a retryable error
+    /// otherwise.
     #[error("region {region_id}: the outcome of the write is not known")]
     Undetermined {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// Leader that this peer knows.
+        /// The leader according to this peer.
         leader: Option<Peer>,
     },
     /// The request can never be served.
@@ -159,16 +161,16 @@ pub enum Error {
     Stopping(String),
 }
 
-/// What is wrong with a request that can never be served.
+/// The reason why a request can never be served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
-    /// Some store may not know yet that the empty key can be written.
+    /// Some stores may not support writes of the empty key yet.
     #[error("the empty key can be written once every node runs this version: see `strata status`")]
     EmptyKey,
-    /// Some store may not know the command for transactional writes.
+    /// Some stores may not support transactional writes yet.
     #[error("transactions are available once every node runs this version: see `strata status`")]
     TransactionsNotYet,
-    /// Some store may not know the commands of a restore.
+    /// Some stores may not support the restore commands yet.
     #[error("backups and restores are available once every node runs this version")]
     BackupsNotYet,
     /// The key is longer than the store allows.
@@ -176,195 +178,197 @@ pub enum InvalidRequest {
     KeyTooLarge {
         /// Length of the key.
         bytes: usize,
-        /// Largest length that is allowed.
+        /// Maximum key length.
         limit_bytes: usize,
     },
-    /// The end of a range lies before its start.
+    /// A range's end key precedes its start key.
     #[error("the end key precedes the start key")]
     RangeInverted,
-    /// A key of API v2 is shorter than mode and keyspace, or of another mode.
+    /// An API v2 key is too short to contain a mode and keyspace, or has the wrong mode.
     #[error("the key is not a valid API v2 key")]
     NotAVersion2Key,
-    /// A session's id is 20 bytes.
+    /// The session ID is not 20 bytes long.
     #[error("the session ID has {bytes} bytes, expected 20")]
     MalformedSession {
-        /// Length of what was given.
+        /// Length of the ID in the request.
         bytes: usize,
     },
-    /// Sequence numbers begin with 1.
+    /// The sequence number is 0, but sequence numbers start at 1.
     #[error("sequence numbers start at 1, not 0")]
     SequenceZero,
     /// A session cannot be opened within a session.
     #[error("the command cannot belong to a session")]
     NotForSessions,
-    /// The time to live ends beyond all clocks.
+    /// The TTL is so long that the expiry time cannot be represented.
     #[error("a TTL of {seconds} s exceeds the limit of {limit_seconds} s")]
     TtlTooLong {
-        /// What was asked for.
+        /// The requested TTL.
         seconds: u64,
-        /// Longest that is allowed.
+        /// The maximum TTL.
         limit_seconds: u64,
     },
     /// A write without any command, or a command without a body.
     #[error("the request contains no command")]
     NoCommand,
-    /// A command of the scheduler's state machine outside region 1, or a command of
-    /// clients within it.
+    /// A scheduler command was sent to a region other than region 1, or a client command was sent
+    /// to region 1.
     #[error("the command does not belong to this region")]
     WrongKindOfRegion,
-    /// The store that shall lead holds no voter of the region.
+    /// The target store of a leader transfer has no voter of the region.
     #[error("store {store_id} has no voter of region {region_id}")]
     NoVoterOnStore {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// Store that was named.
+        /// The target store.
         store_id: u64,
     },
-    /// The region cannot be split in this way.
+    /// The split request is invalid.
     #[error("region {region_id}: {fault}")]
     Split {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// What is wrong.
+        /// The reason.
         fault: SplitFault,
     },
-    /// The region's peers cannot be changed in this way.
+    /// The membership change is invalid.
     #[error("region {region_id}: {fault}")]
     PeerChange {
-        /// Region that was addressed.
+        /// The requested region.
         region_id: u64,
-        /// What is wrong.
+        /// The reason.
         fault: PeerChangeFault,
     },
 }
 
-/// Why a region cannot be split as a request asks.
+/// The reason why a split request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SplitFault {
-    /// Some store may not know yet how to split.
+    /// Some stores may not support splits yet.
     #[error("regions can be split once every node runs this version: see `strata status`")]
     NotYet,
-    /// The request names no key.
+    /// The request contains no split key.
     #[error("no split key was specified")]
     NoKey,
-    /// More keys than are taken at one time.
+    /// The request contains too many split keys.
     #[error("{keys} split keys exceed the limit of {limit} per request")]
     TooMany {
-        /// Keys named.
+        /// Number of keys in the request.
         keys: usize,
-        /// Most that are allowed.
+        /// Maximum number of keys.
         limit: usize,
     },
-    /// A key is named twice, or out of order.
+    /// A key is duplicated or out of order.
     #[error("the split key \"{}\" is duplicated or out of order", key.escape_ascii())]
     NotAscending {
-        /// The key, as boundaries are.
+        /// The key, in boundary form.
         key: Bytes,
     },
-    /// The key does not lie between the region's boundaries.
+    /// The key is not strictly inside the region.
     #[error(
         "the split key \"{}\" is not inside the region, or is on its boundary",
         key.escape_ascii()
     )]
     NotInside {
-        /// The key, as boundaries are.
+        /// The key, in boundary form.
         key: Bytes,
     },
-    /// Clients of API v2 read boundaries among their keys as encoded keys.
+    /// The key is in the API v2 range but is not encoded. API v2 clients decode the boundaries in
+    /// that range.
     #[error(
         "the split key \"{}\" is in the API v2 key range, where a boundary must be an encoded key",
         key.escape_ascii()
     )]
     NotEncoded {
-        /// The key, as boundaries are.
+        /// The key, in boundary form.
         key: Bytes,
     },
-    /// Clients of transactions read boundaries as encoded keys.
+    /// The key is not encoded, but transactional clients decode region boundaries.
     #[error("API v1 keys are transactional in this cluster: a split key must be an encoded key")]
     Transactional,
     /// Region 1 has no range.
     #[error("it holds the scheduler's state and has no keys to split")]
     SystemRegion,
-    /// The last change of several peers has not ended.
+    /// A joint membership change is still in progress.
     #[error("the region is in a joint membership")]
     Joint,
-    /// The ids for the new regions are missing, or do not fit the region's peers.
+    /// The IDs for the new regions are missing, or do not match the region's peers.
     #[error("the IDs for the new regions do not match its peers; try again")]
     Ids,
 }
 
-/// Why the peers of a region cannot be changed as a request asks.
+/// The reason why a membership change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerChangeFault {
-    /// The request names no change.
+    /// The request contains no change.
     #[error("no peer change was specified")]
     NoChange,
-    /// The request names more changes than are made at one time.
+    /// The request contains too many changes.
     #[error("{changes} peer changes exceed the limit of {limit}")]
     TooMany {
-        /// Changes named.
+        /// Number of changes in the request.
         changes: usize,
-        /// Most that are allowed.
+        /// Maximum number of changes.
         limit: usize,
     },
-    /// A peer without id or without store.
+    /// A peer has no ID or no store.
     #[error("a change has no peer ID or no store")]
     NoId,
-    /// A peer, or a store, stands in two changes of one request.
+    /// The same peer or store appears in two changes of one request.
     #[error("peer {peer_id} or its store is specified twice")]
     NamedTwice {
         /// Peer of the second change.
         peer_id: u64,
     },
-    /// The last change of several peers has not ended.
+    /// A joint membership change is still in progress.
     #[error("the region is in a joint membership")]
     AlreadyJoint,
     /// There is no joint membership to leave.
     #[error("the region is not in a joint membership")]
     NotJoint,
-    /// The store holds another peer of the region; it has to go first.
+    /// The store holds another peer of the region, which must be removed first.
     #[error("store {store_id} holds peer {peer_id} of the region")]
     OtherPeerOnStore {
-        /// Store named.
+        /// The store in the request.
         store_id: u64,
-        /// Its peer.
+        /// The existing peer on that store.
         peer_id: u64,
     },
-    /// The peer lives on another store than the one named.
+    /// The peer is not on the store that the request specified.
     #[error("peer {peer_id} is on store {store_id}")]
     OtherStore {
-        /// Peer named.
+        /// The peer in the request.
         peer_id: u64,
-        /// Its store.
+        /// The store that holds the peer.
         store_id: u64,
     },
     /// The region has no such peer.
     #[error("the region has no peer {peer_id}")]
     NoSuchPeer {
-        /// Peer named.
+        /// The peer in the request.
         peer_id: u64,
     },
-    /// The peer has the role already.
+    /// The peer already has the requested role.
     #[error("peer {peer_id} already has this role")]
     NothingToDo {
-        /// Peer named.
+        /// The peer in the request.
         peer_id: u64,
     },
-    /// Of several changes one removes a voter: it has to become a learner with them, and
-    /// is removed afterwards.
+    /// A joint change removes a voter. It must demote the voter to a learner instead, which can be
+    /// removed afterwards.
     #[error("voter {peer_id} cannot be removed among several changes; make it a learner first")]
     VoterRemovedInJoint {
-        /// Peer named.
+        /// The peer in the request.
         peer_id: u64,
     },
-    /// Several changes none of which concerns a voter; they are made one by one.
+    /// A request with multiple changes affects only learners. Such changes must be made one at a
+    /// time.
     #[error("changes that affect only learners must be made one at a time")]
     OnlyLearners,
     /// No voter would be left.
     #[error("no voter would be left")]
     NoVoterLeft,
-    /// The leader itself would go in one step. It hands its leadership over first, or
-    /// becomes a learner in a joint change.
+    /// A single-step change would remove or demote the leader. The leader must first transfer its
+    /// leadership, or be demoted in a joint change.
     #[error("peer {peer_id} is the leader; transfer its leadership first")]
     Leads {
         /// The leader.

@@ -1,16 +1,18 @@
-//! Limits of the logs that this store keeps for followers which recover by a snapshot, over all regions.
+//! Store-wide limits on the logs that are retained for followers recovering from a snapshot.
 //!
-//! While a follower receives a snapshot, the region's log grows beyond its ordinary limits on every replica,
-//! because only the leader decides about compaction. So each store tracks the long logs of all its peers and
-//! computes a limit for each ([`HeldLogs::room`]). A leader respects the smallest one (`peer::log_room`).
+//! While a follower receives a snapshot, the region's log grows beyond its normal limits on every
+//! replica, because only the leader decides when to compact. Each store therefore tracks the long
+//! logs of all its peers and computes a limit for each ([`HeldLogs::capacity`]). A leader respects the
+//! smallest of these limits (`peer::log_capacity`).
 //!
-//! Total   Half of the free space above `store.reserve-space`, and at most [`HELD_LOG_BYTES_MAX`].
-//! Share   First come, first served. A part of the log behind a snapshot is useless, so with equal shares
-//!         all regions could fail at once. The log that has been kept for the longest time may take the
-//!         whole total, the next one the remainder, and so on. When space becomes short, the youngest is
-//!         given up first. Its age is by its leader's wall clock, so that all stores have the same order.
+//! * The total is half of the free space above `store.reserve-space`, up to [`HELD_LOG_BYTES_MAX`].
+//! * The total is allocated first come, first served. A partial log after a snapshot is useless, so
+//!   with equal shares all regions could fail at once. The log that has been retained longest may
+//!   use the whole total, the next one the remainder, and so on. When space runs short, the newest
+//!   log is released first. Age is measured by the leader's wall clock, so all stores agree on the
+//!   order.
 //!
-//! Elsewhere: when a log is kept and when it is given up (`peer::compact_log`).
+//! See `peer::compact_log` for when a log is retained and released.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,43 +20,43 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Most bytes of logs that a store keeps for recovering followers, over all its regions.
+/// Maximum total size of the logs that a store retains for recovering followers.
 pub const HELD_LOG_BYTES_MAX: u64 = 4 << 30;
-/// The logs may take the free space above the reserve, divided by this.
+/// The logs may use the free space above the reserve, divided by this number.
 const FREE_SPACE_PARTS: u64 = 2;
-/// A log for which no limit was asked for this time is no longer tracked.
+/// A log is no longer tracked if its limit has not been requested for this long.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
-/// The long logs of a store and their limits. Shared by its raft shards.
+/// A store's long logs and their limits. Shared by its Raft shards.
 #[derive(Debug)]
 pub struct HeldLogs {
     bytes_max: u64,
-    /// Total for all logs in bytes, by the present free space; at most `bytes_max`.
+    /// Total size allowed for all logs, given the current free space. Never exceeds `bytes_max`.
     allowed: AtomicU64,
-    /// By region.
+    /// The tracked logs, by region ID.
     logs: Mutex<BTreeMap<u64, HeldLog>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct HeldLog {
-    /// The leader's wall clock when it began to keep the log, in milliseconds since 1970.
+    /// When the leader started retaining the log, by its wall clock, in milliseconds since 1970.
     since_ms: u64,
     asked_at: Duration,
     bytes: u64,
 }
 
-/// A log for which a limit is asked.
+/// A log whose limit is being requested.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LongLog {
     pub region_id: u64,
-    /// The leader's wall clock when it began to keep the log, in milliseconds since 1970.
+    /// When the leader started retaining the log, by its wall clock, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Bytes of the log on this store.
+    /// Size of the log on this store.
     pub bytes: u64,
 }
 
 impl HeldLogs {
-    /// Without logs. Their total is `bytes_max` bytes until the free space is known.
+    /// Creates an empty tracker. The total limit is `bytes_max` until the free space is known.
     pub(crate) fn new(bytes_max: u64) -> Self {
         HeldLogs {
             bytes_max,
@@ -69,9 +71,9 @@ impl HeldLogs {
         self.allowed.store(allowed, Ordering::Relaxed);
     }
 
-    /// Most bytes that a region's log may have on this store. A log with more than `ordinary` bytes is
-    /// tracked from now on, as long as its limit is asked for.
-    pub(crate) fn room(&self, now: Duration, log: LongLog, ordinary: u64) -> u64 {
+    /// Returns the maximum size of a region's log on this store. A log larger than `ordinary` bytes
+    /// is tracked from now on, for as long as its limit keeps being requested.
+    pub(crate) fn capacity_for(&self, now: Duration, log: LongLog, ordinary: u64) -> u64 {
         let mut logs = self.logs.lock();
         logs.retain(|_, log| now < log.asked_at + FORGOTTEN_AFTER);
         if log.bytes > ordinary {
@@ -84,10 +86,10 @@ impl HeldLogs {
         } else {
             logs.remove(&log.region_id);
         }
-        let place = (log.since_ms, log.region_id);
+        let position = (log.since_ms, log.region_id);
         let older = logs
             .iter()
-            .filter(|(id, other)| (other.since_ms, **id) < place)
+            .filter(|(id, other)| (other.since_ms, **id) < position)
             .fold(0, |sum: u64, (_, other)| sum.saturating_add(other.bytes));
         self.allowed.load(Ordering::Relaxed).saturating_sub(older)
     }
@@ -97,47 +99,47 @@ impl HeldLogs {
 mod tests {
     use super::*;
 
-    /// An ordinary log has no more.
+    /// Maximum size of a normal log.
     const ORDINARY: u64 = 10;
 
-    /// A region asks for its log, which is held since a time in milliseconds.
+    /// Requests the limit for a region's log, which has been retained since `since_ms`.
     fn ask(held: &HeldLogs, second: u64, region_id: u64, since_ms: u64, bytes: u64) -> u64 {
         let log = LongLog {
             region_id,
             since_ms,
             bytes,
         };
-        held.room(Duration::from_secs(second), log, ORDINARY)
+        held.capacity_for(Duration::from_secs(second), log, ORDINARY)
     }
 
     #[test]
-    fn the_oldest_log_may_take_the_whole_limit_and_the_others_what_is_left() {
+    fn older_logs_have_priority_for_the_total_limit() {
         let held = HeldLogs::new(1_000);
-        // Whoever asks first.
+        // The order of the requests does not matter.
         ask(&held, 1, 6, 30, 50);
         ask(&held, 1, 5, 20, 300);
         assert_eq!(ask(&held, 1, 7, 10, 100), 1_000);
         assert_eq!(ask(&held, 1, 5, 20, 300), 900);
         assert_eq!(ask(&held, 1, 6, 30, 50), 600);
-        // The oldest grows: the youngest is the first for which it is too much.
+        // As the oldest log grows, the newest is the first to exceed its limit.
         assert_eq!(ask(&held, 4, 7, 10, 660), 1_000);
         assert_eq!(ask(&held, 4, 5, 20, 300), 340);
         assert_eq!(ask(&held, 4, 6, 30, 50), 40);
     }
 
     #[test]
-    fn ordinary_logs_count_for_nothing() {
+    fn normal_sized_logs_do_not_count_towards_the_limit() {
         let held = HeldLogs::new(1_000);
         ask(&held, 1, 7, 10, ORDINARY);
         assert_eq!(ask(&held, 1, 8, 20, 900), 1_000);
         assert_eq!(ask(&held, 2, 9, 30, 1), 100);
-        // It was cut.
+        // Region 8's log was compacted.
         ask(&held, 2, 8, 20, 2);
         assert_eq!(ask(&held, 2, 9, 30, 1), 1_000);
     }
 
     #[test]
-    fn a_log_for_which_nobody_asks_any_more_gives_its_place_up() {
+    fn log_is_forgotten_when_its_limit_is_no_longer_requested() {
         let held = HeldLogs::new(1_000);
         ask(&held, 1, 7, 10, 900);
         assert_eq!(ask(&held, 10, 8, 20, 50), 100);
@@ -145,11 +147,11 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_free_space_above_the_reserve_is_the_limit_where_that_is_less() {
+    fn limit_is_capped_at_half_of_the_free_space_above_the_reserve() {
         let held = HeldLogs::new(1_000);
-        for (free, room) in [(600, 300), (0, 0), (u64::MAX, 1_000)] {
+        for (free, capacity) in [(600, 300), (0, 0), (u64::MAX, 1_000)] {
             held.set_free_space(free);
-            assert_eq!(ask(&held, 1, 7, 10, 100), room);
+            assert_eq!(ask(&held, 1, 7, 10, 100), capacity);
         }
     }
 }

@@ -1,13 +1,14 @@
-//! The level of the cluster: which commands its stores may send each other.
+//! The cluster level, which determines the commands that stores may send each other.
 //!
-//! Nodes are upgraded one by one, so what a release adds to the log waits until every store knows it.
-//! A release names the highest level that it knows; the first release names none, which is level 0. The
-//! cluster's level is the lowest of all stores' and never falls (crate `scheduler`).
+//! Nodes are upgraded one at a time, so a new kind of log entry cannot be used until every store
+//! supports it. Each release declares the highest level that it supports. The first release
+//! declares none, which counts as level 0. The cluster level is the minimum over all stores and
+//! never decreases (see the `scheduler` crate).
 //!
 //! | level | adds |
 //! |---|---|
 //! | 1 | raw writes of the empty key |
-//! | 2 | splits of regions; region 1's command for several regions, with its records by key; a limit for the answers that sessions keep |
+//! | 2 | region splits; region 1's multi-region command, with its records by key; a limit on the responses that sessions retain |
 //! | 3 | region 1's store list; stores join and leave, and replicas move, those of region 1 included |
 //! | 4 | transactions: `ChangesCommand`, the column families of API v2 in snapshots, region 1's GC state |
 //! | 5 | restores: `LoadCommand`, region 1's restore marker |
@@ -16,41 +17,42 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The highest level that this program knows.
+/// The highest level that this binary supports.
 pub const KNOWN_LEVEL: u64 = 6;
-/// From this level on the empty key can be written: earlier stores refuse it when they apply.
+/// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
-/// From this level on regions can be split: earlier programs do not know the command.
+/// Minimum level for region splits. Older binaries do not know the command.
 pub const SPLIT_LEVEL: u64 = 2;
-/// From this level on replicas move: earlier versions know only the bootstrap stores.
+/// Minimum level for moving replicas. Older versions know only the bootstrap stores.
 pub const MEMBERSHIP_LEVEL: u64 = 3;
-/// From this level on the leader can propose changes that it has computed, which transactions need.
+/// Minimum level for proposing changes that the leader has computed, which transactions require.
 pub const TRANSACTION_LEVEL: u64 = strata_storage::TRANSACTION_LEVEL;
-/// From this level on backups can be restored: earlier versions cannot write absolute expiry times.
+/// Minimum level for restoring backups. Older versions cannot write absolute expiry times.
 pub const RESTORE_LEVEL: u64 = 5;
-/// From this level on a rollback record may point to the key's last change.
+/// Minimum level at which a rollback record may point to the key's last change.
 pub const ROLLBACK_POINTER_LEVEL: u64 = 6;
-/// From this level on region 1 can hold a random cluster ID for clients.
+/// Minimum level at which region 1 can hold a random cluster ID for clients.
 pub const CLIENT_CLUSTER_ID_LEVEL: u64 = 6;
 
-/// The level as this store has heard of it. It is shared, as it rises while the store runs.
+/// The cluster level as known to this store. Clones share the value, which rises while the store
+/// runs.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterLevel(Arc<AtomicU64>);
 
 impl ClusterLevel {
-    /// A level from which to begin.
+    /// Creates a cluster level with the given initial value.
     #[must_use]
     pub fn new(level: u64) -> Self {
         ClusterLevel(Arc::new(AtomicU64::new(level)))
     }
 
-    /// The level in force.
+    /// Returns the current level.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Raises it; a lower one is left where it is.
+    /// Raises the level. Does nothing if `level` is lower than the current level.
     pub fn raise(&self, level: u64) {
         self.0.fetch_max(level, Ordering::AcqRel);
     }

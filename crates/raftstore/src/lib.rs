@@ -1,20 +1,20 @@
-//! Many Raft regions on one store: routing, peers, apply, reads.
+//! Runs many Raft regions on one store: routing, peers, apply and reads.
 //!
-//! How work flows
+//! Main paths:
+//! * Write: the [`Gate`] validates the request, the region's [`Shard`] proposes it (small writes
+//!   queued for one region share an entry), the log writer syncs the entry, and a quorum
+//!   acknowledges it. An apply shard then writes one batch to the data engine and responds to the
+//!   client.
+//! * Read: under the leader's lease, a read is served from an engine snapshot outside the shard.
+//!   Otherwise the shard requests a read index, and the read is served once that index is applied.
+//! * Startup: the [`StoreFsm`] loads and checks every region, and passes its peer to a shard.
 //!
-//! Write   [`Gate`] checks, the region's [`Shard`] proposes (small writes waiting for
-//!         one region share an entry), the log writer syncs, a quorum
-//!         acknowledges. An apply shard writes one kv batch and replies to the client.
-//! Read    Under the leader's lease on an engine snapshot outside the shard; else the
-//!         shard asks for a read index and the read is served when it is applied.
-//! Start   The [`StoreFsm`] loads every region, checks it and hands its peer to the shard.
-//!
-//! What always holds
-//! * All logic is stepped: an event with a time value goes in, actions come out. Only the
-//!   runtime module knows threads, clocks and channels.
-//! * A region belongs to one shard, which owns its peer outright.
-//! * An entry is applied only when it is committed and synced in this store's raft engine.
-//! * Every request is answered exactly once.
+//! Invariants:
+//! * All logic is stepped: the caller passes in an event and the time, and receives actions. Only
+//!   the runtime module uses threads, clocks and channels.
+//! * A region belongs to one shard, which has exclusive ownership of its peer.
+//! * An entry is applied only once it is committed and synced to this store's Raft engine.
+//! * Every request receives exactly one response.
 
 mod apply;
 mod error;

@@ -1,17 +1,18 @@
 //! The regions of this store, and the published state of their peers.
 //!
-//! Only the store FSM changes the [`LocalRegions`]. All others read immutable copies, each with a generation.
-//! State that changes often (leader, lease, indexes) is in a [`PeerView`]: the shard that owns the peer
-//! publishes it, and any thread may read it.
+//! Only the store FSM changes the [`LocalRegions`]. Everything else reads immutable copies, each
+//! with a generation. Frequently changing state (leader, lease, indexes) is in a [`PeerView`],
+//! which the peer's shard publishes and any thread may read.
 //!
-//! Invariants
-//! * `PeerView::generation` changes before any message leaves that may let another peer accept writes (a new
-//!   term, a leader transfer), and whenever leader or region change. If a reader finds the same generation
-//!   before and after it takes an engine snapshot, the state that it has checked still held.
-//! * The lease of a view belongs to the term and leader of the same generation.
-//! * `PeerView::range_version` changes before another peer may serve a key that the region has given up. If
-//!   it is still the version of the address check after the engine snapshot was taken, all keys read are the
-//!   region's.
+//! Invariants:
+//! * `PeerView::generation` changes before any message is sent that may let another peer accept
+//!   writes (a new term or a leader transfer), and whenever the leader or region changes. If a
+//!   reader sees the same generation before and after taking an engine snapshot, the state that it
+//!   checked was still valid for that snapshot.
+//! * A view's lease belongs to the term and leader of the same generation.
+//! * `PeerView::range_version` changes before another peer may serve a key that has left the
+//!   region. If the version is unchanged between validating a request and taking the engine
+//!   snapshot, all keys that are read belong to the region.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -32,16 +33,16 @@ use crate::time::Now;
 #[derive(Debug, Default)]
 pub struct PeerView {
     generation: AtomicU64,
-    /// Raised whenever the region's data are about to be cleared.
+    /// Incremented whenever the region's data is about to be cleared.
     data_epoch: AtomicU64,
     /// A snapshot is being installed.
     installing: AtomicBool,
     /// Version of the region's range.
     range_version: AtomicU64,
     term: AtomicU64,
-    /// Peer id of the known leader; 0: none.
+    /// Peer ID of the known leader, or 0 if there is none.
     leader: AtomicU64,
-    /// End of the lease in nanoseconds of the driver's clock; 0: none.
+    /// End of the lease in nanoseconds on the driver's clock, or 0 if there is no lease.
     lease_until: AtomicU64,
     applied: AtomicU64,
     committed: AtomicU64,
@@ -50,7 +51,8 @@ pub struct PeerView {
     truncated: AtomicU64,
     truncated_term: AtomicU64,
     clock_ms: AtomicU64,
-    /// Most milliseconds by which an applied region clock was ahead of the driver's monotonic clock.
+    /// The largest amount by which an applied region clock has been ahead of the driver's monotonic
+    /// clock, in milliseconds.
     clock_lead_ms: AtomicU64,
     log_bytes: AtomicU64,
     size_bytes: AtomicU64,
@@ -58,51 +60,52 @@ pub struct PeerView {
     lagging: Mutex<Vec<LaggingPeer>>,
 }
 
-/// A replica that lacks committed entries or is silent, as its leader sees it.
+/// A replica that lacks committed entries or is unresponsive, as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LaggingPeer {
     /// The replica.
     pub peer: Peer,
-    /// Committed entries that it lacks.
+    /// Number of committed entries that the replica lacks.
     pub entries: u64,
-    /// False: it was not heard from lately.
+    /// Whether the leader has heard from the replica recently.
     pub is_live: bool,
-    /// The log no longer reaches back to what it has: only a snapshot helps.
+    /// Whether the entries that the replica needs have been compacted, so that it needs a snapshot.
     pub needs_snapshot: bool,
 }
 
-/// The log of a leader that is kept beyond the ordinary limits.
+/// Describes a log that a leader retains beyond the normal limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogHold {
-    /// Most bytes that the log may have on every store with a replica; `None`: no follower needs it.
-    pub room_bytes: Option<u64>,
-    /// Followers that recover by a snapshot. Empty if the log has exceeded `room_bytes`.
+    /// Maximum log size that every store with a replica can hold, or `None` if no follower needs
+    /// the log.
+    pub capacity_bytes: Option<u64>,
+    /// Followers that are recovering from a snapshot. Empty if the log has exceeded `capacity_bytes`.
     pub held_for: Vec<HeldFor>,
 }
 
-/// A follower for which the log is kept.
+/// A follower for which the log is retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldFor {
     /// The follower.
     pub peer: Peer,
-    /// It needs the entries after this index.
+    /// The follower needs the entries after this index.
     pub since_index: u64,
-    /// Approximate bytes of these entries.
+    /// Approximate size of those entries.
     pub bytes: u64,
 }
 
-/// Copy of the numbers of a view, for display. They may be of slightly different moments.
+/// A copy of a view's values, for display. They may have been read at slightly different times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerNumbers {
     /// Version of the region's range.
     pub range_version: u64,
     /// Term of the peer.
     pub term: u64,
-    /// Peer id of the known leader; 0: none.
+    /// Peer ID of the known leader, or 0 if there is none.
     pub leader: u64,
     /// Last applied index.
     pub applied: u64,
-    /// Last committed index that the peer knows.
+    /// The peer's commit index.
     pub committed: u64,
     /// First index of the log.
     pub first: u64,
@@ -112,16 +115,16 @@ pub struct PeerNumbers {
     pub truncated: u64,
     /// Term of that entry.
     pub truncated_term: u64,
-    /// The region's clock as applied.
+    /// The region clock as of the applied index.
     pub clock_ms: u64,
-    /// Encoded bytes of the log.
+    /// Encoded size of the log.
     pub log_bytes: u64,
-    /// Bytes of the region's data on disk when a leader last measured them; 0: not known.
+    /// Size of the region's data on disk when a leader last measured it, or 0 if unknown.
     pub size_bytes: u64,
 }
 
 impl PeerView {
-    /// The view of a peer that is about to be created.
+    /// Creates the view for a peer that is about to be created.
     pub(crate) fn new(region: &Region) -> Self {
         PeerView {
             range_version: AtomicU64::new(range_version(region)),
@@ -129,23 +132,26 @@ impl PeerView {
         }
     }
 
-    /// Changes whenever leader, term or region do, and when a lease is given up early.
+    /// Returns the generation, which changes with the leader, term or region, and when a lease ends
+    /// early.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Changes before the region's data are cleared: when an install begins, and when the peer is destroyed.
-    /// A read is refused if this has changed between its issue and its engine snapshot.
+    /// Returns the data epoch, which changes before the region's data is cleared by an install or
+    /// by destroying the peer. A read is refused if the epoch changes between the read being issued
+    /// and its engine snapshot being taken.
     pub fn data_epoch(&self) -> u64 {
         self.data_epoch.load(Ordering::SeqCst)
     }
 
-    /// Version of the region's range, as its epoch has it.
+    /// Returns the `version` of the region's epoch.
     pub fn range_version(&self) -> u64 {
         self.range_version.load(Ordering::SeqCst)
     }
 
-    /// True while a snapshot is being installed: data and region clock do not belong together.
+    /// Returns whether a snapshot is being installed, in which case the data and the region clock
+    /// are inconsistent.
     pub fn is_installing(&self) -> bool {
         self.installing.load(Ordering::SeqCst)
     }
@@ -154,53 +160,53 @@ impl PeerView {
         self.installing.store(installing, Ordering::SeqCst);
     }
 
-    /// Raises data epoch and generation, and ends the lease. Must be called before the batch that clears
-    /// data leaves the shard.
+    /// Increments the data epoch and the generation, and ends the lease. Must be called before the
+    /// shard emits the batch that clears data.
     pub(crate) fn bump_data_epoch(&self) {
         self.lease_until.store(0, Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
         self.data_epoch.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Raises the generation, because the region has changed.
-    pub(crate) fn move_generation(&self) {
+    /// Increments the generation after the region has changed.
+    pub(crate) fn bump_generation(&self) {
         self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Peer id of the known leader; 0: none.
+    /// Returns the peer ID of the known leader, or 0 if there is none.
     pub fn leader(&self) -> u64 {
         self.leader.load(Ordering::SeqCst)
     }
 
-    /// Term of the peer.
+    /// Returns the peer's term.
     pub fn term(&self) -> u64 {
         self.term.load(Ordering::SeqCst)
     }
 
-    /// True if the peer's lease covers `now`.
+    /// Returns whether the peer's lease is valid at `now`.
     pub fn holds_lease(&self, now: Duration) -> bool {
         (now.as_nanos() as u64) < self.lease_until.load(Ordering::SeqCst)
     }
 
-    /// True if all entries that the peer knows to be committed are applied here. Followers apply only
-    /// entries that their leader knows to be committed. So if this holds on the leader, it is not behind any
-    /// read that a follower has served.
+    /// Returns whether the peer has applied every entry that it knows to be committed. Followers
+    /// apply only entries that their leader knows to be committed. So if this is true on the
+    /// leader, its data is at least as new as any read that a follower has served.
     pub fn is_applied_to_commit(&self) -> bool {
         let committed = self.committed.load(Ordering::SeqCst);
         self.applied.load(Ordering::SeqCst) >= committed
     }
 
-    /// The time that a leader writes into entries and compares with expiry times, in milliseconds since
-    /// 1970. It is the wall clock. If an applied entry was ahead of that, the time continues from there at
-    /// the speed of the monotonic clock. Otherwise it would stand still until the wall clock has caught up,
-    /// and values would expire too late.
+    /// Returns the time that a leader writes into entries and compares with expiry times, in
+    /// milliseconds since 1970. This is normally the wall clock. If an applied entry was ahead of
+    /// the wall clock, the time continues from that entry at the rate of the monotonic clock.
+    /// Otherwise it would stop until the wall clock caught up, and values would expire late.
     pub fn region_time_ms(&self, now: Now) -> u64 {
         let lead = self.clock_lead_ms.load(Ordering::Relaxed);
         now.wall_ms
             .max(lead.saturating_add(whole_ms(now.monotonic)))
     }
 
-    /// The numbers for display.
+    /// Returns a copy of the view's values, for display.
     pub fn numbers(&self) -> PeerNumbers {
         let get = |value: &AtomicU64| value.load(Ordering::Relaxed);
         PeerNumbers {
@@ -219,7 +225,7 @@ impl PeerView {
         }
     }
 
-    /// The followers for which the log is kept, if this peer leads.
+    /// Returns the followers for which the log is retained, if this peer is the leader.
     pub fn log_hold(&self) -> LogHold {
         self.log_hold.lock().clone()
     }
@@ -228,7 +234,8 @@ impl PeerView {
         *self.log_hold.lock() = hold;
     }
 
-    /// Replicas that lag, if this peer leads; as of its last report to the scheduler.
+    /// Returns the lagging replicas as of the last report to the scheduler, if this peer is the
+    /// leader.
     pub fn lagging(&self) -> Vec<LaggingPeer> {
         self.lagging.lock().clone()
     }
@@ -237,16 +244,16 @@ impl PeerView {
         *self.lagging.lock() = peers;
     }
 
-    /// Publishes numbers and lease. If term, leader or the loss of a lease make earlier checks invalid, the
-    /// generation changes first.
+    /// Publishes the peer's numbers and lease. If a new term, a new leader or a lost lease
+    /// invalidates earlier checks, the generation changes first.
     pub(crate) fn publish(
         &self,
         numbers: &PeerNumbers,
         lease_until: Option<Duration>,
         now: Duration,
     ) {
-        // Not the range version: a peer that a message created has the sender's, and may get an older
-        // snapshot.
+        // These values never decrease. The range version can: a peer created by a message starts
+        // with the sender's version, and may then receive an older snapshot.
         for (name, known, new) in [
             ("term", &self.term, numbers.term),
             ("commit index", &self.committed, numbers.committed),
@@ -282,13 +289,15 @@ impl PeerView {
             self.leader.store(numbers.leader, Ordering::SeqCst);
         }
         let set = |target: &AtomicU64, value: u64| target.store(value, Ordering::Relaxed);
-        // Only this shard writes. An unchanged value is not stored again, as ordered stores are slow.
+        // Only this shard writes the view. Skip unchanged values, because sequentially consistent
+        // stores are slow.
         let set_ordered = |target: &AtomicU64, value: u64| {
             if target.load(Ordering::Relaxed) != value {
                 target.store(value, Ordering::SeqCst);
             }
         };
-        // Before a message that carries the commit index leaves; see `is_applied_to_commit`.
+        // This must happen before any message with the commit index is sent. See
+        // `is_applied_to_commit`.
         set_ordered(&self.committed, numbers.committed);
         set_ordered(&self.applied, numbers.applied);
         set(&self.first, numbers.first);
@@ -318,37 +327,37 @@ pub struct LocalRegion {
     pub region: Arc<Region>,
     /// Its peer on this store.
     pub peer: Peer,
-    /// The raft shard that owns the peer.
+    /// The Raft shard that owns the peer.
     pub shard: usize,
     /// Published state of the peer.
     pub view: Arc<PeerView>,
-    /// New regions of the last split, as they were then.
+    /// The regions that the last split created, as they were at that time.
     pub split_off: Arc<[Region]>,
 }
 
 impl LocalRegion {
-    /// The leader of the region as the peer knows it.
+    /// Returns the region's leader according to this store's peer.
     pub fn leader(&self) -> Option<Peer> {
         find_peer(&self.region, self.view.leader())
     }
 
-    /// True if the own peer leads, as far as is published.
+    /// Returns whether this store's peer is the leader, according to its view.
     pub fn leads(&self) -> bool {
         self.view.leader() == self.peer.id
     }
 }
 
-/// Version of a region's range.
+/// Returns the `version` of a region's epoch.
 pub(crate) fn range_version(region: &Region) -> u64 {
     region.region_epoch.map_or(0, |epoch| epoch.version)
 }
 
-/// The peer of a region with an id; 0 and unknown ids find none.
+/// Returns the region's peer with the given ID, or `None` if the ID is 0 or unknown.
 pub fn find_peer(region: &Region, peer_id: u64) -> Option<Peer> {
     region.peers.iter().find(|peer| peer.id == peer_id).cloned()
 }
 
-/// The peer of a region on a store.
+/// Returns the region's peer on the given store.
 pub fn find_peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
     region.peers.iter().find(|peer| peer.store_id == store_id)
 }
@@ -358,16 +367,17 @@ pub fn find_peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
 pub struct LocalRegions {
     /// Number of changes so far.
     pub generation: u64,
-    /// Peers that messages have created, by region. They have no range before their first snapshot.
+    /// Peers that were created by a message, by region ID. They have no range until their first
+    /// snapshot.
     pub creating: OrdMap<u64, Peer>,
     // Persistent maps share unchanged parts with their copies, so a change stays cheap with 50,000 regions.
     by_id: OrdMap<u64, Arc<LocalRegion>>,
-    /// Region ids by start key. The system region has none.
+    /// Region IDs by start key. Excludes the system region, which has no range.
     by_start: OrdMap<Bytes, u64>,
 }
 
 impl LocalRegions {
-    /// A directory of the given regions.
+    /// Creates a map of the given regions.
     pub fn new(generation: u64, entries: Vec<LocalRegion>) -> Self {
         let mut local_regions = LocalRegions {
             generation,
@@ -398,10 +408,10 @@ impl LocalRegions {
         }
     }
 
-    /// The directory with regions added or, if their ids are known, replaced.
+    /// Returns a copy with the given regions added, replacing any that have the same ID.
     ///
     /// # Panics
-    /// If two regions share a key then.
+    /// If two regions overlap afterwards.
     #[must_use]
     pub fn with(&self, generation: u64, entries: impl IntoIterator<Item = LocalRegion>) -> Self {
         let mut next = self.clone();
@@ -412,7 +422,8 @@ impl LocalRegions {
             changed.push(entry.region.clone());
             next.insert(entry);
         }
-        // Checked when all are inserted, as a region that was split covered its parts before.
+        // Check only after inserting all entries, because the old version of a split region
+        // overlaps its new parts.
         for region in changed.iter().filter(|one| one.id != SYSTEM_REGION_ID) {
             if let Some(other) = next.overlapping(region).next() {
                 panic!("two regions share keys: {region:?} and {other:?}");
@@ -421,7 +432,7 @@ impl LocalRegions {
         next
     }
 
-    /// The directory with another set of peers that wait for their first snapshot.
+    /// Returns a copy with a different set of peers that are waiting for their first snapshot.
     #[must_use]
     pub fn with_creating(&self, generation: u64, creating: OrdMap<u64, Peer>) -> Self {
         let mut next = self.clone();
@@ -430,7 +441,7 @@ impl LocalRegions {
         next
     }
 
-    /// The directory without a region.
+    /// Returns a copy without the given region.
     #[must_use]
     pub fn without(&self, generation: u64, region_id: u64) -> Self {
         let mut next = self.clone();
@@ -440,12 +451,12 @@ impl LocalRegions {
         next
     }
 
-    /// The region with an id.
+    /// Returns the region with the given ID.
     pub fn get(&self, region_id: u64) -> Option<&Arc<LocalRegion>> {
         self.by_id.get(&region_id)
     }
 
-    /// The region of this store that covers a key, given in the form of boundaries.
+    /// Returns this store's region that contains a key, which must be in boundary form.
     pub fn covering(&self, compared: &[u8]) -> Option<&Arc<LocalRegion>> {
         let (_, id) = self
             .by_start
@@ -456,7 +467,8 @@ impl LocalRegions {
             .then_some(entry)
     }
 
-    /// Regions with keys in `[start, end)`, in compared form. An empty `end` is the end of all keys.
+    /// Returns the regions that overlap `[start, end)`, given in boundary form. An empty `end` is
+    /// unbounded.
     pub(crate) fn between<'a>(
         &'a self,
         start: &'a [u8],
@@ -470,56 +482,55 @@ impl LocalRegions {
         self.covering(start).into_iter().chain(later)
     }
 
-    /// Regions that have keys in common with this one, other than itself.
+    /// Returns the other regions that overlap `region`.
     pub fn overlapping<'a>(&'a self, region: &'a Region) -> impl Iterator<Item = &'a Region> + 'a {
         self.between(&region.start_key, &region.end_key)
             .map(|entry| &*entry.region)
             .filter(move |other| other.id != region.id && overlaps(region, other))
     }
 
-    /// All regions in the order of their ids.
+    /// Returns all regions in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<LocalRegion>> {
         self.by_id.values()
     }
 }
 
-/// Holder of the present directory, shared by all threads.
+/// Holds the current `LocalRegions`, and is shared by all threads.
 #[derive(Debug, Default)]
 pub struct LocalRegionsCell {
     current: RwLock<Arc<LocalRegions>>,
 }
 
 impl LocalRegionsCell {
-    /// A cell that holds a directory.
+    /// Creates a cell with the given initial regions.
     pub fn new(local_regions: LocalRegions) -> Self {
         LocalRegionsCell {
             current: RwLock::new(Arc::new(local_regions)),
         }
     }
 
-    /// Replaces the directory. Only the store FSM calls this.
+    /// Replaces the current regions. Only the store FSM calls this.
     pub(crate) fn swap(&self, local_regions: LocalRegions) {
         let mut current = self.current.write();
         assert!(
             local_regions.generation > current.generation,
-            "the directory went from generation {} to {}",
+            "the local regions went from generation {} to {}",
             current.generation,
             local_regions.generation
         );
         *current = Arc::new(local_regions);
     }
 
-    /// The present directory.
+    /// Returns the current regions.
     pub fn load(&self) -> Arc<LocalRegions> {
         self.current.read().clone()
     }
 
-    /// The present entry of a region.
+    /// Returns the current entry for a region.
     pub fn entry(&self, region_id: u64) -> Option<Arc<LocalRegion>> {
         self.current.read().get(region_id).cloned()
     }
 }
 
 #[cfg(test)]
-#[path = "local_regions_tests.rs"]
 mod tests;

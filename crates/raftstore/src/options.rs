@@ -5,126 +5,131 @@ use std::time::Duration;
 use crate::held_logs::HELD_LOG_BYTES_MAX;
 use crate::level::ClusterLevel;
 
-/// Settings of a store. All sizes in bytes; all tick counts in ticks of `tick_interval`.
+/// Settings of a store. Sizes are in bytes, and each tick lasts `tick_interval`.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// Raft shards; which regions belong to each: [`shard_of`](crate::shard_of).
+    /// Number of Raft shards. [`shard_of`](crate::shard_of) assigns regions to them.
     pub raft_shards: usize,
-    /// Apply shards, chosen the same way.
+    /// Number of apply shards. Regions are assigned to them in the same way.
     pub apply_shards: usize,
-    /// Most threads that serve scans and checksums; as many serve large batch gets.
+    /// Maximum number of threads for scans and checksums. The pool for large batch gets has the
+    /// same size.
     pub read_threads: usize,
     /// Length of a tick.
     pub tick_interval: Duration,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Shortest election timeout.
+    /// Minimum election timeout.
     pub election_ticks: usize,
-    /// Longest election timeout.
+    /// Maximum election timeout.
     pub election_ticks_max: usize,
-    /// Ticks pass over peers in which nothing waits. False has every peer see every tick, which
-    /// makes no difference but in CPU time; the tests compare.
+    /// Whether ticks skip idle peers. If false, every peer receives every tick. This affects only
+    /// CPU use, and the tests compare both modes.
     pub hibernate: bool,
-    /// How far two monotonic clocks may drift apart, in percent.
+    /// Maximum drift between two monotonic clocks, in percent.
     pub max_clock_drift_percent: u32,
-    /// Leaders read under a lease. False: each read asks a majority, which is right whatever the
-    /// clocks do.
+    /// Whether leaders serve reads under a lease. If false, each read is confirmed by a majority,
+    /// which is correct regardless of clock behaviour.
     pub lease_reads: bool,
-    /// How long a request may wait for a leader or for room.
+    /// How long a request may wait for a leader or for queue capacity.
     pub park_time: Duration,
-    /// The level of the cluster, which rises while the store runs.
+    /// The cluster level, which rises while the store runs.
     pub cluster_level: ClusterLevel,
-    /// A region with more bytes on disk is split. 0: none is.
+    /// Size on disk above which a region is split. 0 disables splits by size.
     pub region_split_bytes: u64,
-    /// Largest key of a client.
+    /// Maximum size of a client's key.
     pub max_key_bytes: usize,
-    /// Largest entry.
+    /// Maximum size of an entry.
     pub max_entry_bytes: usize,
     /// Small writes share an entry up to this size.
     pub shared_entry_bytes: usize,
-    /// Most commands that share an entry.
+    /// Maximum number of commands that share an entry.
     pub shared_entry_commands: usize,
-    /// Most commands of those that share an entry whose work may be far larger than they are:
-    /// appends write a whole value, compare-and-swaps answer with one.
+    /// Maximum number of appends and compare-and-swaps that share an entry. They can cost far more
+    /// than their size suggests, because they write or return a whole value.
     pub shared_entry_rewrites: usize,
-    /// A batch of applied entries takes no further one from this size on; values in the
-    /// answers count.
+    /// Size at which an apply batch accepts no more entries, including the values in its responses.
     pub max_apply_batch_bytes: usize,
-    /// Entries of a region that are proposed and not yet committed.
+    /// Maximum size of a region's proposed but uncommitted entries.
     pub max_uncommitted_bytes: u64,
-    /// Committed entries of a region that are held in memory until they are applied; more
-    /// are read from the log again. Beyond it a leader takes no writes.
+    /// Maximum size of a region's committed entries that wait in memory to be applied. Further
+    /// entries are read back from the log, and a leader accepts no writes while it is over the
+    /// limit.
     pub max_apply_backlog_bytes: usize,
-    /// Applied entries that all regions together keep in memory for followers that lag.
+    /// Total size of the applied entries that all regions cache for lagging followers.
     pub entry_cache_bytes: u64,
-    /// Largest message with entries; one entry always goes.
+    /// Maximum size of an append message. A message can always carry at least one entry.
     pub max_message_bytes: u64,
-    /// Messages with entries in flight to one follower.
+    /// Maximum number of append messages in flight to one follower.
     pub max_inflight_messages: usize,
-    /// Entries in bytes up to which a shard applies a batch itself; larger ones go to an apply
-    /// shard's thread. 0: every batch with data goes there.
+    /// Maximum size of the entries that a shard applies inline. Larger batches go to an apply
+    /// shard's thread. With 0, every batch that contains data goes there.
     pub inline_apply_bytes: usize,
-    /// Requests and messages that may wait in the inbox of a shard; each counts once, and
-    /// once more for every 4 KiB that it carries.
+    /// Capacity of a shard's inbox. Each request or message counts as one unit, plus one for every
+    /// 4 KiB of payload.
     pub inbox_capacity: usize,
-    /// Log batches of a shard that may be with its log writer.
+    /// Maximum number of batches that a shard may have outstanding at its log writer.
     pub log_credits: usize,
-    /// Batches of a shard that may be with one apply shard.
+    /// Maximum number of batches that a shard may have outstanding at one apply shard.
     pub apply_credits: usize,
-    /// Messages for unknown regions that a shard may have with the store FSM; as many may be
-    /// held there, and as many peers may wait for their first snapshot.
+    /// Maximum number of messages for unknown regions that a shard may have outstanding at the
+    /// store FSM. Also limits the messages that the FSM holds, and the peers that wait for their
+    /// first snapshot.
     pub max_pending_messages: usize,
-    /// How long a peer hears of no leader before it asks whether it is a member still.
+    /// How long a peer goes without hearing from a leader before it checks whether it is still a
+    /// member.
     pub peer_stale_time: Duration,
-    /// Requests of a region that may be parked.
+    /// Maximum number of parked requests per region.
     pub max_parked_requests: usize,
-    /// Writes of a region that may wait to be proposed, by size; one always may.
+    /// Maximum size of a region's writes that wait to be proposed. One write can always be queued.
     pub max_queued_write_bytes: usize,
-    /// Longest that a write should wait for those of its region before it. A region that would
-    /// take longer for them, by how fast it executed writes lately, refuses it at once.
+    /// Maximum time that a write should wait for earlier writes to its region. The write is refused
+    /// immediately if the region's recent throughput predicts a longer wait.
     pub max_write_wait: Duration,
-    /// Keys and values in the answer of a scan, a batch scan or a batch get; one pair
-    /// always goes. A larger answer is refused, never shortened.
+    /// Maximum size of the keys and values in the response to a scan, batch scan or batch get. A
+    /// single pair is always allowed. A larger response is refused, never truncated.
     pub max_response_bytes: usize,
     /// How often a leader reports its region to the scheduler.
     pub report_interval: Duration,
     /// How often the store looks for expired and deleted data, and frees its space.
     pub expiry_interval: Duration,
-    /// Longest time until a kv engine that has no log of its own is flushed, so that compacted
-    /// entries may go.
+    /// Maximum time until a data engine without its own WAL is flushed, so that compacted entries
+    /// can be deleted.
     pub flush_interval: Duration,
-    /// Bytes by which the logs grow at most until then, where entries wait to go.
+    /// Log growth that triggers such a flush early, if compacted entries are waiting to be deleted.
     pub flush_log_bytes: u64,
-    /// How often a leader asks whether its log shall be compacted.
+    /// How often a leader checks whether its log should be compacted.
     pub log_gc_tick_interval: Duration,
-    /// Entries of a log beyond which it is compacted though a silent follower lacks some; a
-    /// live one that lags holds twice as many.
+    /// Number of entries above which a log is compacted even if an unresponsive follower still
+    /// needs some of them. For a responsive but lagging follower, the log can grow to twice this
+    /// limit.
     pub log_gc_count_limit: u64,
-    /// The same by encoded size.
+    /// Like `log_gc_count_limit`, but for the log's encoded size.
     pub log_gc_size_limit: u64,
-    /// Most bytes of log that the store holds for followers that come back by a snapshot, over all
-    /// its regions; the free space may allow less.
+    /// Maximum total size of the logs that the store retains for followers recovering from a
+    /// snapshot. Low free space can reduce the limit.
     pub held_log_bytes_max: u64,
-    /// Fewer entries than this are not worth a compaction within the limits.
+    /// Minimum number of entries that is worth a compaction while the log is within its limits.
     pub log_gc_threshold: u64,
-    /// How long the sending of a snapshot may take until it counts as failed.
+    /// How long a snapshot transfer may take before it is treated as failed.
     pub snapshot_send_timeout: Duration,
-    /// How long a snapshot that was made is sent to followers, and one that was received
-    /// waits to be installed.
+    /// How long a generated snapshot remains available for sending, and how long a received
+    /// snapshot may wait to be installed.
     pub snapshot_keep_time: Duration,
-    /// Bytes of keys and values per second that are read for all snapshots together; 0: no limit.
+    /// Total rate at which keys and values are read for snapshots, in bytes per second. 0 means no
+    /// limit.
     pub snapshot_bytes_per_second: u64,
-    /// How often snapshot files that nobody wants are removed.
+    /// How often unused snapshot files are removed.
     pub snapshot_gc_interval: Duration,
-    /// A session that a leader of this store opens expires when the region's clock is so
-    /// far behind its last use.
+    /// How long a session may be idle before it expires, as measured by the region clock. Applies
+    /// to sessions that this store's leaders open.
     pub session_ttl: Duration,
-    /// Most sessions of a region; those not used for the longest time go.
+    /// Maximum number of sessions per region. The least recently used sessions are evicted.
     pub max_sessions_per_region: u32,
-    /// Seed of the election timeouts. Different at every start.
+    /// Seed for the randomized election timeouts. It differs on every start.
     pub seed: u64,
-    /// False: the store drops all raft messages both ways and never campaigns, until
-    /// it is told that it is admitted.
+    /// Whether the store starts out admitted to its cluster. Until it is admitted, it drops all
+    /// incoming and outgoing Raft messages and never campaigns.
     pub admitted: bool,
 }
 
@@ -187,15 +192,15 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// The shortest election timeout as a duration.
+    /// Returns the minimum election timeout as a duration.
     pub fn election_timeout(&self) -> Duration {
         self.tick_interval * self.election_ticks as u32
     }
 
-    /// Checks that the settings fit together.
+    /// Checks that the settings are valid and consistent.
     ///
     /// # Errors
-    /// One line that names the setting.
+    /// A one-line message that names the invalid setting.
     pub fn check(&self) -> Result<(), String> {
         let rules = [
             (self.raft_shards > 0, "raft_shards must be at least 1"),

@@ -1,18 +1,18 @@
 //! Threads, channels and clocks around the stepped core.
 //!
-//! Tasks     One per raft shard, on the network's runtime (see `shard_task`).
-//! Threads   One log writer per raft shard, one per apply shard, and pools of readers. A request
-//!           goes caller, shard, log writer, shard, reply: small batches are applied by the
-//!           shard's task. A read under the lease stays on the caller's thread if it is small and
-//!           needs no disk.
-//! Queues    From outside into a shard: bounded by count, refused or dropped beyond it.
-//!           Between threads: bounded by the shards' credits, so sending never blocks.
-//! Time      Each event is stamped after it was received: a promise that hangs on its time
-//!           must not begin before the message that it answers was sent.
-//! Failure   A failed write, a broken invariant or a panic in any thread or task ends the process
-//!           with one line (rule `failed-write-ends-the-process`).
+//! * Tasks: each Raft shard is a task on the network runtime (see `shard_task`).
+//! * Threads: there is one log writer per Raft shard, one thread per apply shard, and several
+//!   reader pools. A write passes from the caller to the shard, the log writer and back to the
+//!   shard, whose task applies small batches and replies. A lease read stays on the caller's thread
+//!   if it is small and needs no disk access.
+//! * Queues: a shard's inbox is bounded for external input, which is refused or dropped when it is
+//!   full. Queues between threads are bounded by the shards' credits, so sending never blocks.
+//! * Time: each event is timestamped after it is received, because a promise based on that time
+//!   must not start before the message that caused it was sent.
+//! * Failure: a failed write, a broken invariant or a panic in any thread or task stops the process
+//!   with a one-line message (rule `failed-write-ends-the-process`).
 //!
-//! Elsewhere: all decisions. Nothing here looks into an event or an action.
+//! This module makes no decisions. It only routes events and actions.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -56,37 +56,36 @@ pub use threads::stop_process;
 /// Work that may wait for the disk. It is dropped if the store stops first.
 pub type ReadJob = Box<dyn FnOnce() + Send>;
 
-/// Takes raft messages to other stores.
+/// Carries Raft messages to other stores.
 pub trait Transport: Send + Sync + 'static {
-    /// Hands messages over for a store, in order. Never blocks; drops them, with a
-    /// counter, when its bounded queue is full. Raft repeats what was lost.
+    /// Queues messages for a store, in order. Never blocks: if the bounded queue is full, the
+    /// messages are dropped and counted. Raft resends lost messages.
     fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>);
 
-    /// Takes a snapshot over for a store: `message` holds its description, the files are
-    /// those of the snapshot manager. Never blocks. Always answered, once, by
-    /// [`StoreApi::report_snapshot`]: also when the queue is full, or the files are
-    /// gone.
+    /// Queues a snapshot for a store. `message` contains its metadata, and the snapshot manager has
+    /// its files. Never blocks. The transport must call [`StoreApi::report_snapshot`] exactly once
+    /// for it, even if the queue is full or the files are gone.
     fn send_snapshot(&self, to_store_id: u64, message: RaftMessage);
 }
 
-/// Takes the reports of region leaders.
+/// Receives the reports of region leaders.
 pub trait ReportSink: Send + Sync + 'static {
-    /// Hands reports over: at once when leader or region changed, else every
+    /// Submits reports. Called immediately when a leader or region changes, and otherwise every
     /// `report_interval`. Never blocks.
     fn report(&self, reports: Vec<pdpb::RegionHeartbeatRequest>);
 
-    /// A region that is led here has grown too large: asks for a
-    /// [`RequestBody::Split`](crate::RequestBody::Split) with ids that nobody has. It is asked for again
-    /// where nothing comes of it. Never blocks.
+    /// Requests a [`RequestBody::Split`](crate::RequestBody::Split), with newly allocated IDs, for
+    /// a region that this store leads and that has grown too large. The request is repeated if no
+    /// split follows. Never blocks.
     fn request_split(&self, split: SplitProposal);
 }
 
-/// What `GET /debug/regions/ID` shows of a region's peer on this store.
+/// The state of a region's peer on this store, as shown by `GET /debug/regions/ID`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RegionState {
-    /// The region as this peer has applied it.
+    /// The region as applied by this peer.
     pub region: metapb::Region,
-    /// Leader that this peer knows.
+    /// The leader according to this peer.
     pub leader: Option<metapb::Peer>,
     /// Term of this peer.
     pub term: u64,
@@ -98,42 +97,43 @@ pub struct RegionState {
     pub truncated_term: u64,
     /// Last applied index.
     pub applied_index: u64,
-    /// Last committed index that this peer knows.
+    /// This peer's commit index.
     pub committed_index: u64,
     /// Last index of the log.
     pub last_index: u64,
-    /// The region's clock as applied, in milliseconds since 1970.
+    /// The region clock as of the applied index, in milliseconds since 1970.
     pub region_clock_ms: u64,
-    /// Encoded bytes of the log.
+    /// Encoded size of the log.
     pub log_bytes: u64,
-    /// Bytes of the region's data on disk, as a leader has measured them last; 0: it has not.
+    /// Size of the region's data on disk when a leader last measured it, or 0 if it has not been
+    /// measured.
     pub size_bytes: u64,
-    /// For whom a leader holds the log.
+    /// The followers for which the log is retained, if this peer is the leader.
     pub log_hold: LogHold,
 }
 
-/// One region of this store, in short.
+/// A summary of one region on this store.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RegionSummary {
-    /// The region as this peer has applied it.
+    /// The region as applied by this peer.
     pub region: metapb::Region,
-    /// Leader that this peer knows.
+    /// The leader according to this peer.
     pub leader: Option<metapb::Peer>,
     /// Term of this peer.
     pub term: u64,
     /// Last applied index.
     pub applied_index: u64,
-    /// Replicas that lag, if this peer leads.
+    /// The lagging replicas, if this peer is the leader.
     pub lagging: Vec<LaggingPeer>,
 }
 
-/// A store could not start.
+/// The reason why a store could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings contradict each other.
+    /// The settings are invalid or inconsistent.
     #[error("{0}")]
     Options(String),
-    /// State on disk cannot be read or breaks a rule; the process must not go on.
+    /// The state on disk is unreadable or inconsistent, and the process must stop.
     #[error(transparent)]
     Load(#[from] LoadError),
     /// A thread could not be started.
@@ -141,38 +141,39 @@ pub enum StartError {
     Thread(#[from] std::io::Error),
 }
 
-/// The world around a store.
+/// The external components that a store uses.
 pub struct Dependencies {
-    /// Takes raft messages to other stores.
+    /// Carries Raft messages to other stores.
     pub transport: Arc<dyn Transport>,
-    /// Takes the reports of region leaders.
+    /// Receives the reports of region leaders.
     pub reports: Arc<dyn ReportSink>,
-    /// The state machine behind region 1.
+    /// The state machine that region 1 replicates.
     pub system: Arc<dyn SystemStateMachine>,
-    /// Takes what is worth a line.
+    /// The store's logger.
     pub logger: Logger,
-    /// The network's runtime: the raft shards are tasks on it, and need its timers. It must
-    /// outlive the store, and [`Store::shutdown`] must not be called on its last free thread,
-    /// as it waits for the shards; nor may [`Store::start`], which does so if it fails.
+    /// The network runtime, which runs the Raft shards as tasks and provides their timers. It must
+    /// outlive the store. Do not call [`Store::shutdown`] on the runtime's last free thread,
+    /// because it waits for the shards. The same applies to [`Store::start`], which waits for them
+    /// if it fails.
     pub runtime: Handle,
 }
 
 /// A running store.
 pub struct Store {
     handle: StoreHandle,
-    /// Stops it.
+    /// Shuts the store down.
     stop: Box<dyn FnOnce() + Send + Sync>,
 }
 
-/// Access to a running store, cheap to clone.
+/// A handle to a running store. It is cheap to clone.
 pub type StoreHandle = Arc<dyn StoreApi>;
 
 impl Store {
-    /// Loads all regions and starts the tasks and threads. `options.seed` must differ from start to
-    /// start.
+    /// Loads all regions and starts the tasks and threads. `options.seed` must be different on
+    /// every start.
     ///
     /// # Errors
-    /// See [`StartError`]; nothing is left running.
+    /// See [`StartError`]. Nothing is left running.
     pub fn start<E: SnapshotEngine>(
         store_id: u64,
         options: StoreOptions,
@@ -189,113 +190,115 @@ impl Store {
         })
     }
 
-    /// Access for those who use the store.
+    /// Returns a handle to the store.
     pub fn handle(&self) -> StoreHandle {
         self.handle.clone()
     }
 
-    /// Stops all tasks and threads in order, answers what waits with
-    /// [`Error::Stopping`] and makes
-    /// both engines durable.
+    /// Stops all tasks and threads in order, fails waiting requests with [`Error::Stopping`], and
+    /// makes both engines durable.
     pub fn shutdown(self) {
         (self.stop)();
     }
 }
 
-/// What a running store can be asked, whatever its engines.
+/// The interface of a running store, independent of its engine type.
 pub trait StoreApi: Send + Sync {
-    /// Executes a request. `reply` is called exactly once, on any thread, perhaps on this
-    /// one before the call returns; it must not block. Dropping the token gives the
-    /// request up if it is not yet proposed.
+    /// Executes a request. `reply` is called exactly once, on any thread, possibly on this thread
+    /// before the call returns. It must not block. Dropping the token cancels the request if it has
+    /// not been proposed yet.
     fn execute(&self, request: Request, reply: ReplyFn) -> RequestToken;
 
-    /// Runs a job on a thread for reads of this class.
+    /// Runs a job on the reader pool for the given class.
     ///
     /// # Errors
     /// `ServerIsBusy` if too many reads are waiting.
     fn run_read(&self, class: ReadClass, job: ReadJob) -> Result<(), Error>;
 
-    /// Approximate bytes of a column family in this store's tables.
+    /// Returns the approximate size of a column family in this store's tables.
     fn family_bytes(&self, cf: Cf) -> u64;
 
-    /// The store's monotonic clock (CLOCK_BOOTTIME), by which deadlines are given.
+    /// Returns the time on the store's monotonic clock (CLOCK_BOOTTIME), which deadlines refer to.
     fn now(&self) -> Duration;
 
-    /// The wall clock that the store goes by, in milliseconds since 1970.
+    /// Returns the wall clock time that the store uses, in milliseconds since 1970.
     fn wall_ms(&self) -> u64;
 
-    /// Takes raft messages from the network. Never blocks; what finds no room is dropped. The message of
-    /// a snapshot may come only when the files are complete here; its leader sends it again if it is dropped.
+    /// Delivers Raft messages from the network. Never blocks: messages are dropped if the inbox is
+    /// full. A snapshot message may be delivered only once its files have been fully received. If
+    /// it is dropped, the leader resends it.
     fn deliver(&self, messages: Vec<RaftMessage>);
 
-    /// Tells all peers that messages to a store did not arrive.
+    /// Reports to all peers that messages to a store could not be delivered.
     fn report_unreachable(&self, store_id: u64);
 
-    /// Tells a region how the sending of a snapshot has ended. Must follow every
+    /// Reports the outcome of a snapshot transfer to its region. Must be called after every
     /// [`Transport::send_snapshot`].
     fn report_snapshot(&self, region_id: u64, to_peer_id: u64, ok: bool);
 
-    /// Tells a region that a snapshot is on its way still, now and then between
-    /// [`Transport::send_snapshot`] and the report of its end. `held_bytes`: as much of it has
-    /// arrived; `None`: it waits for its turn behind others. While there is news, the log behind the
-    /// snapshot is held.
+    /// Reports the progress of a snapshot in flight. Called periodically between
+    /// [`Transport::send_snapshot`] and the final report. `held_bytes` is the number of bytes that
+    /// have arrived, or `None` while the snapshot is queued. The log after the snapshot is retained
+    /// as long as the transfer makes progress.
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
 
-    /// Whether a snapshot that is offered for a peer of this store can be of use, before
-    /// any of it is sent. What is found fit may be refused later all the same.
+    /// Checks whether a peer on this store can use an offered snapshot, before any data is sent. A
+    /// snapshot that passes may still be refused later.
     ///
     /// # Errors
-    /// `NoSuchRegion` if the peer is neither here nor being created; `Stale`, `StaleEpoch`,
-    /// `Overlapping`; `BadMeta`.
+    /// `NoSuchRegion` if the peer neither exists nor is being created. Otherwise `Stale`,
+    /// `StaleEpoch`, `Overlapping` or `BadMeta`.
     fn check_snapshot(
         &self,
         meta: &SnapshotMeta,
         to_peer: &metapb::Peer,
     ) -> Result<(), SnapshotError>;
 
-    /// The leader of a region as this store's own peer knows it.
+    /// Returns a region's leader according to this store's peer.
     fn leader_of(&self, region_id: u64) -> Option<metapb::Peer>;
 
-    /// State of this store's peer of a region; `None`: there is none.
+    /// Returns the state of this store's peer of a region, if there is one.
     fn region_state(&self, region_id: u64) -> Option<RegionState>;
 
-    /// All regions of this store in the order of their ids, region 1 among them.
+    /// Returns all regions on this store in ID order, including region 1.
     fn regions(&self) -> Vec<RegionSummary>;
 
-    /// Reports every region that is led here at once, in one batch per shard.
+    /// Immediately reports every region that this store leads, in one batch per shard.
     fn report_all_regions(&self);
 
-    /// Admits the store to its cluster, or bars it: until admitted it drops all raft
-    /// messages both ways and its peers do not tick.
+    /// Admits the store to its cluster, or bars it. Until it is admitted, the store drops all
+    /// incoming and outgoing Raft messages, and its peers do not tick.
     fn set_admitted(&self, admitted: bool);
 
-    /// Tells the store that its disk is nearly full, or has room again. While it is, writes
-    /// that this store would propose are refused; deletes and reads go on.
+    /// Notifies the store that its disk is nearly full, or has enough space again (`None`). While
+    /// the disk is nearly full, the store refuses to propose writes, but deletes and reads
+    /// continue.
     fn set_disk_nearly_full(&self, full: Option<DiskShortage>);
 
-    /// Limits the writes that this store proposes; `None` lifts the limit. See [`WriteRate`](crate::WriteRate).
+    /// Limits the rate of the writes that this store proposes. `None` removes the limit. See
+    /// [`WriteRate`](crate::WriteRate).
     fn set_write_rate(&self, bytes_per_second: Option<u64>);
 
-    /// Tells the store how many bytes of its disk are free above the reserve. That limits how much
-    /// log it holds for followers that come back by a snapshot.
+    /// Sets the disk's free space above the reserve, in bytes. This limits how much log the store
+    /// retains for followers recovering from a snapshot.
     fn set_free_space(&self, above_reserve: u64);
 
-    /// Has the engines give back room of what was deleted; see
-    /// [`Engine::compact_deleted`](strata_storage::Engine::compact_deleted). May take long.
+    /// Asks the engines to free the space of deleted data, which may take a long time. See
+    /// [`Engine::compact_deleted`](strata_storage::Engine::compact_deleted).
     ///
     /// # Errors
-    /// As there; the store ends the process itself where it must.
+    /// Same as `Engine::compact_deleted`. If necessary, the store stops the process itself.
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError>;
 
-    /// How the engines get on with what they take in.
+    /// Returns how far each engine's flushes and compactions lag behind its writes.
     fn pressure(&self) -> Engines<EnginePressure>;
 
-    /// Tells the store which wall clock most stores of its cluster have, by its own monotonic one;
-    /// `None`: not known. Its own is not believed where it is more than
-    /// [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead of that: all that is to expire would do so at
-    /// once, for good.
+    /// Sets the wall clock of the majority of stores, as an offset from this store's monotonic
+    /// clock, or `None` if it is unknown. The store distrusts its own wall clock if that is more
+    /// than [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead, because values would otherwise expire
+    /// early and irreversibly.
     fn set_majority_clock(&self, offset: Option<WallOffset>);
 
-    /// Counters.
+    /// Returns the store's metrics.
     fn metrics(&self) -> Arc<StoreMetrics>;
 }

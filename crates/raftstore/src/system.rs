@@ -1,32 +1,33 @@
-//! Interface between the system region and the scheduler's state machine, which it replicates.
+//! The interface between the system region and the scheduler's state machine, which that region
+//! replicates.
 //!
-//! The state machine gets each command in the order of the log, with a view of the system region's records
-//! after all earlier commands, and returns its writes. It must be a pure function of view and request, as
-//! every replica runs it.
+//! The state machine receives each command in log order, with a view of the system region's records
+//! after all earlier commands, and returns its writes. It must be a pure function of the view and
+//! the request, because every replica runs it.
 //!
-//! Keys are relative: the engine prefix of the system region is added and removed here.
+//! Keys are relative: this module adds and removes the system region's engine prefix.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys};
 
-/// Its records cannot be read, or a command needs a newer version. The state machine gives up; the store
-/// stops.
+/// The system region's records cannot be read, or a command requires a newer version. The state
+/// machine fails, and the store stops.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the system region: {0}")]
 pub struct SystemViewError(pub String);
 
-/// Records of the system region at one instant.
+/// The system region's records at one point in time.
 pub trait SystemView: Send + Sync {
-    /// The value of a key; `None` where there is none.
+    /// Returns the value of a key, if it exists.
     ///
     /// # Errors
     /// The engine failed.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, SystemViewError>;
 
-    /// Visits the pairs with `start <= key`, and `key < end` unless `end` is empty, in
-    /// ascending order, descending where `reverse`, until `visit` breaks.
+    /// Visits the pairs in `[start, end)` until `visit` breaks. An empty `end` is unbounded. The
+    /// order is ascending, or descending if `reverse` is set.
     ///
     /// # Errors
     /// The engine failed.
@@ -39,14 +40,14 @@ pub trait SystemView: Send + Sync {
     ) -> Result<(), SystemViewError>;
 }
 
-/// The deterministic state machine behind region 1.
+/// The deterministic state machine that region 1 replicates.
 pub trait SystemStateMachine: Send + Sync + 'static {
-    /// Executes one command and returns the response for its sender. A request that does
-    /// not decode changes nothing and is answered as the state machine sees fit.
+    /// Executes one command and returns the response for its sender. A request that cannot be
+    /// decoded changes nothing, and the state machine chooses its response.
     ///
     /// # Errors
-    /// The view failed, or only a newer version knows the command; the process stops, since going on
-    /// would diverge.
+    /// The view failed, or only a newer version knows the command. The process stops, because
+    /// continuing would make the replicas diverge.
     fn apply(
         &self,
         view: &dyn SystemView,
@@ -55,7 +56,7 @@ pub trait SystemStateMachine: Send + Sync + 'static {
     ) -> Result<Bytes, SystemViewError>;
 }
 
-/// The writes of one command of the state machine, in order.
+/// The writes of one state machine command, in order.
 #[derive(Debug, Default)]
 pub struct SystemWrites {
     operations: Vec<(Bytes, Option<Bytes>)>,
@@ -67,12 +68,13 @@ impl SystemWrites {
         self.operations.push((key.into(), Some(value.into())));
     }
 
-    /// Removes a record; nothing happens where there is none.
+    /// Deletes a record, if it exists.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         self.operations.push((key.into(), None));
     }
 
-    /// Keys with their new values, `None` for a removal, in the order of writing.
+    /// Returns the keys with their new values (`None` for a deletion), in the order in which they
+    /// were written.
     pub fn operations(&self) -> &[(Bytes, Option<Bytes>)] {
         &self.operations
     }
@@ -127,7 +129,8 @@ impl<V: ReadView + Send + Sync> SystemView for SnapshotSystemView<V> {
     }
 }
 
-/// Engine keys of `[start, end)` of the system region; an empty `end` is unbounded.
+/// Returns the engine key range for `[start, end)` in the system region. An empty `end` is
+/// unbounded.
 pub(crate) fn system_bounds(start: &[u8], end: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let upper = if end.is_empty() {
         keys::system_range().1

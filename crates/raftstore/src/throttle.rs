@@ -1,29 +1,32 @@
 //! Slows writes down gradually before RocksDB would stall them all at once.
 //!
-//! Rate   [`WriteRate`] turns the engines' pressure into a rate. The rate falls as the pressure
-//!        rises, until flushes and compactions keep up.
-//! Pace   Each shard's [`Throttle`] releases writes at that rate, in the order of their arrival, whatever their
-//!        regions. They wait in front of the log, where a refusal is still definite.
+//! [`WriteRate`] converts the engines' pressure into a rate. The rate falls as the pressure rises,
+//! until flushes and compactions keep up.
 //!
-//! The rate is not divided among the shards, which would starve a single busy region. If many are busy, the
-//! pressure settles higher. Only a store's own proposals are paced. A follower under pressure lags instead.
+//! Each shard's [`Throttle`] releases writes at that rate, in arrival order across all its regions.
+//! Writes wait before they are proposed, so they can still be refused with a definite outcome.
+//!
+//! The rate is not divided among the shards, because that would starve a single busy region. If
+//! many shards are busy, the pressure settles at a higher level. Only a store's own proposals are
+//! throttled. A follower under pressure lags instead.
 
 use std::time::Duration;
 
-/// Bytes per second at the lowest and at the highest pressure.
+/// The rates at the lowest and the highest pressure, in bytes per second.
 const RATE_MAX: f64 = (256 << 20) as f64;
 const RATE_MIN: f64 = (1 << 20) as f64;
 /// Weight of the latest measurement in the smoothed pressure.
 const SMOOTHING: f64 = 0.25;
 /// Smoothed pressure below which writes are not limited.
 const PRESSURE_MIN: f64 = 0.04;
-/// Writes may run this far ahead of the rate, because a waiting one is only looked at with the next tick.
+/// Writes may run this far ahead of the rate, because a waiting write is checked again only on the
+/// next tick.
 const BURST: Duration = Duration::from_millis(50);
 
 /// Derives a store's write rate from measurements of its engines.
 #[derive(Debug, Default)]
 pub struct WriteRate {
-    /// From 0 to 1.
+    /// The smoothed pressure, from 0 to 1.
     pressure: f64,
 }
 
@@ -31,8 +34,9 @@ impl WriteRate {
     /// Time between two measurements.
     pub const INTERVAL: Duration = Duration::from_millis(250);
 
-    /// Takes the higher [`percent`](strata_storage::EnginePressure::percent) of both engines. Returns the
-    /// bytes per second that each shard may propose; `None`: no limit.
+    /// Updates the pressure with the higher [`percent`](strata_storage::EnginePressure::percent) of
+    /// the two engines. Returns the bytes per second that each shard may propose, or `None` for no
+    /// limit.
     pub fn update(&mut self, percent: u64) -> Option<u64> {
         self.pressure += (percent as f64 / 100.0 - self.pressure) * SMOOTHING;
         let rate = RATE_MAX * (RATE_MIN / RATE_MAX).powf(self.pressure);
@@ -45,7 +49,7 @@ impl WriteRate {
 pub(crate) struct Throttle {
     bytes_per_second: Option<u64>,
     admitted: u64,
-    /// The admitted bytes that the rate had covered by `covered_at`.
+    /// The number of admitted bytes that the rate had allowed by `covered_at`.
     covered: u64,
     covered_at: Duration,
 }
@@ -55,13 +59,13 @@ impl Throttle {
         self.bytes_per_second.is_some()
     }
 
-    /// The new rate also applies to the writes that are waiting.
+    /// Sets the rate, which also applies to writes that are already waiting.
     pub(crate) fn set_rate(&mut self, now: Duration, bytes_per_second: Option<u64>) {
         (self.covered, self.covered_at) = (self.covered_by(now), now);
         self.bytes_per_second = bytes_per_second.map(|rate| rate.max(1));
     }
 
-    /// How long a write that arrives now would wait.
+    /// Returns how long a write that arrives now would wait.
     pub(crate) fn wait(&self, now: Duration) -> Duration {
         let ahead = self.admitted - self.covered_by(now);
         self.bytes_per_second.map_or(Duration::ZERO, |rate| {
@@ -80,7 +84,7 @@ impl Throttle {
         ticket
     }
 
-    /// Whether the write with this ticket may be proposed.
+    /// Returns whether the write with this ticket may be proposed.
     pub(crate) fn is_due(&self, now: Duration, ticket: u64) -> bool {
         ticket == 0 || ticket <= self.covered_by(now + BURST)
     }
@@ -102,9 +106,10 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A model engine that compacts 8 MiB/s and stalls when 400 MiB wait, under writers that offer ten times that.
+    /// Models an engine that compacts 8 MiB/s and stalls at a backlog of 400 MiB. Writers offer ten
+    /// times that rate.
     #[test]
-    fn the_rate_settles_at_what_the_engine_sustains_and_is_lifted_afterwards() {
+    fn rate_limit_converges_to_engine_throughput_and_is_lifted_later() {
         let (mut rate, mut backlog, mut written) = (WriteRate::default(), 0, 0);
         for _ in 0..2000 {
             let percent = backlog * 100 / (400 * MIB);

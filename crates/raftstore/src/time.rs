@@ -7,83 +7,84 @@ use strata_raft::planted;
 /// The time of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// The driver's monotonic clock (CLOCK_BOOTTIME on a real machine). Never goes back.
-    /// Deadlines, leases and elections are judged by it.
+    /// The driver's monotonic clock (CLOCK_BOOTTIME on a real machine), which is used for
+    /// deadlines, leases and elections.
     pub monotonic: Duration,
     /// The wall clock in milliseconds since 1970. May jump in both directions. It enters replicated state
     /// only through the log.
     pub wall_ms: u64,
 }
 
-/// Most time by which a store's wall clock may be ahead of most stores' clocks and still be used.
+/// A store uses its own wall clock only if it is at most this far ahead of the majority of stores.
 pub const WALL_AHEAD_MAX: Duration = Duration::from_secs(60);
 
-/// Difference of a store's wall clock and its monotonic clock, in milliseconds. It stays the same while both
-/// run, so wall clocks can be compared that were read at different times.
+/// The difference between a store's wall clock and its monotonic clock, in milliseconds. It is
+/// constant while both run, which allows comparing wall clocks that were read at different times.
 pub type WallOffset = i64;
 
-/// The offset of a wall clock, both read at the same time.
+/// Returns the offset between a wall clock and a monotonic clock that were read at the same time.
 #[must_use]
 pub fn wall_offset(wall_ms: u64, monotonic: Duration) -> WallOffset {
     let whole = |ms: u128| i64::try_from(ms).unwrap_or(i64::MAX);
     whole(u128::from(wall_ms)).saturating_sub(whole(monotonic.as_millis()))
 }
 
-/// The wall clock that a store uses, in milliseconds since 1970: its own, or that of most stores if its own
-/// is more than [`WALL_AHEAD_MAX`] ahead of it.
+/// Returns the wall clock time that a store uses, in milliseconds since 1970. This is its own time,
+/// unless that is more than [`WALL_AHEAD_MAX`] ahead of the majority's time, in which case it is
+/// the majority's.
 #[must_use]
-pub fn believed_wall_ms(wall_ms: u64, monotonic: Duration, of_most: WallOffset) -> u64 {
+pub fn trusted_wall_ms(wall_ms: u64, monotonic: Duration, majority_offset: WallOffset) -> u64 {
     let ahead_max = WALL_AHEAD_MAX.as_millis() as i64;
     let own = wall_offset(wall_ms, monotonic);
-    match own > of_most.saturating_add(ahead_max) {
-        true => wall_ms.saturating_sub(own.abs_diff(of_most)),
+    match own > majority_offset.saturating_add(ahead_max) {
+        true => wall_ms.saturating_sub(own.abs_diff(majority_offset)),
         false => wall_ms,
     }
 }
 
-/// The ticks of a shard.
+/// Schedules the ticks of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticker {
     interval: Duration,
-    /// When the next one is due, by the monotonic clock.
+    /// When the next tick is due, by the monotonic clock.
     due: Duration,
 }
 
-/// What is due.
+/// The ticks that are due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DueTicks {
-    /// Ticks to hand in.
+    /// Number of ticks to deliver.
     pub ticks: u64,
-    /// Ticks that were missed, and are not handed in.
+    /// Number of ticks that were missed and are dropped.
     pub missed: u64,
 }
 
 impl Ticker {
-    /// Ticks every `interval` from `now` on.
+    /// Creates a ticker that fires every `interval`, starting from `now`.
     ///
     /// # Panics
     /// If the interval is zero.
     #[must_use]
     pub fn new(interval: Duration, now: Duration) -> Self {
-        assert!(!interval.is_zero(), "ticks without time between them");
+        assert!(!interval.is_zero(), "the tick interval is zero");
         Ticker {
             interval,
             due: now + interval,
         }
     }
 
-    /// How long it is until the next tick.
+    /// Returns the time until the next tick.
     #[must_use]
     pub fn wait(&self, now: Duration) -> Duration {
         self.due.saturating_sub(now)
     }
 
-    /// The ticks due at `now`; `None`: none yet. However many were missed, only one is handed in, because a
-    /// burst of ticks after a pause would start elections.
+    /// Returns the ticks that are due at `now`, if any. Only one tick is delivered no matter how
+    /// many were missed, because a burst of ticks after a pause would trigger elections.
     pub fn take(&mut self, now: Duration) -> Option<DueTicks> {
         let late = now.checked_sub(self.due)?;
         let missed = (late.as_nanos() / self.interval.as_nanos()) as u64;
-        // After a pause with more intervals than `u32` can count, the next call continues.
+        // If more intervals were missed than fit in a `u32`, the next call skips the rest.
         let passed = u32::try_from(missed + 1).unwrap_or(u32::MAX);
         self.due = self
             .due
@@ -103,26 +104,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wall_clock_that_is_a_minute_ahead_of_most_stores_is_not_believed() {
+    fn wall_clock_over_a_minute_ahead_of_the_majority_is_ignored() {
         let (wall, time) = (1_700_000_000_000, Duration::from_millis(5_000));
         let most = wall_offset(wall, time);
-        let believed = |wall_ms| believed_wall_ms(wall_ms, time, most);
-        assert_eq!(believed(wall + 60_000), wall + 60_000);
-        assert_eq!(believed(wall + 60_001), wall);
-        assert_eq!(believed(wall + 3_600_000), wall);
-        assert_eq!(believed(wall - 3_600_000), wall - 3_600_000);
-        // A machine without a clock that keeps time begins in 1970.
-        assert_eq!(believed(0), 0);
+        let trusted = |wall_ms| trusted_wall_ms(wall_ms, time, most);
+        assert_eq!(trusted(wall + 60_000), wall + 60_000);
+        assert_eq!(trusted(wall + 60_001), wall);
+        assert_eq!(trusted(wall + 3_600_000), wall);
+        assert_eq!(trusted(wall - 3_600_000), wall - 3_600_000);
+        // A machine without a battery-backed clock starts in 1970.
+        assert_eq!(trusted(0), 0);
         assert_eq!(
-            believed(u64::MAX),
+            trusted(u64::MAX),
             u64::MAX - (i64::MAX - 5_000 - most) as u64
         );
-        // Not known.
-        assert_eq!(believed_wall_ms(wall, time, WallOffset::MAX), wall);
+        // The majority's clock is unknown.
+        assert_eq!(trusted_wall_ms(wall, time, WallOffset::MAX), wall);
     }
 
     #[test]
-    fn missed_ticks_are_dropped_and_the_rhythm_stays() {
+    fn missed_ticks_are_dropped_without_shifting_the_schedule() {
         let ms = Duration::from_millis;
         let mut ticker = Ticker::new(ms(50), ms(1_000));
         assert_eq!(ticker.wait(ms(1_020)), ms(30));
@@ -130,7 +131,7 @@ mod tests {
         let one = |missed| Some(DueTicks { ticks: 1, missed });
         assert_eq!(ticker.take(ms(1_050)), one(0));
         assert_eq!(ticker.take(ms(1_050)), None);
-        // A pause of a second.
+        // Simulate a one-second pause.
         assert_eq!(ticker.take(ms(2_110)), one(20));
         assert_eq!(ticker.wait(ms(2_110)), ms(40));
         assert_eq!(ticker.take(ms(2_150)), one(0));

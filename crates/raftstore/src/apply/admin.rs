@@ -1,7 +1,8 @@
-//! Admin commands. Each has an entry of its own, and both parts of its epoch must match the region's.
+//! Admin commands. Each has its own entry, and both parts of its epoch must match the region's
+//! epoch.
 //!
-//! CompactLog   Moves the truncated index and its term forward. A command that would move them back, or up
-//!              to an index that is not applied, changes nothing: a leader may have proposed it twice.
+//! CompactLog advances the truncated index and term. A command that would move them backwards, or
+//! to an unapplied index, has no effect: a leader may have proposed it twice.
 
 use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, CompactLogRequest};
 use strata_proto::stratapb::{EntryCommand, RaftApplyState};
@@ -17,13 +18,13 @@ pub(crate) struct AdminContext<'a> {
 /// Outcome of an admin command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AdminOutcome {
-    /// It has taken effect.
+    /// The command took effect.
     Done,
-    /// It changes nothing, on every replica.
+    /// The command has no effect on any replica.
     Refused,
 }
 
-/// Executes the admin command of an entry. The entry itself is already the last applied one of the state.
+/// Executes an entry's admin command. The apply state must already record the entry as applied.
 ///
 /// # Errors
 /// `UnknownEntry` for a command of a newer version.
@@ -32,7 +33,8 @@ pub(crate) fn execute_admin(
     command: &EntryCommand,
     admin: &AdminRequest,
 ) -> Result<AdminOutcome, ApplyFault> {
-    // Checked before the epoch: replicas that know the command may execute it, so this one cannot go on.
+    // Checked before the epoch: replicas that know the command may execute it, so this replica must
+    // stop.
     let (AdminCmdType::CompactLog, Some(request)) = (admin.cmd_type(), &admin.compact_log) else {
         return Err(ApplyFault::UnknownEntry {
             region_id: context.region.id,
@@ -46,7 +48,7 @@ pub(crate) fn execute_admin(
 }
 
 fn compact_log(state: &mut RaftApplyState, request: &CompactLogRequest) -> AdminOutcome {
-    // The entry itself is the last applied one, and no part of what it compacts.
+    // The applied index is that of the CompactLog entry, which cannot compact itself.
     let fits = request.compact_index > state.truncated_index
         && request.compact_index < state.applied_index
         && request.compact_term > 0;
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn compact_log_moves_forward_and_never_back_or_above_applied() {
+    fn compact_log_only_advances_and_stays_below_the_applied_index() {
         for (index, term) in [(40, 5), (12, 5), (100, 7), (101, 7), (u64::MAX, 7), (50, 0)] {
             let mut unchanged = state();
             let outcome = compact_log(&mut unchanged, &request(index, term));

@@ -1,10 +1,10 @@
-//! Limits of a batch of applied entries.
+//! Limits on a batch of applied entries.
 //!
-//! Bytes   A batch takes no further entry once its writes and answers have `batch_bytes`.
-//! Quick   A batch that is built on a shard's task, which must not block, also ends before the first entry
-//!         whose size does not tell its work: an append of a byte writes a whole value, a compare-and-swap
-//!         reads one, a range deletion looks up its keys, the first command of a session reads the region's
-//!         table, and an install or a removal of the peer is synced.
+//! * A batch accepts no more entries once its writes and responses reach `batch_bytes`.
+//! * A quick batch is built on a shard's task, which must not block. It also ends before the first
+//!   entry whose size does not predict its cost: a one-byte append rewrites a whole value, a
+//!   compare-and-swap reads a value, a range deletion looks up its keys, the first session command
+//!   loads the region's session table, and a conf change or admin command may change the region.
 
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::stratapb::data_command::Body;
@@ -18,7 +18,7 @@ pub(crate) struct BatchBudget {
 }
 
 impl BatchBudget {
-    /// Any entries, up to `batch_bytes`.
+    /// Returns a budget that accepts any entries, up to `batch_bytes`.
     pub fn whole(batch_bytes: usize) -> Self {
         BatchBudget {
             batch_bytes,
@@ -26,7 +26,7 @@ impl BatchBudget {
         }
     }
 
-    /// Only entries that write their own data without reading, up to `batch_bytes`.
+    /// Returns a budget that accepts only blind writes, up to `batch_bytes`.
     pub fn quick(batch_bytes: usize) -> Self {
         BatchBudget {
             batch_bytes,
@@ -34,12 +34,13 @@ impl BatchBudget {
         }
     }
 
-    /// Bytes of writes and answers at which the batch ends.
+    /// Returns the size of writes and responses at which the batch ends.
     pub fn batch_bytes(self) -> usize {
         self.batch_bytes
     }
 
-    /// Whether the batch may take an entry. `command`: the decoded entry, if it has a command.
+    /// Returns whether the batch accepts an entry. `command` is the entry's decoded command, if
+    /// any.
     pub fn takes(self, entry: &Entry, command: Option<&EntryCommand>) -> bool {
         !self.quick
             || entry.entry_type() == EntryType::EntryNormal
@@ -49,7 +50,7 @@ impl BatchBudget {
     }
 }
 
-/// Whether a command writes its own data without reading.
+/// Returns whether a command is a blind write, which writes its own data without reading.
 fn writes_only(command: &DataCommand) -> bool {
     let blind = match &command.body {
         Some(Body::Write(_) | Body::Load(_)) => true,

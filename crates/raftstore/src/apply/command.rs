@@ -1,9 +1,11 @@
 //! Execution of data commands.
 //!
-//! A command reads through the overlay of the batch and adds its writes to the batch. Its outcome is the
-//! same on every replica: values expire by the region's clock alone, which the entry has already moved.
+//! A command reads through the batch's overlay and adds its writes to the batch. Its outcome is the
+//! same on every replica, because expiry depends only on the region clock, which the entry has
+//! already advanced.
 //!
-//! The session table executes each command of a session once and answers repetitions with the first answer.
+//! The session table ensures that each session command is executed once, and returns the original
+//! response for retries.
 
 use bytes::{Bytes, BytesMut};
 use strata_proto::metapb::Region;
@@ -25,7 +27,7 @@ use crate::request::changes::{family_cf, fit_region};
 use crate::request::serve::{ReadFault, clip};
 use crate::system::{SystemStateMachine, SystemWrites};
 
-/// State for the execution of a command.
+/// The state that a command needs in order to execute.
 pub(crate) struct CommandContext<'a, E> {
     pub kv: &'a E,
     pub system: &'a dyn SystemStateMachine,
@@ -33,25 +35,27 @@ pub(crate) struct CommandContext<'a, E> {
     pub sessions: &'a mut SessionTable,
     pub metrics: &'a StoreMetrics,
     pub region: &'a Region,
-    /// The region's clock as of this entry.
+    /// The region clock as of this entry.
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
 }
 
-/// A value that has not expired by the region's clock.
+/// A value that has not expired according to the region clock.
 struct LiveValue {
     value: Bytes,
     expires_at_ms: Option<u64>,
 }
 
-/// Executes the command at `place` of the entry, once if it belongs to a session.
+/// Executes the command at position `position` in the entry. A session command is executed at most
+/// once.
 pub(crate) fn execute<E: Engine>(
     context: &mut CommandContext<'_, E>,
-    place: u32,
+    position: u32,
     command: &DataCommand,
 ) -> Result<CommandOutcome, ApplyFault> {
-    // Replicas of a newer version execute it, so a refusal here, as in the first release, would diverge.
+    // Replicas of a newer version execute this command. Refusing it, as the first release did,
+    // would make the replicas diverge.
     if command.body.is_none() {
         return Err(ApplyFault::UnknownEntry {
             region_id: context.region.id,
@@ -62,7 +66,7 @@ pub(crate) fn execute<E: Engine>(
     match (&command.session, &command.body) {
         (None, Some(Body::System(system))) if of_system => context.system(system),
         _ if of_system => Ok(CommandOutcome::Refused),
-        (None, Some(Body::OpenSession(open))) => context.open_session(place, open),
+        (None, Some(Body::OpenSession(open))) => context.open_session(position, open),
         (None, Some(Body::Changes(changes))) => Ok(context.write_changes(&changes.changes)),
         (None, body) => context.change_data(body.as_ref()),
         (Some(operation), body) => context.execute_once(operation, body.as_ref()),
@@ -72,16 +76,16 @@ pub(crate) fn execute<E: Engine>(
 impl<E: Engine> CommandContext<'_, E> {
     fn open_session(
         &mut self,
-        place: u32,
+        position: u32,
         open: &OpenSessionCommand,
     ) -> Result<CommandOutcome, ApplyFault> {
-        let id = session_id(self.region.id, self.index, place);
+        let id = session_id(self.region.id, self.index, position);
         let (sessions, mut context) = self.sessions();
         sessions.open(&mut context, id, open)?;
         Ok(CommandOutcome::SessionOpened(Bytes::copy_from_slice(&id)))
     }
 
-    /// Executes an operation of a session, or repeats its answer.
+    /// Executes a session operation, or returns the retained response if it is a retry.
     fn execute_once(
         &mut self,
         operation: &SessionOperation,
@@ -90,7 +94,7 @@ impl<E: Engine> CommandContext<'_, E> {
         let (sessions, mut context) = self.sessions();
         let is_compare_and_swap = matches!(body, Some(Body::CompareAndSwap(_)));
         match sessions.admit(&mut context, operation, is_compare_and_swap)? {
-            Admission::Answered(outcome) => Ok(outcome),
+            Admission::Respond(outcome) => Ok(outcome),
             Admission::Execute(admitted) => {
                 let outcome = self.change_data(body)?;
                 let (sessions, mut context) = self.sessions();
@@ -125,7 +129,7 @@ impl<E: Engine> CommandContext<'_, E> {
         }
     }
 
-    /// All mutations or none: a key outside the region refuses the command.
+    /// Applies all mutations or none: a key outside the region fails the whole command.
     fn write(&mut self, write: &WriteCommand) -> CommandOutcome {
         let space = write.space();
         let outside = write
@@ -151,7 +155,7 @@ impl<E: Engine> CommandContext<'_, E> {
         CommandOutcome::Done
     }
 
-    /// All pairs or none.
+    /// Writes all pairs or none.
     fn load(&mut self, load: &LoadCommand) -> CommandOutcome {
         let space = load.space();
         if let Some(refusal) = load
@@ -168,7 +172,7 @@ impl<E: Engine> CommandContext<'_, E> {
         CommandOutcome::Done
     }
 
-    /// All changes or none.
+    /// Applies all changes or none.
     fn write_changes(&mut self, changes: &[EngineChange]) -> CommandOutcome {
         if !fit_region(changes, self.region) {
             return CommandOutcome::Refused;
@@ -203,7 +207,7 @@ impl<E: Engine> CommandContext<'_, E> {
         if let Some(refusal) = self.outside(space, &cas.key) {
             return Ok(refusal);
         }
-        // Planted: a command sees the writes of those before it.
+        // Planted fault: the command misses earlier writes in the same batch.
         let stored = match planted!(CasPastPendingBatch) {
             true => self.flushed(space, &cas.key)?,
             false => self.stored(space, &cas.key)?,
@@ -262,7 +266,7 @@ impl<E: Engine> CommandContext<'_, E> {
         }
     }
 
-    /// The value of a key after all commands before this one, unless it has expired.
+    /// Returns a key's value after all earlier commands, unless it has expired.
     fn live(&mut self, space: RawSpace, key: &[u8]) -> Result<Option<LiveValue>, ApplyFault> {
         let stored = self.stored(space, key)?;
         self.alive(stored)
@@ -274,7 +278,7 @@ impl<E: Engine> CommandContext<'_, E> {
         Ok(stored.map_err(ReadFault::from)?)
     }
 
-    /// The value in the engine, without the pending batch.
+    /// Returns the value in the engine, ignoring the pending batch.
     fn flushed(&self, space: RawSpace, key: &[u8]) -> Result<Option<Bytes>, ApplyFault> {
         let key = keys::raw_key(space, key);
         let stored = self.kv.get(keys::raw_cf(space), &key);
@@ -296,7 +300,7 @@ impl<E: Engine> CommandContext<'_, E> {
         }))
     }
 
-    /// The refusal of a command with a key that is not in the region.
+    /// Returns a `KeyNotInRegion` outcome if the key is outside the region.
     fn outside(&self, space: RawSpace, key: &Bytes) -> Option<CommandOutcome> {
         let compared = keys::compared_form(space, key);
         let Region {

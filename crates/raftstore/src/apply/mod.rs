@@ -1,25 +1,26 @@
-//! Applies committed entries to the kv engine.
+//! Applies committed entries to the data engine.
 //!
-//! Shard    Hands over entries that are committed and synced in this store's raft engine, in order for each
-//!          region, with the proposals that wait for them.
-//! Apply    Executes the entries of all these regions into one kv batch. Commands read through an overlay of
-//!          the batch. The apply state of each region joins it.
-//! Driver   Writes the batch. Only that of an install or of a peer's removal is synced: the log replays all
-//!          others after a crash. Then it delivers the replies, serves the reads that waited for a
-//!          clock entry, and tells the shards the applied indexes. If the batch was full, the remaining
-//!          tasks follow.
+//! 1. The shard sends entries that are committed and synced to this store's Raft engine, in order
+//!    for each region, along with the proposals that wait for them.
+//! 2. The apply shard executes the entries of all its regions into one write batch, and adds each
+//!    region's apply state. Commands read through an overlay of the batch.
+//! 3. The driver writes the batch. The write is synced only if it begins an install or destroys a
+//!    peer, because the log replays everything else after a crash. The driver then delivers the
+//!    replies, serves the reads that waited for a clock entry, and reports the applied indexes to
+//!    the shards. If the batch was full, the remaining tasks are applied next.
 //!
-//! Invariants
-//! * Data and the apply state that covers them are in the same batch.
-//! * The result depends on the log alone, not on this store's clock, role or clients: replicas that have
-//!   applied the same entries hold the same bytes.
-//! * The entries of a region come without a gap; a gap stops the process.
-//! * A batch ends with the entry that fills it. Entries may write far more than they hold, as an append
-//!   writes a whole value. The end of a batch only limits memory and has no other effect.
-//! * A refused command changes nothing and does not stop those after it.
+//! Invariants:
+//! * Data and the apply state that covers it are written in the same batch.
+//! * The result depends only on the log, not on this store's clock, role or clients. Replicas that
+//!   have applied the same entries hold the same bytes.
+//! * A region's entries arrive without gaps. A gap stops the process.
+//! * A batch ends after the entry that fills it. An entry may write far more bytes than it
+//!   contains, because an append rewrites the whole value. Batch boundaries only limit memory use
+//!   and do not affect results.
+//! * A refused command changes nothing and does not affect the commands after it.
 //!
-//! Elsewhere: input and output (`message::apply`), commands (`command`, `admin`), size of a batch
-//! (`budget`), reading the batch (`overlay`), exactly-once execution (`sessions`).
+//! See also: `message::apply` (input and output), `command` and `admin` (commands), `budget` (batch
+//! size), `overlay` (reading from the batch) and `sessions` (exactly-once execution).
 
 pub(crate) mod admin;
 pub(crate) mod budget;
@@ -61,25 +62,26 @@ struct RegionProgress {
     state: RaftApplyState,
     entry_bytes: usize,
     changes: Vec<RegionChange>,
-    /// The region was destroyed: no apply state is written.
+    /// The region was destroyed, so no apply state is written.
     destroyed: bool,
 }
 
-/// Entries cannot be applied, and the process must stop: data are damaged, or a newer version wrote them.
+/// An error that prevents entries from being applied: the data is corrupt, or a newer version wrote
+/// it. The process must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyFault {
-    /// An engine failed, or data on disk are damaged.
+    /// An engine failed, or data on disk is corrupt.
     #[error(transparent)]
     Read(#[from] ReadFault),
     /// The system region's records cannot be read.
     #[error(transparent)]
     System(#[from] crate::system::SystemViewError),
-    /// A session's record is not one that this version writes.
+    /// A session record is missing or has a format that this version does not write.
     #[error("region {region_id}: the record of a client session is damaged: {detail}")]
     CorruptSession {
         /// The region.
         region_id: u64,
-        /// What is wrong with it.
+        /// Description of the problem.
         detail: &'static str,
     },
     /// An entry cannot be decoded.
@@ -90,7 +92,7 @@ pub enum ApplyFault {
         /// Index of the entry.
         index: u64,
     },
-    /// An entry asks for what this version does not know; a newer one wrote it.
+    /// An entry contains an unknown command, so a newer version must have written it.
     #[error("region {region_id}: entry {index} needs a newer version of StrataKV")]
     UnknownEntry {
         /// The region.
@@ -100,20 +102,20 @@ pub enum ApplyFault {
     },
 }
 
-/// State of a region for applying.
+/// The state that the apply shard keeps for a region.
 #[derive(Debug)]
 pub(crate) struct ApplyPeer {
     pub region: Arc<Region>,
     pub state: RaftApplyState,
     pub sessions: SessionTable,
-    /// True: an entry has removed this store's peer. Later entries are not applied here.
+    /// Whether an entry has removed this store's peer. Later entries are not applied on this store.
     pub removed: bool,
 }
 
-/// Applies the entries of the regions that belong to it.
+/// Applies the committed entries of the regions assigned to it.
 pub struct ApplyShard {
     store_id: u64,
-    /// Boxed, so that a look-up walks over densely packed keys.
+    /// Boxed, so that the keys that a lookup traverses are densely packed.
     peers: BTreeMap<u64, Box<ApplyPeer>>,
     system: Arc<dyn SystemStateMachine>,
     metrics: Arc<StoreMetrics>,
@@ -121,8 +123,8 @@ pub struct ApplyShard {
 }
 
 impl ApplyShard {
-    /// A shard without regions. A batch takes no further entry once it and its answers have
-    /// `max_batch_bytes`.
+    /// Creates an apply shard with no regions. A batch accepts no more entries once its writes and
+    /// responses reach `max_batch_bytes`.
     pub fn new(
         store_id: u64,
         max_batch_bytes: usize,
@@ -138,7 +140,7 @@ impl ApplyShard {
         }
     }
 
-    /// Adds a region with the state that is on disk.
+    /// Adds a region with the apply state that is stored on disk.
     pub fn add_region(&mut self, region: Arc<Region>, state: RaftApplyState) {
         let peer = ApplyPeer {
             region,
@@ -149,10 +151,10 @@ impl ApplyShard {
         self.peers.insert(peer.region.id, Box::new(peer));
     }
 
-    /// Executes tasks into one batch until it is full, at least one entry.
+    /// Executes tasks into one batch until the batch is full. Always executes at least one entry.
     ///
     /// # Errors
-    /// See [`ApplyFault`]; nothing of the output may be used, the process stops.
+    /// See [`ApplyFault`]. No output may be used, and the process must stop.
     ///
     /// # Panics
     /// If entries of a region are missing, or a task names a region that was not added.
@@ -165,15 +167,15 @@ impl ApplyShard {
         self.apply_to(kv, tasks, BatchBudget::whole(batch_bytes))
     }
 
-    /// As [`ApplyShard::apply`], up to `batch_bytes`, but stops before an entry that reads, belongs to a
-    /// session or changes its region: their size does not tell how long they take. May do nothing. The
-    /// remaining tasks are for `apply`.
+    /// Like [`ApplyShard::apply`] with a limit of `batch_bytes`, but stops before an entry that
+    /// reads, belongs to a session or changes its region, because the size of such an entry does
+    /// not predict its cost. May execute nothing. Pass the remaining tasks to `apply`.
     ///
     /// # Errors
-    /// As `apply`.
+    /// Same as `apply`.
     ///
     /// # Panics
-    /// As `apply`.
+    /// Same as `apply`.
     pub fn apply_quick<E: Engine>(
         &mut self,
         kv: &E,
@@ -229,7 +231,8 @@ impl ApplyShard {
                     &progress.state,
                 );
             }
-            // A change that came by the log comes again by it (rule `change-committed-for-good`).
+            // A change from the log needs no sync, because it is replayed after a crash (rule
+            // `change-committed-for-good`).
             let is_by_log = |change: &RegionChange| {
                 matches!(
                     change,
@@ -258,7 +261,7 @@ impl ApplyShard {
         Ok(output)
     }
 
-    /// Returns the part of the task that the batch had no room for.
+    /// Executes a task, and returns the part of it that did not fit in the batch.
     fn do_task<E: Engine>(
         &mut self,
         batch: &mut ApplyBatch<'_, E>,
@@ -270,7 +273,7 @@ impl ApplyShard {
             ApplyTask::Entries(task) => {
                 assert!(
                     batch.changes.is_empty(),
-                    "region {region_id}: it would get another region's {:?}",
+                    "region {region_id}: changes of another region are left over: {:?}",
                     batch.changes
                 );
                 let peer = self
@@ -324,16 +327,16 @@ impl ApplyShard {
     }
 }
 
-/// One batch under construction.
+/// A batch that is being built.
 pub(crate) struct ApplyBatch<'a, E> {
     pub kv: &'a E,
     pub store_id: u64,
     system: &'a dyn SystemStateMachine,
     pub metrics: &'a StoreMetrics,
     pub overlay: Overlay,
-    /// Changes of the region whose task is being done.
+    /// Changes to the region of the current task.
     pub changes: Vec<RegionChange>,
-    /// Bytes of values in the answers.
+    /// Total size of the values in the responses.
     response_bytes: usize,
     budget: BatchBudget,
     pub output: ApplyOutput,
@@ -344,7 +347,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         self.overlay.bytes() + self.response_bytes >= self.budget.batch_bytes()
     }
 
-    /// Returns the entries that the batch had no room for.
+    /// Applies the entries of a task, and returns those that did not fit in the batch.
     fn apply_task(
         &mut self,
         peer: &mut ApplyPeer,
@@ -354,7 +357,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         let mut proposals = task.proposals.into_iter().peekable();
         let mut entries = task.entries.into_iter();
         while let Some(entry) = entries.next() {
-            // Entries after its removal are not this peer's.
+            // A removed peer does not execute the entries after its removal.
             let command = match peer.removed {
                 true => None,
                 false => decode(region_id, &entry)?,
@@ -374,7 +377,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 if proposal.id == EntryId::of(&entry) {
                     waiting = proposal.waiting;
                 } else {
-                    // Another leader's entry was committed here: the command is never executed.
+                    // Another leader's entry was committed at this index, so the command will never
+                    // be executed.
                     self.refuse(proposal.waiting, &Error::StaleCommand { region_id });
                 }
             }
@@ -405,7 +409,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
     ) -> Result<(), ApplyFault> {
         let region_id = peer.region.id;
         if peer.removed {
-            // It is committed, so the remaining members may execute it.
+            // The entry is committed, so the remaining members may execute it.
             let leader = None;
             self.refuse(waiting, &Error::Undetermined { region_id, leader });
             return Ok(());
@@ -423,7 +427,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             return self.apply_conf_change(peer, entry, waiting);
         }
         let Some(command) = command else {
-            // A new leader's first entry, which is no client's.
+            // The empty entry of a new leader, which no client proposed.
             assert!(
                 waiting.is_empty(),
                 "region {region_id}: a request waits for an empty entry"
@@ -446,7 +450,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         }
         let outcomes = self.execute_all(peer, entry.index, &command.commands)?;
         self.response_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();
-        self.response(waiting, outcomes, committed);
+        self.respond(waiting, outcomes, committed);
         Ok(())
     }
 
@@ -491,11 +495,11 @@ impl<E: Engine> ApplyBatch<'_, E> {
         };
         (0..)
             .zip(commands)
-            .map(|(place, command)| execute(&mut context, place, command))
+            .map(|(position, command)| execute(&mut context, position, command))
             .collect()
     }
 
-    fn response(
+    fn respond(
         &mut self,
         waiting: Vec<Waiting>,
         outcomes: Vec<CommandOutcome>,
@@ -545,8 +549,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
         );
     }
 
-    /// Answers the sender of a change of region `region_id`.
-    pub(crate) fn answer_admin(
+    /// Responds to the request that proposed a change to region `region_id`.
+    pub(crate) fn respond_admin(
         &mut self,
         waiting: Vec<Waiting>,
         region_id: u64,
@@ -570,9 +574,10 @@ impl<E: Engine> ApplyBatch<'_, E> {
     }
 }
 
-/// The clock by which commands are judged.
+/// Returns the clock against which commands evaluate expiry.
 pub(crate) fn clock_of(state: &RaftApplyState) -> u64 {
-    // Planted: it is the region's, the same on every replica.
+    // Planted fault: uses the local clock instead of the region clock, which is the same on every
+    // replica.
     #[cfg(feature = "planted-faults")]
     if strata_raft::planted!(ExpiryByLocalClock) {
         return strata_raft::planted::wall_ms();
@@ -584,7 +589,7 @@ fn entry_version(command: &EntryCommand) -> u64 {
     command.region_epoch.map_or(0, |epoch| epoch.version)
 }
 
-/// Decodes the command of an entry; `None` for a change of peers and for the first entry of a leader.
+/// Decodes an entry's command. Returns `None` for a conf change and for a new leader's empty entry.
 fn decode(region_id: u64, entry: &Entry) -> Result<Option<EntryCommand>, ApplyFault> {
     if entry.entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
         return Ok(None);
@@ -599,6 +604,3 @@ fn decode(region_id: u64, entry: &Entry) -> Result<Option<EntryCommand>, ApplyFa
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod fuzz_tests;

@@ -1,12 +1,12 @@
-//! A kv batch that can be read while it is built.
+//! A write batch for the data engine that can be read while it is being built.
 //!
-//! Each command of a batch sees the writes of the commands before it. (The RocksDB binding has no indexed
-//! batch.) A read looks at the pending changes first, then at the engine. The index over the changes is
-//! extended only by reads, so blind writes, which are most, do not pay for it.
+//! Each command in a batch sees the writes of earlier commands. (The RocksDB binding has no indexed
+//! batch.) A read checks the pending changes first, then the engine. Only reads extend the index
+//! over the changes, so blind writes, which are the common case, do not pay for it.
 //!
-//! Commands that read may write far more than their entry holds: an append of a byte writes the whole value.
-//! So a large value is dropped from the batch when a later change of the same key replaces it, and many
-//! appends to one key leave one value.
+//! Commands that read may write far more bytes than their entry contains: a one-byte append
+//! rewrites the whole value. A large value is therefore dropped from the batch when a later change
+//! replaces it, so many appends to one key leave a single value.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -16,16 +16,16 @@ use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, Writ
 
 use crate::system::{SystemView, SystemViewError, SystemWrites, system_bounds};
 
-/// Size in bytes from which on a replaced value is dropped from the batch. For a smaller one the deletion
-/// that takes its place would cost as much.
+/// Minimum size at which a replaced value is dropped from the batch. For a smaller value, the
+/// deletion that replaces it would cost just as much.
 const SUPERSEDED_BYTES_MIN: usize = 4 << 10;
 
-/// The newest pending change of one key: its place in the batch and the value, `None` for
-/// a removal.
+/// The latest pending change to a key: its position in the batch, and the value (`None` for a
+/// deletion).
 type PointChange = (usize, Option<Bytes>);
 
 struct RangeChange {
-    place: usize,
+    position: usize,
     cf: Cf,
     start: Bytes,
     end: Bytes,
@@ -35,29 +35,29 @@ struct RangeChange {
 #[derive(Default)]
 pub(crate) struct Overlay {
     batch: WriteBatch,
-    /// Number of changes in the index; later ones are not indexed yet.
+    /// Number of changes that have been indexed so far.
     indexed: usize,
     points: BTreeMap<(Cf, Bytes), PointChange>,
     ranges: Vec<RangeChange>,
 }
 
 impl Overlay {
-    /// The batch, to append changes.
+    /// Returns the batch, so that the caller can append changes.
     pub(crate) fn batch_mut(&mut self) -> &mut WriteBatch {
         &mut self.batch
     }
 
-    /// Keys and values of the pending changes in bytes.
+    /// Returns the total size of the pending keys and values.
     pub(crate) fn bytes(&self) -> usize {
         self.batch.approximate_bytes()
     }
 
-    /// The finished batch.
+    /// Returns the finished batch.
     pub(crate) fn into_batch(self) -> WriteBatch {
         self.batch
     }
 
-    /// The value of a key with the pending changes.
+    /// Returns a key's value, taking pending changes into account.
     pub(crate) fn get(
         &mut self,
         engine: &impl ReadView,
@@ -68,7 +68,7 @@ impl Overlay {
         self.lookup(engine, cf, key)
     }
 
-    /// The system region's records with the pending changes.
+    /// Returns a view of the system region's records that includes pending changes.
     pub(crate) fn system_view<'a, V: ReadView>(
         &'a mut self,
         engine: &'a V,
@@ -93,10 +93,10 @@ impl Overlay {
     fn index(&mut self) {
         let mut superseded = Vec::new();
         let is_large = |value: &Bytes| value.len() >= SUPERSEDED_BYTES_MIN;
-        for (place, change) in self.batch.changes().iter().enumerate().skip(self.indexed) {
+        for (position, change) in self.batch.changes().iter().enumerate().skip(self.indexed) {
             match change {
                 Change::Put { cf, key, value } => {
-                    let point = (place, Some(value.clone()));
+                    let point = (position, Some(value.clone()));
                     let before = self.points.insert((*cf, key.clone()), point);
                     if let Some((earlier, Some(value))) = before
                         && is_large(&value)
@@ -105,18 +105,18 @@ impl Overlay {
                     }
                 }
                 Change::Delete { cf, key } => {
-                    self.points.insert((*cf, key.clone()), (place, None));
+                    self.points.insert((*cf, key.clone()), (position, None));
                 }
                 Change::DeleteRange { cf, start, end } => self.ranges.push(RangeChange {
-                    place,
+                    position,
                     cf: *cf,
                     start: start.clone(),
                     end: end.clone(),
                 }),
             }
         }
-        for place in superseded {
-            self.batch.supersede(place);
+        for position in superseded {
+            self.batch.supersede(position);
         }
         self.indexed = self.batch.len();
     }
@@ -128,27 +128,27 @@ impl Overlay {
         key: &[u8],
     ) -> Result<Option<Bytes>, EngineError> {
         let removed = self.last_removal(cf, key);
-        // The map has owned keys, so a look-up copies the key, which is short.
+        // The map has owned keys, so a lookup must copy the key. Keys are short.
         let point = self.points.get(&(cf, Bytes::copy_from_slice(key)));
         match (point, removed) {
-            (Some((place, _)), Some(removal)) if removal > *place => Ok(None),
+            (Some((position, _)), Some(removal)) if removal > *position => Ok(None),
             (Some((_, value)), _) => Ok(value.clone()),
             (None, Some(_)) => Ok(None),
             (None, None) => engine.get(cf, key),
         }
     }
 
-    /// Place of the last range removal that covers a key.
+    /// Returns the position of the last range deletion that covers a key.
     fn last_removal(&self, cf: Cf, key: &[u8]) -> Option<usize> {
         self.ranges
             .iter()
             .rev()
             .find(|range| range.cf == cf && range.start <= key && key < range.end)
-            .map(|range| range.place)
+            .map(|range| range.position)
     }
 }
 
-/// The system region's records through an overlay.
+/// A view of the system region's records through an overlay.
 pub(crate) struct OverlaySystemView<'a, V> {
     overlay: &'a Overlay,
     engine: &'a V,
@@ -161,8 +161,8 @@ impl<V: ReadView + Send + Sync> SystemView for OverlaySystemView<'_, V> {
             .lookup(self.engine, Cf::Raft, &keys::system(key))?)
     }
 
-    /// Merges the pending changes into the engine's scan. System records are only put and
-    /// deleted one by one, so ranges need not be looked at.
+    /// Merges the pending changes into the engine's scan. System records are only written and
+    /// deleted individually, so range deletions can be ignored.
     fn scan(
         &self,
         start: &[u8],
@@ -207,8 +207,8 @@ impl<V: ReadView + Send + Sync> SystemView for OverlaySystemView<'_, V> {
     }
 }
 
-/// Interleaves pending records with those of an engine scan; a pending one hides the
-/// engine's of the same key.
+/// Interleaves pending records with the results of an engine scan. A pending record hides the
+/// stored record with the same key.
 struct Merge<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>> {
     pending: std::iter::Peekable<I>,
     reverse: bool,
@@ -240,7 +240,7 @@ impl<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>> Merge<'a, I> {
         while !self.stopped
             && let Some((pending, written)) = self.pending.next()
         {
-            // A break is remembered in `stopped`.
+            // `stopped` already records a break.
             let _ = self.show(pending, written, visit);
         }
     }
@@ -263,5 +263,4 @@ impl<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>> Merge<'a, I> {
 }
 
 #[cfg(test)]
-#[path = "overlay_tests.rs"]
 mod tests;

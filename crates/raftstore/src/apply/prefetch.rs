@@ -1,7 +1,8 @@
-//! The keys that a batch of entries will read.
+//! Finds the keys that a batch of entries will read.
 //!
-//! Apply executes commands one after the other, so each cache miss of a compare-and-swap or an append would
-//! delay all later writes. The driver loads these keys in parallel first. That has no effect on the result.
+//! Commands are applied sequentially, so each cache miss in a compare-and-swap or append would
+//! delay all later writes. The driver therefore prefetches these keys in parallel. Prefetching does
+//! not affect the result.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +11,12 @@ use strata_storage::{Cf, keys};
 
 use crate::message::apply::ApplyTask;
 
-/// Most keys of one batch: their blocks must stay in the cache until apply needs them.
+/// Maximum number of keys prefetched for one batch. Their blocks must stay cached until apply needs
+/// them.
 pub(crate) const PREFETCH_KEYS_MAX: usize = 1024;
 
-/// Engine keys of the first commands that read. Entries that cannot be decoded are left to apply.
+/// Returns the engine keys that the first commands will read. Skips entries that cannot be decoded,
+/// because apply reports them.
 pub(crate) fn keys_to_read(tasks: &[ApplyTask]) -> BTreeSet<(Cf, Vec<u8>)> {
     let entries = tasks.iter().flat_map(|task| match task {
         ApplyTask::Entries(task) => &task.entries[..],

@@ -1,33 +1,35 @@
-//! Client sessions: a repeated command is executed once.
+//! Client sessions, which ensure that a retried command is executed only once.
 //!
-//! Open     A log entry opens a session. The session's id is the position of that command: region, index,
-//!          place in the entry. So ids are unique.
-//! Execute  An operation names its session and a sequence number. The next number is executed and its whole
-//!          answer kept. The last number again gets the kept answer. Any other number is refused, and so is
-//!          an unknown session.
-//! Limit    The kept answers of a region have a limit of a few megabytes. Beyond it sessions with answers
-//!          are removed, those that expire first before the others. A client that repeats an operation of a
-//!          removed session learns that its outcome is unknown.
-//! Split    Each new region gets a copy of the table, because a client repeats an operation in the region
-//!          that has its key by then.
-//! Expire   A session expires when its time to live has passed since its last use, by the region's clock. If
-//!          a region has too many sessions, opening one removes those that expire first. Both limits are in
-//!          the command that opens the session, so all replicas apply the same.
+//! * Opening: a log entry opens a session. The session ID is unique because it encodes the
+//!   command's position: region, log index and offset within the entry.
+//! * Execution: an operation carries its session ID and a sequence number. The next number is
+//!   executed, and its full response is retained. A retry of the last number receives the retained
+//!   response. Any other number is refused, as is an unknown session.
+//! * Size limit: a region retains at most a few megabytes of responses. Above that limit, sessions
+//!   with responses are evicted in expiry order. A client that retries an operation of an evicted
+//!   session is told that the outcome is unknown.
+//! * Splits: each new region receives a copy of the table, because a client sends its retry to
+//!   whichever region holds the key at that time.
+//! * Expiry: a session expires after being idle for its TTL, as measured by the region clock. If a
+//!   region has too many sessions, opening another evicts those closest to expiry. The command that
+//!   opens a session carries both limits, so all replicas enforce the same ones.
 //!
-//! The record of a session is in the kv engine. It is written in the same batch as the data of its
-//! operation, and part of snapshots. In memory the table keeps what most decisions need, about 150 bytes a
-//! session: sequence numbers, and the order of expiry. That order is by time of expiry, then by the entry
-//! that used the session last (the region's clock stands still while a leader's clock is behind it), then by
-//! id. The table is loaded from the records by the first session command after a start or an install, so it
-//! is the same on every replica. Answers are not kept in memory, as only repeated operations read them.
+//! Session records are stored in the data engine. A record is written in the same batch as its
+//! operation's data, and is included in snapshots. In memory, the table keeps the sequence numbers
+//! and the expiry order, which is enough for most decisions and takes about 150 bytes per session.
+//! Sessions are ordered by expiry time, then by the entry that last used them (the region clock
+//! does not advance while the leader's clock is behind it), then by ID. The first session command
+//! after startup or a snapshot install loads the table from the records, so it is the same on every
+//! replica. Responses are not kept in memory, because only retries read them.
 //!
-//! Invariants
-//! * Records and memory hold the same sessions with the same numbers once a batch is written.
-//! * A refused command changes no session and uses up no number.
-//! * Expired sessions are removed by the next session command of the region, before it reads the table.
-//!   Until then they have no effect.
+//! Invariants:
+//! * Once a batch is written, the records and the in-memory table hold the same sessions with the
+//!   same sequence numbers.
+//! * A refused command changes no session and consumes no sequence number.
+//! * The region's next session command removes expired sessions before it reads the table. Until
+//!   then they have no effect.
 //!
-//! Elsewhere: limits (`request::limits`), the client's side (`client::clerk`).
+//! See also: `request::limits` (limits) and `client::clerk` (the client side).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -48,19 +50,20 @@ use crate::metrics::StoreMetrics;
 use crate::request::CommandOutcome;
 use crate::request::serve::ReadFault;
 
-/// Most bytes of answers that the sessions of a region keep, without the latest answer. A split applies this
-/// limit, too. To change it needs a new level (`level`), or replicas would differ.
+/// Maximum total size of the responses that a region's sessions retain, excluding the latest one.
+/// Splits also enforce this limit. Changing it requires a new cluster level (`level`), or replicas
+/// would diverge.
 pub(crate) const MAX_RESPONSES_BYTES: u64 = 4 << 20;
 
-/// Names a session: region id, index and place in the entry, big-endian.
+/// Identifies a session: region ID, log index and position in the entry, all big-endian.
 pub(crate) type SessionId = [u8; SESSION_ID_BYTES];
 
-/// The id of the session that the command at `place` of an entry opens.
-pub(crate) fn session_id(region_id: u64, index: u64, place: u32) -> SessionId {
+/// Returns the ID of the session that is opened by the command at position `position` in an entry.
+pub(crate) fn session_id(region_id: u64, index: u64, position: u32) -> SessionId {
     let mut id = [0; SESSION_ID_BYTES];
     id[..8].copy_from_slice(&region_id.to_be_bytes());
     id[8..16].copy_from_slice(&index.to_be_bytes());
-    id[16..].copy_from_slice(&place.to_be_bytes());
+    id[16..].copy_from_slice(&position.to_be_bytes());
     id
 }
 
@@ -70,7 +73,7 @@ pub(crate) struct SessionContext<'a, E> {
     pub overlay: &'a mut Overlay,
     pub metrics: &'a StoreMetrics,
     pub region_id: u64,
-    /// The region's clock as of the entry.
+    /// The region clock as of the entry.
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
@@ -79,9 +82,11 @@ pub(crate) struct SessionContext<'a, E> {
 /// The table's decision about an operation.
 #[derive(Debug)]
 pub(crate) enum Admission {
-    /// Do not execute it: this is its answer, kept from the first time, or its refusal.
-    Answered(CommandOutcome),
-    /// It is the session's next operation. Execute it, then call [`SessionTable::record_response`].
+    /// Do not execute the operation. Contains the retained response of its first attempt, or a
+    /// refusal.
+    Respond(CommandOutcome),
+    /// This is the session's next operation. Execute it, then call
+    /// [`SessionTable::record_response`].
     Execute(Admitted),
 }
 
@@ -90,7 +95,7 @@ pub(crate) enum Admission {
 pub(crate) struct Admitted {
     id: SessionId,
     sequence: u64,
-    /// Most bytes of answers that the table may keep; 0: any.
+    /// Maximum total size of the responses that the table may retain, or 0 for no limit.
     max_answers_bytes: u64,
 }
 
@@ -104,23 +109,23 @@ pub(crate) struct SessionTable {
 #[derive(Debug, Default)]
 struct Sessions {
     by_id: BTreeMap<SessionId, SessionState>,
-    /// The order in which they expire. Same sessions as `by_id`.
+    /// The same sessions as in `by_id`, in expiry order.
     by_expiry: BTreeSet<(Expiry, SessionId)>,
-    /// Encoded bytes of all answers.
+    /// Total encoded size of all retained responses.
     responses_bytes: u64,
 }
 
-/// When a session expires, by the region's clock, and the entry that used it last.
+/// A session's expiry time on the region clock, and the index of the entry that last used it.
 type Expiry = (u64, u64);
 
-/// A session's record without its answer.
+/// A session's record without its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SessionState {
     last_sequence: u64,
     last_used_ms: u64,
     last_used_index: u64,
     ttl_ms: u64,
-    /// Encoded bytes of its answer.
+    /// Encoded size of the retained response.
     response_bytes: u64,
 }
 
@@ -148,10 +153,10 @@ impl SessionTable {
     /// Opens a session.
     ///
     /// # Errors
-    /// The engine failed or holds damaged records.
+    /// The engine failed or holds corrupt records.
     ///
     /// # Panics
-    /// If the id is in use: two commands would stand in the same place of the log.
+    /// If the ID is already in use, which would mean that two commands have the same log position.
     pub(crate) fn open<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
@@ -164,7 +169,7 @@ impl SessionTable {
             "region {}: session {id:?} is opened twice",
             at.region_id
         );
-        // This one needs a place of its own, also under a limit of 0.
+        // Reserve a slot for the new session, even if the limit is 0.
         let others = command.max_sessions.max(1) as usize - 1;
         while sessions.by_id.len() > others {
             sessions.remove_first(at);
@@ -185,12 +190,13 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Decides about an operation of a session. `is_compare_and_swap`: its answer may be a verdict. If the
-    /// kept answer is a verdict and the operation is of another kind, its client has used the number twice,
-    /// and the operation is refused before a large value is written again.
+    /// Decides whether to execute a session operation. If the retained response is a
+    /// compare-and-swap result but `is_compare_and_swap` is false, the client has reused the
+    /// sequence number. The operation is then refused, which avoids rewriting a record with a large
+    /// value.
     ///
     /// # Errors
-    /// The engine failed or holds damaged records.
+    /// The engine failed or holds corrupt records.
     pub(crate) fn admit<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
@@ -199,15 +205,16 @@ impl SessionTable {
     ) -> Result<Admission, ApplyFault> {
         let sessions = self.sessions(at)?;
         let Ok(id) = SessionId::try_from(&operation.session_id[..]) else {
-            return Ok(Admission::Answered(CommandOutcome::Refused));
+            return Ok(Admission::Respond(CommandOutcome::Refused));
         };
         if planted!(UnknownSessionAsNew) && !sessions.by_id.contains_key(&id) {
-            // Planted: an operation of an unknown session may have been executed before.
+            // Planted fault: accepts an unknown session, although its operation may already have
+            // been executed.
             let record = reopened(at, operation);
             sessions.put(at, id, &record);
         }
         let Some(state) = sessions.by_id.get(&id).copied() else {
-            return Ok(Admission::Answered(CommandOutcome::SessionExpired));
+            return Ok(Admission::Respond(CommandOutcome::SessionExpired));
         };
         let (sequence, last_sequence) = (operation.sequence, state.last_sequence);
         if last_sequence.checked_add(1) == Some(sequence) {
@@ -226,14 +233,14 @@ impl SessionTable {
             sequence,
             last_sequence,
         });
-        Ok(Admission::Answered(outcome))
+        Ok(Admission::Respond(outcome))
     }
 
-    /// Keeps the answer of an operation that was executed. A refusal does not change the session: the client
-    /// may use the number again.
+    /// Retains the response of an executed operation. A refusal leaves the session unchanged, so
+    /// the client may reuse the sequence number.
     ///
     /// # Panics
-    /// If the session is not the one that [`SessionTable::admit`] saw.
+    /// If the session has changed since [`SessionTable::admit`].
     pub(crate) fn record_response<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
@@ -269,11 +276,11 @@ impl SessionTable {
         }
     }
 
-    /// Applies the limit of answers before a split, on every replica: also on one that creates no peer of a
-    /// new region.
+    /// Enforces the size limit on retained responses before a split. Every replica must do this,
+    /// even one that creates no peer for a new region.
     ///
     /// # Errors
-    /// The engine failed or holds damaged records.
+    /// The engine failed or holds corrupt records.
     pub(crate) fn bound_for_split<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
@@ -283,23 +290,24 @@ impl SessionTable {
         Ok(())
     }
 
-    /// The sessions to be copied to a new region at a split: those that expire last, `most` at most.
+    /// Returns the sessions that a split copies to a new region: up to `max_count` of those that expire
+    /// last.
     ///
     /// # Errors
-    /// The engine failed or holds damaged records.
+    /// The engine failed or holds corrupt records.
     pub(crate) fn copies<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
-        most: usize,
+        max_count: usize,
     ) -> Result<Vec<(SessionId, ClientSession)>, ApplyFault> {
         let sessions = self.sessions(at)?;
-        let longest = sessions.by_expiry.iter().rev().take(most);
+        let longest = sessions.by_expiry.iter().rev().take(max_count);
         longest
             .map(|(_, id)| Ok((*id, read_record(at, id)?)))
             .collect()
     }
 
-    /// The table, loaded if necessary, without expired sessions.
+    /// Returns the table, after loading it if necessary and removing expired sessions.
     fn sessions<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
@@ -321,8 +329,8 @@ impl SessionTable {
 }
 
 impl Sessions {
-    /// Reads the table of a region from the engine. The overlay holds no session of the region yet, because
-    /// only a loaded table writes them.
+    /// Loads a region's table from the engine. The overlay cannot contain any of the region's
+    /// sessions yet, because only a loaded table writes them.
     fn load<E: Engine>(kv: &E, region_id: u64) -> Result<Self, ApplyFault> {
         let mut sessions = Sessions::default();
         let (start, end) = keys::session_range(region_id);
@@ -349,8 +357,9 @@ impl Sessions {
         fault.map_or(Ok(sessions), Err)
     }
 
-    /// Returns the kept answer of a session's last operation, which counts as a use of the session. `None`:
-    /// the answer is the verdict of a compare-and-swap, and this operation is none.
+    /// Returns the retained response of a session's last operation, and marks the session as used.
+    /// Returns `None` if the response is a compare-and-swap result but this operation is not a
+    /// compare-and-swap.
     fn repeat<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
@@ -414,24 +423,24 @@ impl Sessions {
         at.overlay.batch_mut().delete(Cf::Raft, key);
     }
 
-    /// Panics if a session has no place in the order of expiry, or two.
+    /// Panics unless every session appears exactly once in the expiry order.
     fn check_order(&self, region_id: u64) {
         assert_eq!(
             self.by_id.len(),
             self.by_expiry.len(),
-            "region {region_id}: sessions, and those in the order of expiry"
+            "region {region_id}: the expiry order does not match the session table"
         );
     }
 
-    /// Removes sessions with answers, in the order of expiry, until the remaining answers have `bytes_max`
-    /// bytes. The session `but` stays and does not count.
+    /// Evicts sessions with responses, in expiry order, until the remaining responses fit in
+    /// `bytes_max`. The session `except` is neither evicted nor counted.
     fn bound_responses<E>(
         &mut self,
         at: &mut SessionContext<'_, E>,
         bytes_max: u64,
-        but: Option<SessionId>,
+        except: Option<SessionId>,
     ) {
-        let own = but
+        let own = except
             .and_then(|id| self.by_id.get(&id))
             .map_or(0, |own| own.response_bytes);
         let mut left = self.responses_bytes - own;
@@ -439,7 +448,7 @@ impl Sessions {
             return;
         }
         let mut gone = Vec::new();
-        for (_, id) in self.by_expiry.iter().filter(|(_, id)| Some(*id) != but) {
+        for (_, id) in self.by_expiry.iter().filter(|(_, id)| Some(*id) != except) {
             let bytes = self.by_id[id].response_bytes;
             if left <= bytes_max {
                 break;
@@ -456,7 +465,7 @@ impl Sessions {
     }
 }
 
-/// The record of a session that is in the table.
+/// Reads the record of a session that is in the table.
 fn read_record<E: Engine>(
     at: &mut SessionContext<'_, E>,
     id: &SessionId,
@@ -473,7 +482,7 @@ fn read_record<E: Engine>(
     Ok(record::decode(RecordKind::Session, &key, &stored).map_err(ReadFault::from)?)
 }
 
-/// Reads a record whose key begins with `prefix`, the region's.
+/// Decodes a session record whose key starts with the region's `prefix`.
 fn read_state(
     region_id: u64,
     prefix: &[u8],
@@ -493,7 +502,7 @@ fn read_state(
     Ok((id, SessionState::of(&record)))
 }
 
-/// For a planted fault: a record under which an unknown session's operation is executed.
+/// For a planted fault: returns a record that lets an unknown session's operation execute.
 fn reopened<E>(at: &SessionContext<'_, E>, operation: &SessionOperation) -> ClientSession {
     ClientSession {
         last_sequence: operation.sequence.saturating_sub(1),
@@ -504,7 +513,7 @@ fn reopened<E>(at: &SessionContext<'_, E>, operation: &SessionOperation) -> Clie
     }
 }
 
-/// The answer to keep for an outcome; `None` for a refusal.
+/// Returns the response to retain for an outcome, or `None` for a refusal.
 fn response_of(outcome: &CommandOutcome) -> Option<SessionAnswer> {
     let outcome = match outcome.clone() {
         CommandOutcome::Done => Outcome::Executed(Executed {}),

@@ -1,4 +1,6 @@
-//! Applying entries: outcomes, the order of commands, and what stops a store.
+//! Tests for applying entries: outcomes, command order and fatal errors.
+
+mod fuzz;
 
 use std::sync::mpsc::{Receiver, channel};
 
@@ -15,9 +17,9 @@ use crate::metrics::write_stages::WriteTimes;
 use crate::request::Reply;
 use crate::system::{SystemView, SystemViewError, SystemWrites};
 
-struct Refusing;
+struct NoSystem;
 
-impl SystemStateMachine for Refusing {
+impl SystemStateMachine for NoSystem {
     fn apply(
         &self,
         _: &dyn SystemView,
@@ -31,7 +33,7 @@ impl SystemStateMachine for Refusing {
 const REGION: u64 = 7;
 
 fn shard() -> (ApplyShard, MemEngine) {
-    let mut shard = ApplyShard::new(1, 64 << 20, Arc::new(Refusing), Arc::default());
+    let mut shard = ApplyShard::new(1, 64 << 20, Arc::new(NoSystem), Arc::default());
     let region = Region {
         id: REGION,
         start_key: Bytes::from_static(b"b"),
@@ -150,7 +152,7 @@ fn value(kv: &MemEngine, key: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn entry_of_another_epoch_changes_nothing_but_the_clock() {
+fn entry_with_a_stale_epoch_only_advances_the_clock() {
     let (mut shard, kv) = shard();
     let (first, first_response) = waiting(1);
     let (second, second_response) = waiting(1);
@@ -173,7 +175,7 @@ fn entry_of_another_epoch_changes_nothing_but_the_clock() {
 }
 
 #[test]
-fn proposal_whose_place_was_taken_is_stale() {
+fn overwritten_proposal_fails_as_a_stale_command() {
     let (mut shard, kv) = shard();
     let (lost, lost_response) = waiting(1);
     let (kept, kept_response) = waiting(1);
@@ -196,7 +198,7 @@ fn proposal_whose_place_was_taken_is_stale() {
 }
 
 #[test]
-fn command_outside_the_region_does_not_stop_those_after_it() {
+fn command_outside_the_region_does_not_affect_later_commands() {
     let (mut shard, kv) = shard();
     let (mine, response) = waiting(4);
     let commands = vec![
@@ -231,9 +233,9 @@ fn command_outside_the_region_does_not_stop_those_after_it() {
     assert_eq!((value(&kv, "z"), value(&kv, "a")), (None, None));
 }
 
-/// Expiry is judged by the maximum of the leaders' clocks, which never goes back.
+/// Expiry is evaluated against the maximum of the leaders' clocks, which never decreases.
 #[test]
-fn region_clock_is_the_maximum_and_judges_expiry() {
+fn region_clock_never_decreases_and_determines_expiry() {
     let (mut shard, kv) = shard();
     let entries = vec![
         entry(6, 6, 10_000, 3, vec![put("c", "1", 5)]),
@@ -244,7 +246,7 @@ fn region_clock_is_the_maximum_and_judges_expiry() {
             3,
             vec![cas("c", Some("1"), "2"), put("c", "3", 5)],
         ),
-        // A leader with an older clock: the region's clock stands.
+        // A leader with an older clock leaves the region clock unchanged.
         entry(8, 7, 2_000, 3, vec![put("d", "4", 5)]),
         entry(
             9,
@@ -271,9 +273,10 @@ fn region_clock_is_the_maximum_and_judges_expiry() {
     }
 }
 
-/// Two replicas, of which one batches all and one applies entry by entry, end equal.
+/// A replica that applies all entries in one batch ends up identical to one that applies them one
+/// by one.
 #[test]
-fn batching_changes_no_result() {
+fn batching_does_not_change_the_result() {
     let entries: Vec<Entry> = (0..40)
         .map(|at| {
             let key = ["c", "d", "e"][at % 3];
@@ -353,18 +356,18 @@ fn unknown_entries_stop_the_store() {
 
 #[test]
 #[should_panic(expected = "entry 8 follows applied index 5")]
-fn a_gap_stops_the_store() {
+fn gap_in_the_entries_stops_the_store() {
     let (mut shard, kv) = shard();
     drive(&mut shard, &kv, vec![entry(8, 6, 1, 3, vec![])], vec![]);
 }
 
 #[test]
-fn batch_ends_with_the_entry_that_fills_it_and_the_rest_follows() {
+fn full_batch_defers_the_remaining_entries_to_the_next_batch() {
     let (mut shard, kv) = shard();
     shard.max_batch_bytes = 100;
     let long = "v".repeat(120);
     let (first, first_response) = waiting(1);
-    let (last, last_answer) = waiting(1);
+    let (last, last_response) = waiting(1);
     let task = |entries, proposals| {
         ApplyTask::Entries(EntriesTask {
             region_id: REGION,
@@ -395,17 +398,17 @@ fn batch_ends_with_the_entry_that_fills_it_and_the_rest_follows() {
             reply.deliver(result);
         }
         assert!(first_response.try_recv().is_ok() == (index == 6));
-        assert!(last_answer.try_recv().is_ok() == (index == 8));
+        assert!(last_response.try_recv().is_ok() == (index == 8));
         tasks = output.rest;
     }
-    assert_eq!(tasks.len(), 1, "the second task is left whole");
+    assert_eq!(tasks.len(), 1, "only the second task remains");
     let output = shard.apply(&kv, tasks).unwrap();
     assert_eq!(output.applied[0].state.applied_index, 9);
     assert!(output.rest.is_empty());
 }
 
 #[test]
-fn values_in_answers_fill_a_batch() {
+fn values_in_responses_count_towards_the_batch_size() {
     let (mut shard, kv) = shard();
     shard.max_batch_bytes = 1000;
     let long = "v".repeat(800);
@@ -433,8 +436,8 @@ fn values_in_answers_fill_a_batch() {
     assert_eq!(applied, [8, 10, 11]);
 }
 
-/// What an entry asks for decides whether it is quick, not its size; what comes behind one that is
-/// not stays behind it.
+/// An entry's commands, not its size, determine whether it is quick. Entries after a slow entry are
+/// deferred along with it.
 #[test]
 fn quick_batch_ends_before_an_entry_that_reads() {
     let session = DataCommand {
@@ -484,7 +487,7 @@ fn quick_batch_ends_before_an_entry_that_reads() {
         assert_eq!(indices, [7, 8]);
         output.write(&kv).unwrap();
         assert_eq!(value(&kv, "c").as_deref(), Some(&b"quick"[..]));
-        // What begins with it does nothing at all.
+        // A quick batch that starts with the slow entry applies nothing.
         let output = shard.apply_quick(&kv, output.rest, 1 << 20).unwrap();
         assert!(output.applied.is_empty() && output.batch.is_empty());
         assert_eq!(output.rest.len(), 1);
@@ -492,7 +495,7 @@ fn quick_batch_ends_before_an_entry_that_reads() {
 }
 
 #[test]
-fn quick_batch_ends_where_it_is_large() {
+fn quick_batch_ends_at_its_size_limit() {
     let (mut shard, kv) = shard();
     let entries = (6..16).map(|index| entry(index, 5, 0, 3, vec![put("c", "value", 0)]));
     let task = ApplyTask::Entries(EntriesTask {
@@ -508,8 +511,8 @@ fn quick_batch_ends_where_it_is_large() {
     assert!(output.rest.is_empty());
 }
 
-/// What takes a region's data away is a promise to the raft engine: it waits for its sync, and so for
-/// somebody who may wait.
+/// The Raft engine relies on an install or tombstone being durable, so these batches must be
+/// synced, on a thread that may block.
 #[test]
 fn crash_rule_install_and_tombstone_are_never_written_without_a_sync() {
     let changes = |batch: &mut WriteBatch| batch.put(Cf::Raft, b"state".to_vec(), b"new".to_vec());

@@ -1,9 +1,9 @@
 //! Tasks from a shard to an apply shard, and their results.
 //!
-//! Task     [`ApplyTask`]s, in order for each region: entries with the proposals that wait for them
-//!          ([`Waiting`]), and changes of the region as a whole.
-//! Result   [`ApplyOutput`]: a batch to write, and the effects that follow once it is written. Among them is
-//!          the progress of each region, [`Applied`].
+//! * [`ApplyTask`]s are executed in order for each region. A task contains entries with the
+//!   proposals that wait for them ([`Waiting`]), or a change to the region as a whole.
+//! * An [`ApplyOutput`] contains a batch to write and the effects that follow the write, including
+//!   each region's progress ([`Applied`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,26 +19,26 @@ use crate::metrics::write_stages::{ExecutedWrite, WriteTimes};
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply};
 
-/// A task for an apply shard. Those of one region are executed in order.
+/// A task for an apply shard. The tasks of one region are executed in order.
 #[derive(Debug)]
 pub enum ApplyTask {
-    /// Apply entries.
+    /// Applies entries.
     Entries(EntriesTask),
     /// Adds a region whose peer was created by a split. Nothing is written.
     AddRegion {
         /// The region.
         region: Arc<Region>,
-        /// Its state on disk.
+        /// The region's apply state on disk.
         state: RaftApplyState,
     },
     /// Writes the first batch of an install (rule `install-repeated`), after the region's entries. Yields
     /// [`RegionChange::InstallBegun`].
     BeginInstall {
-        /// The region as the snapshot has it.
+        /// The region as described by the snapshot.
         region: Arc<Region>,
-        /// Its state as the batch writes it.
+        /// The apply state that the batch writes.
         state: RaftApplyState,
-        /// To be written, synced.
+        /// The batch, which must be written with a sync.
         batch: WriteBatch,
     },
     /// Writes the region's tombstone (rule `tombstone-before-log`) and removes the region. Yields
@@ -46,13 +46,13 @@ pub enum ApplyTask {
     Destroy {
         /// The region.
         region_id: u64,
-        /// To be written, synced.
+        /// The batch, which must be written with a sync.
         batch: WriteBatch,
     },
 }
 
 impl ApplyTask {
-    /// The region that the task is about.
+    /// Returns the ID of the task's region.
     pub fn region_id(&self) -> u64 {
         match self {
             ApplyTask::Entries(task) => task.region_id,
@@ -63,7 +63,7 @@ impl ApplyTask {
         }
     }
 
-    /// Bytes of entries, or of the batch, that the task carries.
+    /// Returns the size of the task's entries or batch.
     pub fn bytes(&self) -> usize {
         match self {
             ApplyTask::Entries(task) => task.entries.iter().map(|entry| entry.data.len()).sum(),
@@ -80,18 +80,19 @@ impl ApplyTask {
 pub struct EntriesTask {
     /// The region.
     pub region_id: u64,
-    /// Committed entries that are synced in the raft engine, without a gap.
+    /// Consecutive committed entries that are synced to the Raft engine.
     pub entries: Vec<Entry>,
-    /// This store's proposals up to the index of the last entry, ascending.
+    /// This store's proposals up to the index of the last entry, in ascending order.
     pub proposals: Vec<Proposal>,
-    /// When the entries were handed over, by the driver's clock.
+    /// When the entries were passed to the apply shard, by the driver's clock.
     pub committed: Duration,
 }
 
 /// An entry that this store proposed, with the requests that wait for it.
 #[derive(Debug)]
 pub struct Proposal {
-    /// Term and index of the entry. If another entry was committed at this index, it was overwritten.
+    /// Term and index of the entry. If a different entry was committed at this index, the proposal
+    /// was overwritten.
     pub id: EntryId,
     /// The requests, in the order of the entry's commands.
     pub waiting: Vec<Waiting>,
@@ -100,37 +101,38 @@ pub struct Proposal {
 /// A request that waits for an entry to be applied.
 #[derive(Debug)]
 pub enum Waiting {
-    /// The sender of the next `commands` commands of the entry.
+    /// A write request that owns the entry's next `commands` commands.
     Write {
-        /// How many commands are its own.
+        /// Number of commands in the request.
         commands: usize,
-        /// Takes the outcomes; `None`: the sender was told that its deadline passed.
+        /// Receives the outcomes. `None` if the sender has already been told that its deadline
+        /// passed.
         reply: Option<Reply>,
         /// When the sender stops waiting.
         deadline: Duration,
-        /// Times of the stages up to its proposal.
+        /// When the write passed each stage up to its proposal.
         times: WriteTimes,
     },
-    /// The sender of the entry's next command, one of the system region.
+    /// A system region request that owns the entry's next command.
     System {
-        /// Takes the response; `None` as above.
+        /// Receives the response. `None` if the request has already timed out.
         reply: Option<Reply>,
         /// When the sender stops waiting.
         deadline: Duration,
     },
-    /// The sender of the entry's change of the region.
+    /// A request for the region change in the entry.
     Admin {
-        /// Takes the region after the change; `None` as above.
+        /// Receives the changed region. `None` if the request has already timed out.
         reply: Option<Reply>,
         /// When the sender stops waiting.
         deadline: Duration,
     },
-    /// A read that needs the region's clock at the entry's.
+    /// A read that waits for this entry to advance the region clock.
     Clock(ReadTask),
 }
 
 impl Waiting {
-    /// Answers with an error that concerns the whole entry.
+    /// Responds with an error that applies to the whole entry.
     pub(crate) fn refuse(
         self,
         error: Error,
@@ -143,7 +145,7 @@ impl Waiting {
                 | Waiting::Admin { reply, .. },
                 error,
             ) => (reply, error),
-            // A read can always be repeated, so its outcome is never undetermined.
+            // A read can always be retried, so its outcome is never undetermined.
             (Waiting::Clock(read), Error::Undetermined { region_id, leader }) => {
                 (Some(read.reply), Error::NotLeader { region_id, leader })
             }
@@ -160,35 +162,35 @@ impl Waiting {
             }
             | Waiting::System { reply, deadline }
             | Waiting::Admin { reply, deadline } => reply.take_if(|_| *deadline <= now),
-            // Its deadline is checked when it is served.
+            // A read's deadline is checked when the read is served.
             Waiting::Clock(_) => None,
         }
     }
 }
 
-/// A change of a region itself. One from the log is replayed from it after a crash (rule
-/// `change-committed-for-good`). The batch of any other is synced before the shard hears of it.
+/// A change to a region itself. A change that comes from the log is replayed after a crash (rule
+/// `change-committed-for-good`). Any other change is synced before the shard is notified.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegionChange {
     /// A conf change entry was applied, or refused.
     Conf {
-        /// Index of the entry.
+        /// The membership change.
         index: u64,
         /// The change of the membership.
         change: ConfChangeV2,
-        /// The region with the new membership; `None`: refused, nothing changed.
+        /// The region with its new membership, or `None` if the change was refused.
         region: Option<Arc<Region>>,
     },
     /// The region was split.
     Split(SplitApplied),
     /// This store's peer was removed. Its tombstone is in the same batch.
     Removed {
-        /// The region without it.
+        /// The region without the removed peer.
         region: Arc<Region>,
     },
-    /// [`ApplyTask::BeginInstall`] is synced.
+    /// The batch of [`ApplyTask::BeginInstall`] has been synced.
     InstallBegun,
-    /// [`ApplyTask::Destroy`] is synced.
+    /// The batch of [`ApplyTask::Destroy`] has been synced.
     Destroyed,
 }
 
@@ -197,60 +199,60 @@ pub enum RegionChange {
 pub struct SplitApplied {
     /// The region with its new range.
     pub region: Arc<Region>,
-    /// The new regions with this store's peers, in the order of their keys.
+    /// The new regions with this store's peers, in key order.
     pub created: Vec<(Arc<Region>, Peer)>,
 }
 
-/// Progress of a region, for its shard, once the batch is written.
+/// A region's apply progress, which is reported to its shard once the batch is written.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
     /// The region.
     pub region_id: u64,
     /// Its apply state.
     pub state: RaftApplyState,
-    /// Encoded bytes of the applied entries.
+    /// Encoded size of the applied entries.
     pub entry_bytes: usize,
-    /// Changes of the region, in the order of the log.
+    /// Changes to the region, in log order.
     pub changes: Vec<RegionChange>,
 }
 
 /// Result of one batch of applied entries.
 ///
-/// The driver writes `batch` first. Only then it delivers the replies, serves the reads, and sends `applied`
-/// to the shards of its regions.
+/// The driver must write `batch` first. Only then does it deliver the replies, serve the reads and
+/// send `applied` to the regions' shards.
 #[derive(Debug)]
 pub struct ApplyOutput {
-    /// To be written to the kv engine.
+    /// The batch to write to the data engine.
     pub batch: WriteBatch,
-    /// Synced where an install begins or the peer is removed, else unsynced.
+    /// Synced if the batch begins an install or destroys a peer, and unsynced otherwise.
     pub durability: Durability,
     /// Replies with their results.
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
-    /// Times of the writes among the replies, to be recorded when these are delivered.
+    /// Stage times of the writes in `replies`, to be recorded when the replies are delivered.
     pub(crate) writes: Vec<ExecutedWrite>,
     /// Reads that waited for a clock entry.
     pub reads: Vec<ReadTask>,
     /// Progress by region.
     pub applied: Vec<Applied>,
-    /// Tasks that the batch had no room for. They must be applied once it is written, before any other task
-    /// of the same regions.
+    /// Tasks that did not fit in the batch. They must be applied after it is written, and before
+    /// any other task for the same regions.
     pub rest: Vec<ApplyTask>,
 }
 
 impl ApplyOutput {
-    /// Writes the batch, and syncs it if it must be.
+    /// Writes the batch, with a sync if required.
     ///
     /// # Errors
-    /// As [`Engine::write`].
+    /// Same as [`Engine::write`].
     pub fn write<E: Engine>(&self, kv: &E) -> Result<(), EngineError> {
         kv.write(&self.batch, self.durability)
     }
 
-    /// Writes the batch if that does not block, neither for a sync nor for a stalled engine. False: nothing
-    /// is written, and a thread that may block has to call [`ApplyOutput::write`].
+    /// Writes the batch unless that would block on a sync or a write stall. If this returns false,
+    /// nothing was written, and a thread that may block must call [`ApplyOutput::write`].
     ///
     /// # Errors
-    /// As [`Engine::write`].
+    /// Same as [`Engine::write`].
     pub fn write_at_once<E: Engine>(&self, kv: &E) -> Result<bool, EngineError> {
         // Remaining tasks would read data that is not written yet.
         let waits = self.durability == Durability::Synced || !self.rest.is_empty();

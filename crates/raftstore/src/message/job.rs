@@ -1,71 +1,71 @@
-//! Jobs from shards to the two background workers, and the answers.
+//! Jobs that shards send to the two background workers, and their responses.
 //!
-//! The region worker generates and installs snapshots and clears the data of regions.
-//! The log gc worker deletes compacted entries. Both are stepped ([`RegionWorker`](crate::RegionWorker),
-//! [`LogGcWorker`](crate::LogGcWorker)): the runtime gives each a thread, the simulator steps them with
-//! delays.
+//! The region worker generates and installs snapshots and clears region data. The log GC worker
+//! deletes compacted entries. Both are stepped ([`RegionWorker`](crate::RegionWorker),
+//! [`LogGcWorker`](crate::LogGcWorker)): the runtime gives each a thread, and the simulator steps
+//! them with delays.
 //!
-//! Invariant: a shard has at most one job of a kind per region outstanding, which bounds
-//! both queues by the number of regions.
+//! Invariant: a shard has at most one outstanding job of each kind per region, so the number of
+//! regions bounds both queues.
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::SnapshotError;
 
-/// Work on a whole region. Answer: the [`JobDone`] of the same kind.
+/// A job on a whole region. The response is the corresponding [`JobDone`] variant.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegionJob {
-    /// Make a snapshot of the region as it is applied when the job runs.
+    /// Generates a snapshot of the region's applied state at the time the job runs.
     Generate {
         /// The region.
         region_id: u64,
     },
-    /// Check whether a snapshot that was made still exists and was not found damaged. Runs before all other
-    /// jobs.
+    /// Checks that a generated snapshot still exists and has not been found corrupt. Runs before
+    /// all other jobs.
     CheckGenerated {
         /// The region.
         region_id: u64,
-        /// Its description.
+        /// The snapshot's metadata.
         meta: Box<SnapshotMeta>,
     },
-    /// Measure the region, and find keys to split it at if it has more than `bytes_max` bytes. Runs before
-    /// all other jobs.
+    /// Measures the region's size, and finds split keys if it exceeds `bytes_max`. Runs before all
+    /// other jobs.
     Measure {
         /// The region.
         region_id: u64,
-        /// Size from which on the region is to be split, in bytes.
+        /// Size above which the region should be split, in bytes.
         bytes_max: u64,
     },
-    /// Install the received snapshot at this position. Precondition: the region is in
-    /// Applying, and its raft engine is emptied and synced (rule `install-repeated`).
+    /// Installs the received snapshot with this index and term. The region must be in state
+    /// Applying, and its Raft log must have been emptied and synced (rule `install-repeated`).
     Install {
         /// The region.
         region_id: u64,
         /// Index of the snapshot.
         index: u64,
-        /// Its term.
+        /// Term of the snapshot.
         term: u64,
     },
-    /// Clear the data of a destroyed peer, without the ranges that live regions cover when the job runs,
-    /// then its sessions and apply state. Precondition: the tombstone is synced and the region's raft state
-    /// deleted (rule `tombstone-before-log`).
+    /// Clears a destroyed peer's data, except for ranges that live regions cover when the job runs,
+    /// and then deletes its sessions and apply state. The tombstone must be synced and the region's
+    /// Raft state deleted (rule `tombstone-before-log`).
     Clear {
-        /// The region as it was.
+        /// The region as it was before the peer was destroyed.
         region: Region,
     },
-    /// Delete compacted entries from the raft engine, up to `to_index` and no further than
-    /// the truncated index that the kv engine holds durably (rule `truncate-before-delete`).
+    /// Deletes compacted entries from the Raft engine, up to `to_index` but not beyond the
+    /// truncated index that is durable in the data engine (rule `truncate-before-delete`).
     GcLog {
         /// The region.
         region_id: u64,
-        /// Truncated index as the shard knows it.
+        /// The truncated index according to the shard.
         to_index: u64,
     },
 }
 
 impl RegionJob {
-    /// The region that the job is about.
+    /// Returns the ID of the job's region.
     pub fn region_id(&self) -> u64 {
         match self {
             RegionJob::Generate { region_id }
@@ -78,69 +78,70 @@ impl RegionJob {
     }
 }
 
-/// A job has ended or made progress.
+/// Reports that a job has finished or made progress.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobDone {
-    /// Progress of [`RegionJob::Generate`], from time to time before its answer.
+    /// Periodic progress of [`RegionJob::Generate`], sent before its response.
     Generating {
         /// The region.
         region_id: u64,
         /// Index of the snapshot.
         index: u64,
     },
-    /// Answer to [`RegionJob::Generate`].
+    /// Response to [`RegionJob::Generate`].
     Generated {
         /// The region.
         region_id: u64,
-        /// Description of the snapshot. The snapshot manager has its files.
+        /// The snapshot's metadata. The snapshot manager holds its files.
         result: Result<Box<SnapshotMeta>, SnapshotError>,
     },
-    /// Answer to [`RegionJob::CheckGenerated`].
+    /// Response to [`RegionJob::CheckGenerated`].
     GeneratedChecked {
         /// The region.
         region_id: u64,
-        /// Id of the snapshot.
+        /// ID of the snapshot.
         id: u64,
-        /// False: it can no longer be sent.
-        here: bool,
+        /// Whether the snapshot can still be sent.
+        exists: bool,
     },
-    /// Answer to [`RegionJob::Measure`].
+    /// Response to [`RegionJob::Measure`].
     Measured {
         /// The region.
         region_id: u64,
-        /// Version of the range that was measured; 0: the region was not there.
+        /// Version of the measured range, or 0 if the region was not found.
         version: u64,
-        /// Approximate bytes on disk.
+        /// Approximate size on disk.
         bytes: u64,
-        /// Keys to split the region at, ascending.
-        cuts: Vec<Bytes>,
-        /// True: the search for keys gave up, because too many deleted keys are next to each other.
-        gave_up: bool,
+        /// Split keys, in ascending order.
+        split_keys: Vec<Bytes>,
+        /// Whether the search for split keys was abandoned because of too many consecutive deleted
+        /// keys.
+        search_abandoned: bool,
     },
-    /// Answer to [`RegionJob::Install`]: Normal is synced. An install that cannot be
-    /// finished has no answer, it ends the process.
+    /// Response to [`RegionJob::Install`]: the state Normal has been synced. An install that cannot
+    /// finish stops the process instead of responding.
     Installed {
         /// The region.
         region_id: u64,
         /// Index of the snapshot.
         index: u64,
     },
-    /// Answer to [`RegionJob::Clear`]: the removal is synced.
+    /// Response to [`RegionJob::Clear`]: the deletion has been synced.
     Cleared {
         /// The region.
         region_id: u64,
     },
-    /// Answer to [`RegionJob::GcLog`].
+    /// Response to [`RegionJob::GcLog`].
     LogDeleted {
         /// The region.
         region_id: u64,
-        /// Entries up to this index are deleted from the raft engine.
+        /// Entries up to this index have been deleted from the Raft engine.
         index: u64,
     },
 }
 
 impl JobDone {
-    /// The region that the job was about.
+    /// Returns the ID of the job's region.
     pub fn region_id(&self) -> u64 {
         match self {
             JobDone::Generating { region_id, .. }

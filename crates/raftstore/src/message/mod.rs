@@ -1,11 +1,12 @@
-//! What the parts of a store send each other. Each of them is stepped alone, on a thread of its own.
+//! Messages between the components of a store. Each component is stepped independently, on its own
+//! thread.
 //!
-//! | from | to | |
+//! | from | to | contents |
 //! |---|---|---|
-//! | driver | shard, and back | whatever happens to a shard, and what it asks for (`shard`) |
-//! | shard | apply shard, and back | entries that are committed, and what they did (`apply`) |
-//! | shard | worker, and back | snapshots, measures, ranges to clear, logs to cut (`job`) |
-//! | shard | store, and back | regions that come, change and go (`store`) |
+//! | driver | shard, and back | events for a shard, and the actions that it requests (`shard`) |
+//! | shard | apply shard, and back | committed entries, and the results of applying them (`apply`) |
+//! | shard | worker, and back | snapshots, size checks, range clearing, log deletion (`job`) |
+//! | shard | store FSM, and back | creation, changes and removal of regions (`store`) |
 
 pub(crate) mod apply;
 pub(crate) mod job;

@@ -1,4 +1,4 @@
-//! What happens to a shard, and what it asks its driver to do.
+//! The events that a shard handles, and the actions that it requests from its driver.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,195 +18,202 @@ use crate::region::split::{NewPeer, SplitProposal};
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::request::{RegionResponse, Reply};
 
-/// Everything that can happen to a shard.
+/// An input event for a shard.
 #[derive(Debug)]
 pub enum ShardEvent {
-    /// A raft message from another store.
+    /// A Raft message from another store.
     Message(Box<RaftMessage>),
     /// A request that has passed the gate.
     Request(Box<PendingRequest>),
-    /// A read under the lease met a value that only the leader's time lets expire.
+    /// A lease read found a value that has expired by the leader's time but not by the region
+    /// clock.
     NeedsClockEntry(Box<ReadTask>),
     /// A tick interval has passed. Missed ticks are dropped by the driver.
     Tick,
-    /// Answer to [`ShardAction::WriteLog`]: this batch and all before it are written, and
-    /// synced where they asked for it.
+    /// Response to [`ShardAction::WriteLog`]: this batch and all earlier ones have been written,
+    /// and synced if they required it.
     LogPersisted {
         /// Number of the batch.
         number: u64,
     },
-    /// Answer to [`ShardAction::Apply`]: entries are in the kv engine.
+    /// Response to [`ShardAction::Apply`]: entries have been written to the data engine.
     Applied {
         /// The apply shard.
         apply_shard: usize,
-        /// How many of the oldest unanswered batches are complete now; 0: more of the oldest one
-        /// follows.
+        /// Number of outstanding batches, oldest first, that are now complete. 0 means that the
+        /// oldest batch has been only partly applied.
         batches: usize,
         /// Progress of the regions of this shard.
         regions: Vec<Applied>,
     },
-    /// Values of a region have expired by the wall clock: its leader proposes a clock entry.
+    /// Values in a region have expired by the wall clock, so its leader should propose a clock
+    /// entry.
     AdvanceClock {
         /// The region.
         region_id: u64,
     },
     /// Response to [`ShardAction::FetchLog`].
     LogFetched(Box<FetchedLog>),
-    /// Messages to a store did not arrive.
+    /// Messages to a store could not be delivered.
     Unreachable {
         /// The store.
         store_id: u64,
     },
-    /// The store is admitted to its cluster, or barred.
+    /// The store has been admitted to its cluster (true) or barred from it (false).
     Admitted(bool),
-    /// The disk is nearly full, or has room again.
+    /// The disk has become nearly full, or has enough space again (`None`).
     DiskNearlyFull(Option<DiskShortage>),
-    /// Bytes of writes per second that each shard may propose; `None`: no limit.
+    /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
+    /// limit.
     WriteRate(Option<u64>),
-    /// Report every region that is led here.
+    /// Requests a report for every region that this store leads.
     ReportAll,
-    /// Answer to [`ShardAction::Job`].
+    /// Response to [`ShardAction::Job`].
     JobDone(JobDone),
-    /// A snapshot that was handed to [`ShardAction::SendSnapshot`] is on its way still. Comes now
-    /// and then before the answer, while it gets on.
+    /// Periodic progress of a snapshot in flight, sent between [`ShardAction::SendSnapshot`] and
+    /// its response.
     SnapshotProgress {
         /// The region.
         region_id: u64,
-        /// The peer to which it is sent.
+        /// The receiving peer.
         to_peer_id: u64,
-        /// Bytes of it that the peer's store has; `None`: it waits for its turn behind others.
+        /// Bytes that the peer's store has received, or `None` while the snapshot is queued.
         held_bytes: Option<u64>,
     },
-    /// Answer to [`ShardAction::SendSnapshot`]; comes for every one of them.
+    /// Response to [`ShardAction::SendSnapshot`]. Every such action receives one.
     SnapshotSent {
         /// The region.
         region_id: u64,
-        /// The peer to which it was sent.
+        /// The receiving peer.
         to_peer_id: u64,
-        /// True: the peer's store has all of it. False: it failed, or was not tried.
+        /// Whether the peer's store has the whole snapshot. False if the transfer failed or never
+        /// started.
         ok: bool,
     },
-    /// Answer to [`StoreRequest::Unknown`]: the message is judged.
+    /// Response to [`StoreRequest::Unknown`]: the store FSM has processed the message.
     UnknownHandled,
-    /// Create a peer without range, membership and data; then let it take its message.
+    /// Creates a peer with no range, membership or data, and then delivers the message to it.
     Create {
-        /// Id and epoch of the region; nothing else is known.
+        /// The region, of which only the ID and epoch are known.
         region: Box<Region>,
         /// The peer.
         peer: metapb::Peer,
-        /// What the shard publishes of it.
+        /// The view in which the shard publishes the peer's state.
         view: Arc<PeerView>,
-        /// The message that creates it.
+        /// The message that caused the peer to be created.
         message: Box<RaftMessage>,
     },
-    /// Make the peer of a region that was split off.
+    /// Creates the peer of a region that was split off.
     New(NewPeer),
-    /// Let go of a peer that waits for its first snapshot: another region is about to cover its range, and
-    /// may hold what it waits for. Answer: [`StoreRequest::Withdrawn`], unless the peer is not silent.
+    /// Drops a peer that is waiting for its first snapshot, because another region is about to
+    /// cover its range and may contain the data that it needs. The response is
+    /// [`StoreRequest::Withdrawn`], unless the peer cannot be withdrawn.
     Withdraw {
         /// The region.
         region_id: u64,
     },
-    /// Send a message to the store of its receiver.
+    /// Sends a message to its recipient's store.
     SendMessage(Box<RaftMessage>),
-    /// Answer to [`StoreRequest::Reserve`].
+    /// Response to [`StoreRequest::Reserve`].
     Reserved {
-        /// The raft message with the snapshot.
+        /// The Raft message with the snapshot.
         message: Box<RaftMessage>,
-        /// Whether the range was free and the files are here.
+        /// `Ok` if the range was free and the snapshot files exist.
         result: Result<(), SnapshotError>,
     },
 }
 
-/// Everything that a shard asks its driver to do, in the order given; [`ShardAction::Apply`] may
-/// come after the others of its flush.
+/// An action that a shard requests from its driver. Actions must be executed in order, except that
+/// [`ShardAction::Apply`] may be executed after the other actions of its flush.
 #[derive(Debug)]
 pub enum ShardAction {
-    /// Send messages to a store; they may be lost. No answer.
+    /// Sends messages to a store. They may be lost, and there is no response.
     Send {
         /// The store.
         to_store_id: u64,
         /// The messages, in order.
         messages: Vec<RaftMessage>,
     },
-    /// Write a batch to the raft engine, batches in order; then send what waits for it.
-    /// Answer: [`ShardEvent::LogPersisted`].
+    /// Writes a batch to the Raft engine, in order, and then sends the messages that wait for it.
+    /// Response: [`ShardEvent::LogPersisted`].
     WriteLog(LogBatch),
-    /// Hand tasks to an apply shard, batches in order. Precondition: all entries are
-    /// committed, and synced in this store's raft engine. Answer: [`ShardEvent::Applied`].
+    /// Passes tasks to an apply shard, in order. All entries must be committed and synced to this
+    /// store's Raft engine. Response: [`ShardEvent::Applied`].
     Apply {
         /// The apply shard.
         apply_shard: usize,
-        /// What to apply.
+        /// The tasks to apply.
         tasks: Vec<ApplyTask>,
     },
-    /// Serve a read on a snapshot taken from now on. Answer: [`ShardEvent::NeedsClockEntry`],
-    /// or none.
+    /// Serves a read from an engine snapshot that is taken after this action. The only possible
+    /// response is [`ShardEvent::NeedsClockEntry`].
     Read(ReadTask),
-    /// Read log entries on another thread. Response: [`ShardEvent::LogFetched`].
+    /// Reads log entries on another thread. Response: [`ShardEvent::LogFetched`].
     FetchLog(LogFetch),
-    /// Deliver a result. No answer.
+    /// Delivers the result of a request. There is no response.
     Reply {
-        /// Takes the result.
+        /// Receives the result.
         reply: Reply,
         /// The result.
         result: Result<RegionResponse, Error>,
     },
-    /// Hand reports to the scheduler; they may be lost. No answer.
+    /// Sends reports to the scheduler. They may be lost, and there is no response.
     Report(Vec<RegionHeartbeatRequest>),
-    /// Have a region split that has grown too large; that may fail. No answer.
+    /// Requests a split of a region that has grown too large. The split may fail, and there is no
+    /// response.
     ProposeSplit(SplitProposal),
-    /// Hand a job to the region worker, or to the log gc worker, jobs in order. Answer:
+    /// Passes a job to the region worker or the log GC worker, in order. Response:
     /// [`ShardEvent::JobDone`].
     Job(RegionJob),
-    /// Send a snapshot to a store, with its files. Answer: [`ShardEvent::SnapshotSent`].
+    /// Sends a snapshot and its files to a store. Response: [`ShardEvent::SnapshotSent`].
     SendSnapshot {
         /// The store.
         to_store_id: u64,
-        /// The raft message, whose snapshot describes the files.
+        /// The Raft message, whose snapshot metadata describes the files.
         message: Box<RaftMessage>,
     },
-    /// Ask the store FSM, requests in order. Answer: as each request says.
+    /// Sends a request to the store FSM, in order. Each kind of request documents its response.
     Store(StoreRequest),
 }
 
-/// What several peers append to the raft engine in one step.
+/// The Raft engine writes of one step, combined across a shard's peers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogBatch {
-    /// Number of the batch within its shard, counted from 1.
+    /// Sequence number of the batch within its shard, starting at 1.
     pub number: u64,
     /// The changes.
     pub batch: WriteBatch,
-    /// True: the batch must be synced before it is answered. False: it holds nothing but
-    /// commit indices, which may be lost.
+    /// Whether the batch must be synced before the response. False if it contains only commit
+    /// indexes, which are safe to lose.
     pub sync: bool,
-    /// Messages by store that promise what is in the batch, as votes and answers to appends
-    /// do. They leave when it is synced, without another step of the shard; they may be lost.
+    /// Messages, by store, that require the batch to be durable, such as votes and append
+    /// responses. They are sent right after the sync, without another step of the shard, and may be
+    /// lost.
     pub after_sync: BTreeMap<u64, Vec<RaftMessage>>,
 }
 
-/// The raft shard that owns a region's peer.
+/// Returns the Raft shard that owns a region's peer.
 pub fn shard_of(region_id: u64, shards: usize) -> usize {
     spread(region_id, shards)
 }
 
-/// The apply shard that applies a region's entries.
+/// Returns the apply shard that applies a region's entries.
 pub fn apply_shard_of(region_id: u64, apply_shards: usize) -> usize {
     spread(region_id, apply_shards)
 }
 
-/// A split takes ids for a region and its peers together, so those of its regions lie some numbers apart,
-/// and their remainder by the number of shards would be the same for all. So do those of the regions that
-/// one store leads first. Multiples of an irrational number fill the range between two integers evenly,
-/// whatever the step (Knuth, volume 3, 6.4); of the square root of 2 also in steps of 3, where those of the
-/// golden ratio gather.
+/// Maps a region ID to a shard. A split allocates the IDs of a region and its peers together, so
+/// region IDs are evenly spaced, and a plain modulo could map them all to one shard. The same
+/// applies to the regions that one store initially leads. The fractional parts of the multiples of
+/// an irrational number are evenly distributed for any stride (Knuth, volume 3, 6.4). The square
+/// root of 2 also works well for a stride of 3, where multiples of the golden ratio cluster.
 fn spread(region_id: u64, shards: usize) -> usize {
-    /// The fraction of the square root of 2, of 2^64.
+    /// The fractional part of the square root of 2, times 2^64.
     const STEP: u64 = 0x6a09_e667_f3bc_c908;
-    /// Spreads the first regions of a new cluster, from 2 on.
+    /// An offset that spreads the first regions of a new cluster, whose IDs start at 2.
     const FIRST: u64 = 4;
-    let place = region_id.wrapping_add(FIRST).wrapping_mul(STEP) >> 32;
-    ((place * shards as u64) >> 32) as usize
+    let position = region_id.wrapping_add(FIRST).wrapping_mul(STEP) >> 32;
+    ((position * shards as u64) >> 32) as usize
 }
 
 #[cfg(test)]
@@ -214,23 +221,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_regions_that_a_store_leads_are_spread_evenly() {
+    fn initial_leaders_of_a_store_are_spread_evenly_over_shards() {
         let most = |regions: &mut dyn Iterator<Item = u64>, shards| {
             let mut counts = vec![0; shards];
             regions.for_each(|region_id| counts[shard_of(region_id, shards)] += 1);
             counts.into_iter().max()
         };
-        // Of three stores each leads every third region.
+        // With three stores, each store leads every third region.
         for first in 2..5 {
             assert_eq!(
                 most(&mut (first..8).step_by(3), 2),
                 Some(1),
-                "from region {first} on"
+                "starting at region {first}"
             );
             assert_eq!(
                 most(&mut (first..14).step_by(3), 2),
                 Some(2),
-                "from region {first} on"
+                "starting at region {first}"
             );
         }
         for shards in [2, 3, 4, 8] {
@@ -239,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn regions_are_spread_evenly_however_far_apart_their_ids_lie() {
+    fn regions_are_spread_evenly_over_shards_for_any_id_stride() {
         const REGIONS: u64 = 64;
         for shards in [1, 2, 3, 4, 8, 16] {
             for apart in 1..=8 {

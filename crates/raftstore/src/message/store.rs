@@ -1,6 +1,7 @@
-//! Requests from shards to the store FSM, which alone changes the directory, and the answers.
+//! Requests from shards to the store FSM, which is the only writer of `LocalRegions`, and their
+//! responses.
 //!
-//! The requests of a shard are handled in order. Answers go to the region's shard.
+//! A shard's requests are handled in order. Responses go to the region's shard.
 
 use std::sync::Arc;
 
@@ -12,54 +13,55 @@ use crate::message::shard::ShardEvent;
 /// A request that concerns more than one region.
 #[derive(Clone, Debug)]
 pub enum StoreRequest {
-    /// A snapshot has arrived for a peer: reserve its range, unless another live region or reservation
-    /// overlaps it. Answer: [`ShardEvent::Reserved`]. A granted reservation lasts until the region's
-    /// `EndReservation` or `Destroyed`.
+    /// Reserves the range of a snapshot that has arrived for a peer, unless it overlaps another
+    /// live region or reservation. Response: [`ShardEvent::Reserved`]. A granted reservation lasts
+    /// until the region's `EndReservation` or `Destroyed`.
     Reserve {
-        /// The region as the snapshot has it.
+        /// The region as described by the snapshot.
         region: Region,
-        /// The raft message that holds the snapshot; comes back with the answer.
+        /// The Raft message that contains the snapshot. It is returned in the response.
         message: Box<RaftMessage>,
     },
-    /// End the reservation of a region: an earlier `SetRegion` has put the range into the directory, or the
-    /// snapshot was not used. No answer.
+    /// Ends a region's reservation, either because an earlier `SetRegion` has added the range to
+    /// `LocalRegions` or because the snapshot was not used. There is no response.
     EndReservation {
         /// The region.
         region_id: u64,
     },
-    /// The peer of a region on this store now has this range, epoch and membership. No
-    /// answer.
+    /// Updates the range, epoch and membership of a region on this store. There is no response.
     SetRegion {
-        /// The region as it is from now on.
+        /// The updated region.
         region: Arc<Region>,
         /// Its peer on this store.
         peer: Peer,
     },
-    /// A region was split: put all parts into the directory in one change. Answer: [`ShardEvent::New`] for
-    /// each new region.
+    /// Adds all parts of a split region to `LocalRegions` in one change. Response:
+    /// [`ShardEvent::New`] for each new region.
     Split {
         /// The region with its new range.
         region: Arc<Region>,
         /// The new regions with their peers on this store.
         created: Vec<(Arc<Region>, Peer)>,
-        /// The region was led here: the new peers campaign at once.
+        /// Whether this store led the region, in which case the new peers campaign immediately.
         campaign: bool,
     },
-    /// A peer that waited for its first snapshot was removed: see [`ShardEvent::Withdraw`]. No answer.
+    /// A peer that was waiting for its first snapshot has been dropped (see
+    /// [`ShardEvent::Withdraw`]). There is no response.
     Withdrawn {
         /// The region.
         region_id: u64,
     },
-    /// A message for a region that the shard does not know. Answer: [`ShardEvent::UnknownHandled`]. If the
-    /// message creates a peer, or needs a reply, [`ShardEvent::Create`] or [`ShardEvent::SendMessage`]
-    /// comes as well, possibly later.
+    /// A message for a region that the shard does not know. Response:
+    /// [`ShardEvent::UnknownHandled`]. If the message creates a peer or needs a reply,
+    /// [`ShardEvent::Create`] or [`ShardEvent::SendMessage`] is sent as well, possibly later.
     Unknown {
         /// The message.
         message: Box<RaftMessage>,
     },
-    /// The peer of a region is destroyed, its log and data are deleted. No answer.
+    /// A region's peer has been destroyed, and its log and data have been deleted. There is no
+    /// response.
     Destroyed {
-        /// The region as its tombstone has it.
+        /// The region as recorded in its tombstone.
         region: Region,
     },
 }
@@ -67,8 +69,8 @@ pub enum StoreRequest {
 /// An event for one shard.
 #[derive(Debug)]
 pub struct StoreResponse {
-    /// The raft shard.
+    /// The Raft shard.
     pub shard: usize,
-    /// What it has to take.
+    /// The event to deliver.
     pub event: ShardEvent,
 }

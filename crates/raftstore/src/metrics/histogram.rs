@@ -1,56 +1,57 @@
-//! A histogram of times, as plain atomics.
+//! A histogram of durations, built from plain atomics.
 //!
-//! Bounds are powers of two from 16 microseconds to about 8 seconds. That is fine enough to tell a thread
-//! switch from a sync, and the bucket of a time follows from its number of bits. Times are whole
-//! microseconds, so that the sums of successive stages add up exactly to the total. The histogram of the
-//! `prometheus` crate sums floating-point numbers, which do not.
+//! The bucket bounds are powers of two from 16 microseconds to about 8 seconds. That is precise
+//! enough to distinguish a context switch from a sync, and a duration's bucket follows from its bit
+//! length. Durations are whole microseconds, so the sums of successive stages add up exactly to the
+//! total. The floating-point sums of the `prometheus` crate's histogram would not.
 //!
-//! A snapshot taken while others record may have a time in a bucket but not in the sum, or the other way
-//! round. The count is computed from the buckets, so these always agree.
+//! A snapshot taken during concurrent recording may include a duration in a bucket but not in the
+//! sum, or vice versa. The count is computed from the buckets, so it always matches them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The lowest bound is two to the power of this, in microseconds: 16.
+/// Base-2 logarithm of the lowest bound, which is 16 microseconds.
 const LOWEST_BOUND_LOG2: usize = 4;
-/// Buckets that have a bound; the highest is 2^23 microseconds, about 8.4 seconds.
+/// Number of buckets with an upper bound. The highest bound is 2^23 microseconds, about 8.4
+/// seconds.
 const BOUNDS: usize = 20;
 
-/// A histogram of times that many threads may touch.
+/// A thread-safe histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// Times up to each bound and above the one before it; the last bucket has no bound.
+    /// Number of durations in each bucket, not cumulative. The last bucket has no upper bound.
     buckets: [AtomicU64; BOUNDS + 1],
     sum_us: AtomicU64,
 }
 
-/// Content of a [`Histogram`] at some moment.
+/// A point-in-time copy of a [`Histogram`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistogramSnapshot {
-    /// Upper bounds in microseconds, inclusive and ascending, each with the number of times up to it.
+    /// Inclusive upper bounds in microseconds, in ascending order, each with its cumulative count.
     pub buckets: Vec<(u64, u64)>,
-    /// The number of all times.
+    /// Total number of recorded durations.
     pub count: u64,
-    /// Their sum in microseconds.
+    /// Sum of the recorded durations in microseconds.
     pub sum_us: u64,
 }
 
 impl Histogram {
-    /// Records a time in microseconds, `times` times.
+    /// Records `times` occurrences of a duration in microseconds.
     pub fn record(&self, micros: u64, times: u64) {
         self.buckets[bucket_of(micros)].fetch_add(times, Ordering::Relaxed);
         let sum = micros.saturating_mul(times);
         self.sum_us.fetch_add(sum, Ordering::Relaxed);
     }
 
-    /// The present content.
+    /// Returns a copy of the current contents.
     pub fn snapshot(&self) -> HistogramSnapshot {
         let sum_us = self.sum_us.load(Ordering::Relaxed);
         let mut count = 0;
         let mut buckets = Vec::with_capacity(BOUNDS);
-        for (place, bucket) in self.buckets.iter().enumerate() {
+        for (position, bucket) in self.buckets.iter().enumerate() {
             count += bucket.load(Ordering::Relaxed);
-            if place < BOUNDS {
-                buckets.push((1 << (LOWEST_BOUND_LOG2 + place), count));
+            if position < BOUNDS {
+                buckets.push((1 << (LOWEST_BOUND_LOG2 + position), count));
             }
         }
         HistogramSnapshot {
@@ -61,10 +62,10 @@ impl Histogram {
     }
 }
 
-/// The place of the first bucket whose bound is not below a time.
+/// Returns the index of the first bucket whose bound is at least `micros`.
 fn bucket_of(micros: u64) -> usize {
-    // The bits of what is just below a time are the logarithm of the power of two that is not
-    // below it: 4 for 9 to 16, 5 for 17 to 32.
+    // The bit length of `micros - 1` is the base-2 logarithm of `micros`, rounded up: 4 for 9 to
+    // 16, and 5 for 17 to 32.
     let bits = (u64::BITS - micros.saturating_sub(1).leading_zeros()) as usize;
     bits.saturating_sub(LOWEST_BOUND_LOG2).min(BOUNDS)
 }
@@ -74,14 +75,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_in_the_bucket_of_the_first_bound_that_is_not_below_it() {
+    fn bucket_upper_bounds_are_inclusive() {
         let bounds = Histogram::default().snapshot().buckets;
         assert_eq!(bounds.len(), BOUNDS);
         assert_eq!((bounds[0].0, bounds[19].0), (16, 8_388_608));
-        for (place, (bound, _)) in bounds.into_iter().enumerate() {
-            assert_eq!(bucket_of(bound - 1), place, "just below {bound}");
-            assert_eq!(bucket_of(bound), place, "at {bound}");
-            assert_eq!(bucket_of(bound + 1), place + 1, "just above {bound}");
+        for (position, (bound, _)) in bounds.into_iter().enumerate() {
+            assert_eq!(bucket_of(bound - 1), position, "just below {bound}");
+            assert_eq!(bucket_of(bound), position, "at {bound}");
+            assert_eq!(bucket_of(bound + 1), position + 1, "just above {bound}");
         }
         assert_eq!(bucket_of(0), 0);
         assert_eq!(bucket_of(1), 0);
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_counts_up_to_each_bound_and_has_count_and_sum_of_all() {
+    fn snapshot_has_cumulative_buckets_and_total_count_and_sum() {
         let histogram = Histogram::default();
         histogram.record(16, 1);
         histogram.record(17, 3);
@@ -111,14 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_recorded_is_an_empty_histogram() {
+    fn new_histogram_is_empty() {
         let found = Histogram::default().snapshot();
         assert_eq!((found.count, found.sum_us), (0, 0));
         assert!(found.buckets.iter().all(|(_, count)| *count == 0));
     }
 
     #[test]
-    fn what_several_threads_record_is_all_there() {
+    fn concurrent_recording_loses_no_values() {
         const THREADS: u64 = 4;
         const TIMES: u64 = 10_000;
         let histogram = Histogram::default();
@@ -136,7 +137,7 @@ mod tests {
         assert_eq!(found.count, THREADS * TIMES);
         let below = THREADS * TIMES * (TIMES - 1) / 2;
         assert_eq!(found.sum_us, below + TIMES * (1 + 2 + 3));
-        // Of the times 0 to 16: 17 of the first thread, one less of each that follows.
+        // The first thread records 17 values from 0 to 16, and each later thread records one fewer.
         assert_eq!(found.buckets[0], (16, 17 + 16 + 15 + 14));
     }
 }

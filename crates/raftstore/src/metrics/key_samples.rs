@@ -1,7 +1,7 @@
-//! Samples of the keys that clients read and write here, one in [`SAMPLED_EVERY`].
+//! Samples one in [`SAMPLED_EVERY`] of the keys that clients read and write on this store.
 //!
-//! Splits by load and the map of busy keys are computed from these samples, which are taken once a second.
-//! Within a second, keys beyond [`BYTES_MAX`] are not sampled.
+//! Load-based splits and the map of busy keys are computed from these samples, which are collected
+//! once a second. Sampling pauses for the rest of the second once the samples reach [`BYTES_MAX`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,27 +14,28 @@ use strata_storage::{keys, memcomparable};
 
 use crate::request::{ReadCommand, RequestBody};
 
-/// One key in this many is kept.
+/// One key in this many is sampled.
 pub const SAMPLED_EVERY: u64 = 64;
-/// Most bytes of samples between two calls of [`KeySamples::take`].
+/// Maximum size of the samples between two calls to [`KeySamples::take`].
 const BYTES_MAX: usize = 1 << 20;
-/// Approximate memory of a sample without its key, in bytes.
+/// Approximate memory use of a sample, excluding its key, in bytes.
 const SAMPLE_BYTES: usize = 64;
 
 /// A key that was read or written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySample {
-    /// Its region.
+    /// The key's region.
     pub region_id: u64,
-    /// The key, in the form of boundaries.
+    /// The key, in boundary form.
     pub key: Bytes,
-    /// Whether it was written.
+    /// Whether the key was written rather than read.
     pub is_write: bool,
-    /// Whether it is the first key of its request. These samples count requests instead of keys.
+    /// Whether this is the first key of its request. Such samples are used to count requests rather
+    /// than keys.
     pub is_first: bool,
 }
 
-/// Samples of keys. See the module.
+/// Collects samples of the keys that clients access.
 #[derive(Debug, Default)]
 pub struct KeySamples {
     keys: AtomicU64,
@@ -50,26 +51,29 @@ impl KeySamples {
             _ => return,
         };
         let first = self.keys.fetch_add(count as u64, Ordering::Relaxed);
-        for place in 0..count {
-            if !is_kept(first.wrapping_add(place as u64)) {
+        for position in 0..count {
+            if !is_kept(first.wrapping_add(position as u64)) {
                 continue;
             }
             let found = match body {
-                RequestBody::Read(command) => read_key(command, place).map(|key| (key, false)),
-                RequestBody::Write(commands) => written_key(commands, place).map(|key| (key, true)),
+                RequestBody::Read(command) => read_key(command, position).map(|key| (key, false)),
+                RequestBody::Write(commands) => {
+                    written_key(commands, position).map(|key| (key, true))
+                }
                 _ => None,
             };
             if let Some(((space, key), is_write)) = found {
                 let key = keys::compared_form(space, key);
-                // A scan may begin at the region's end key, and a reverse one behind all keys.
+                // A scan may start at the region's end key, and a reverse scan may start after all
+                // keys.
                 if keys::range_contains(&region.start_key, &region.end_key, &key) {
-                    // A copy: the key shares its memory with the whole message in which it came.
+                    // Copy the key, because it shares its buffer with the whole request message.
                     let (region_id, key) = (region.id, Bytes::copy_from_slice(&key));
                     self.keep(KeySample {
                         region_id,
                         key,
                         is_write,
-                        is_first: place == 0,
+                        is_first: position == 0,
                     });
                 }
             }
@@ -81,15 +85,17 @@ impl KeySamples {
         let first = self
             .keys
             .fetch_add(request_keys.len() as u64, Ordering::Relaxed);
-        let places = request_keys.iter().enumerate();
-        for (place, key) in places.filter(|(place, _)| is_kept(first.wrapping_add(*place as u64))) {
+        let positions = request_keys.iter().enumerate();
+        for (position, key) in
+            positions.filter(|(position, _)| is_kept(first.wrapping_add(*position as u64)))
+        {
             let key = Bytes::from(memcomparable::encode(key));
             if keys::range_contains(&region.start_key, &region.end_key, &key) {
                 self.keep(KeySample {
                     region_id: region.id,
                     key,
                     is_write,
-                    is_first: place == 0,
+                    is_first: position == 0,
                 });
             }
         }
@@ -104,20 +110,20 @@ impl KeySamples {
         }
     }
 
-    /// Takes the samples since the last call, in the order of their arrival.
+    /// Takes the samples collected since the last call, in arrival order.
     pub fn take(&self) -> Vec<KeySample> {
         std::mem::take(&mut *self.kept.lock()).0
     }
 }
 
-/// Whether the key with a number is kept. It is not every 64th, because the requests of clients often repeat
-/// in cycles.
+/// Returns whether to sample the key with this sequence number. Sampling every 64th key would be
+/// biased, because clients often repeat their requests in cycles.
 fn is_kept(number: u64) -> bool {
-    // The multiplier is 2^64 divided by the golden ratio, which spreads numbers in a row evenly.
+    // The multiplier is 2^64 divided by the golden ratio, which spreads consecutive numbers evenly.
     number.wrapping_mul(0x9E37_79B9_7F4A_7C15) < u64::MAX / SAMPLED_EVERY
 }
 
-/// Number of keys of a read. A scan counts as one, the key at which it begins.
+/// Returns the number of keys in a read. A scan counts only its start key.
 fn read_keys(command: &ReadCommand) -> usize {
     match command {
         ReadCommand::Get { .. } | ReadCommand::Ttl { .. } | ReadCommand::Scan { .. } => 1,
@@ -127,12 +133,12 @@ fn read_keys(command: &ReadCommand) -> usize {
     }
 }
 
-fn read_key(command: &ReadCommand, place: usize) -> Option<(RawSpace, &Bytes)> {
+fn read_key(command: &ReadCommand, position: usize) -> Option<(RawSpace, &Bytes)> {
     match command {
         ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key } => Some((*space, key)),
-        ReadCommand::BatchGet { space, keys } => Some((*space, keys.get(place)?)),
+        ReadCommand::BatchGet { space, keys } => Some((*space, keys.get(position)?)),
         ReadCommand::Scan { space, start, .. } => Some((*space, start)),
-        ReadCommand::BatchScan { space, ranges, .. } => Some((*space, &ranges.get(place)?.0)),
+        ReadCommand::BatchScan { space, ranges, .. } => Some((*space, &ranges.get(position)?.0)),
         ReadCommand::Checksum { .. } | ReadCommand::Dump { .. } => None,
     }
 }
@@ -152,18 +158,18 @@ fn written_keys(command: &DataCommand) -> usize {
     }
 }
 
-fn written_key(commands: &[DataCommand], mut place: usize) -> Option<(RawSpace, &Bytes)> {
+fn written_key(commands: &[DataCommand], mut position: usize) -> Option<(RawSpace, &Bytes)> {
     for command in commands {
         let count = written_keys(command);
-        if place < count {
+        if position < count {
             return match &command.body {
-                Some(Body::Write(write)) => Some((write.space(), &write.mutations[place].key)),
+                Some(Body::Write(write)) => Some((write.space(), &write.mutations[position].key)),
                 Some(Body::CompareAndSwap(swap)) => Some((swap.space(), &swap.key)),
                 Some(Body::Append(append)) => Some((append.space(), &append.key)),
                 _ => None,
             };
         }
-        place -= count;
+        position -= count;
     }
     None
 }
@@ -173,7 +179,7 @@ mod tests {
     use super::*;
     use strata_proto::stratapb::{Mutation, WriteCommand};
 
-    /// Region 7, up to `x`.
+    /// Returns region 7, which ends at `x`.
     fn region() -> Region {
         Region {
             id: 7,
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_many_keys_is_kept_whatever_the_order() {
+    fn sampling_is_unbiased_for_alternating_keys() {
         let samples = KeySamples::default();
         let rounds = SAMPLED_EVERY * 100;
         for round in 0..rounds {
@@ -204,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_at_which_no_scan_of_the_region_can_begin_are_left_out() {
+    fn scan_start_outside_the_region_is_not_sampled() {
         let samples = KeySamples::default();
         let body = RequestBody::Read(ReadCommand::Scan {
             space: RawSpace::RawV1,
@@ -221,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_batches_count_one_by_one() {
+    fn keys_in_a_batch_are_sampled_individually() {
         let samples = KeySamples::default();
         let mutations = (0..6400).map(|number| Mutation {
             key: format!("{number:04}").into(),
@@ -245,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_nobody_takes_are_bounded() {
+    fn uncollected_samples_are_bounded_in_size() {
         let samples = KeySamples::default();
         for _ in 0..SAMPLED_EVERY * 1000 {
             samples.note(&region(), &get("k".repeat(8 << 10)));

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::metrics::key_samples::KeySamples;
 use crate::metrics::write_stages::WriteStages;
 
-/// A counter that many threads may touch.
+/// A thread-safe counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -28,7 +28,7 @@ impl Counter {
         self.add(1);
     }
 
-    /// The present value.
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -36,17 +36,17 @@ impl Counter {
 
 /// Start times of operations in progress, by the driver's clock.
 #[derive(Debug, Default)]
-pub struct UnderWay(Mutex<Vec<Duration>>);
+pub struct InProgress(Mutex<Vec<Duration>>);
 
-impl UnderWay {
-    /// Adds an operation, which ends when the guard is dropped.
+impl InProgress {
+    /// Registers an operation, which ends when the guard is dropped.
     pub(crate) fn begin(&self, at: Duration) -> impl Drop + '_ {
-        struct Guard<'a>(&'a UnderWay, Duration);
+        struct Guard<'a>(&'a InProgress, Duration);
         impl Drop for Guard<'_> {
             fn drop(&mut self) {
                 let mut begun = self.0.0.lock();
-                if let Some(place) = begun.iter().position(|at| *at == self.1) {
-                    begun.swap_remove(place);
+                if let Some(position) = begun.iter().position(|at| *at == self.1) {
+                    begun.swap_remove(position);
                 }
             }
         }
@@ -54,7 +54,7 @@ impl UnderWay {
         Guard(self, at)
     }
 
-    /// Start time of the oldest operation in progress.
+    /// Returns the start time of the oldest operation in progress.
     pub fn oldest(&self) -> Option<Duration> {
         self.0.lock().iter().min().copied()
     }
@@ -66,16 +66,16 @@ macro_rules! store_metrics {
         #[derive(Debug, Default)]
         pub struct StoreMetrics {
             $($(#[doc = $doc])* pub $name: Counter,)*
-            /// Where the time of writes goes.
+            /// Latency of each stage of a write.
             pub write_stages: WriteStages,
-            /// Keys that are read and written.
+            /// Samples of the keys that are read and written.
             pub key_samples: KeySamples,
-            /// Syncs of the raft engine that have not ended.
-            pub log_syncs_under_way: UnderWay,
+            /// Raft engine syncs that are in progress.
+            pub log_syncs_in_progress: InProgress,
         }
 
         impl StoreMetrics {
-            /// Name, meaning and value of every counter, in a fixed order.
+            /// Returns the name, help text and value of every counter, in a fixed order.
             pub fn snapshot(&self) -> Vec<(&'static str, &'static str, u64)> {
                 vec![$((stringify!($name), concat!($($doc),*).trim(), self.$name.get()),)*]
             }

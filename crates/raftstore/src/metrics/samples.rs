@@ -1,8 +1,8 @@
-//! Samples of single calls, to find out why those of one region take long. Histograms cover all regions
-//! together.
+//! Samples of individual calls, for diagnosing slow calls in one region. The histograms cover only
+//! all regions together.
 //!
-//! One call in [`SAMPLED_EVERY`] is kept, and every call that took [`SLOW`] or more. The oldest are dropped
-//! first.
+//! One call in [`SAMPLED_EVERY`] is sampled, as is every call that takes [`SLOW`] or longer. The
+//! oldest samples are dropped first.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// One call in this many is kept, however quick it was.
+/// One call in this many is sampled, regardless of its duration.
 const SAMPLED_EVERY: u64 = 64;
-/// A call that takes this long is always kept.
+/// A call that takes at least this long is always sampled.
 const SLOW: Duration = Duration::from_millis(100);
-/// Most samples that are kept.
+/// Maximum number of samples.
 const SAMPLES_MAX: usize = 1000;
 
-/// Samples of calls, each with its region. See the module.
+/// Recent samples of calls, each with its region ID.
 #[derive(Debug)]
 pub struct Samples<T> {
     calls: AtomicU64,
@@ -34,8 +34,8 @@ impl<T> Default for Samples<T> {
 }
 
 impl<T: Copy> Samples<T> {
-    /// Counts `count` calls that have ended; the longest took `slowest`. If one is to be kept, `sample`
-    /// returns it with its region. It should be the slowest.
+    /// Counts `count` finished calls, of which the longest took `slowest`. If a sample is due,
+    /// calls `sample`, which should return the region ID and the sample of the slowest call.
     pub fn note(&self, count: u64, slowest: Duration, sample: impl FnOnce() -> (u64, T)) {
         let before = self.calls.fetch_add(count, Ordering::Relaxed);
         let is_due = (before + count) / SAMPLED_EVERY > before / SAMPLED_EVERY;
@@ -49,7 +49,7 @@ impl<T: Copy> Samples<T> {
         kept.push_back(sample());
     }
 
-    /// Samples of a region, the oldest first.
+    /// Returns a region's samples, oldest first.
     pub fn of_region(&self, region_id: u64) -> Vec<T> {
         let kept = self.kept.lock();
         let of_region = kept.iter().filter(|(of, _)| *of == region_id);
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_of_many_and_all_slow_ones_are_kept_up_to_a_limit() {
+    fn fast_calls_are_sampled_and_slow_calls_are_kept_up_to_a_limit() {
         let samples = Samples::default();
         for _ in 0..SAMPLED_EVERY * 3 {
             samples.note(1, Duration::ZERO, || (7, 'q'));
@@ -75,6 +75,9 @@ mod tests {
             samples.note(1, SLOW, || (9, 's'));
         }
         assert_eq!(samples.of_region(9).len(), SAMPLES_MAX);
-        assert!(samples.of_region(8).is_empty(), "the oldest go first");
+        assert!(
+            samples.of_region(8).is_empty(),
+            "the oldest are dropped first"
+        );
     }
 }

@@ -4,29 +4,30 @@
 //!
 //! | stage | ends when |
 //! |---|---|
-//! | `inbox` | the region's shard takes the request; it begins when the request reaches the gate |
-//! | `propose` | the flush begins that proposes its entry and sends it out |
-//! | `commit` | the flush begins that finds it committed and synced here |
-//! | `apply_queue` | the batch that it is in is begun |
-//! | `apply_write` | the batch is executed and written to the kv engine |
-//! | `reply` | the answers of the batch are delivered |
+//! | `inbox` | the shard dequeues the request (the stage starts at the gate) |
+//! | `propose` | the flush that proposes and sends the entry starts |
+//! | `commit` | the flush that finds the entry committed and locally synced starts |
+//! | `apply_queue` | the apply shard starts the entry's batch |
+//! | `apply_write` | the batch has been executed and written to the data engine |
+//! | `reply` | the batch's responses have been delivered |
 //!
-//! `total` is the time from the beginning of `inbox` to the end of `reply`. All stages are recorded together
-//! when a write is answered. So their counts are equal, and their sums add up to that of `total`. A write
-//! that is refused, or whose client no longer waits, is not recorded.
+//! `total` is the time from the start of `inbox` to the end of `reply`. All stages are recorded
+//! together when the response is delivered, so their counts are equal and their sums add up to
+//! `total`. A write that is refused, or whose client has stopped waiting, is not recorded.
 //!
-//! Two more stages concern the log, on leaders and followers: `log_queue` is recorded for each synced batch,
-//! `log_write` for each write, which joins the batches that wait. On a leader both are a part of `commit`:
+//! Two more stages measure the log on both leaders and followers. `log_queue` is recorded for each
+//! synced batch, and `log_write` for each write, which combines all waiting batches. On a leader,
+//! both are part of `commit`:
 //!
-//! | stage | from, to |
-//! |---|---|
-//! | `log_queue` | the shard hands the batch over, the log writer takes it |
-//! | `log_write` | the log writer begins to gather batches, they are written and synced |
+//! | stage | starts when | ends when |
+//! |---|---|---|
+//! | `log_queue` | the shard submits the batch | the log writer dequeues it |
+//! | `log_write` | the log writer starts gathering batches | they are written and synced |
 //!
 //! A flush reads the clock when it begins, so its own duration counts towards the following stage.
 //!
-//! The stepped core reads no clock: it uses the times of its events. Between two events the runtime reads
-//! the clock once for a batch.
+//! The stepped core never reads a clock, and uses the times of its events instead. Between two
+//! events, the runtime reads the clock once per batch.
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ use crate::metrics::histogram::Histogram;
 use crate::metrics::samples::Samples;
 use crate::request::pending::PendingRequest;
 
-/// A histogram for each stage. The module describes the stages.
+/// A histogram for each stage of a write. The module documentation lists the stages.
 #[derive(Debug, Default)]
 pub struct WriteStages {
     inbox: Histogram,
@@ -52,49 +53,49 @@ pub struct WriteStages {
 /// Stages of a single write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteSample {
-    /// Name and microseconds of each stage, in order.
+    /// Name and duration in microseconds of each stage, in order.
     pub stages: [(&'static str, u64); 6],
 }
 
 impl WriteSample {
-    /// The sum of all stages.
+    /// Returns the sum of all stages.
     pub fn total_us(&self) -> u64 {
         self.stages.iter().map(|(_, us)| us).sum()
     }
 }
 
-/// When a write passed the stages up to its proposal.
+/// The times at which a write reached each stage up to its proposal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteTimes {
     region_id: u64,
-    /// In whole microseconds of the driver's clock, as the two below.
+    /// All three times are whole microseconds on the driver's clock.
     arrived_us: u64,
     taken_us: u64,
     proposed_us: u64,
 }
 
-/// An executed write whose client still waits.
+/// An executed write whose client is still waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ExecutedWrite {
-    /// Times up to its proposal.
+    /// When the write passed each stage up to its proposal.
     pub times: WriteTimes,
-    /// When its entry was handed to apply, by the driver's clock.
+    /// When the write's entry was passed to the apply shard, by the driver's clock.
     pub committed: Duration,
 }
 
 /// When the batch of an apply shard passed each stage, by the driver's clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchTimes {
-    /// Its execution began.
+    /// When execution started.
     pub begun: Duration,
-    /// It was in the kv engine.
+    /// When the write to the data engine finished.
     pub written: Duration,
-    /// Its answers were delivered.
-    pub answered: Duration,
+    /// When the responses had been delivered.
+    pub responded: Duration,
 }
 
 impl WriteTimes {
-    /// Times of a write that is proposed at `at`, by the driver's clock.
+    /// Returns the times of a write that is proposed at `at`, by the driver's clock.
     pub(crate) fn proposed(pending: &PendingRequest, at: Duration) -> Self {
         WriteTimes {
             region_id: pending.request.header.region_id,
@@ -106,7 +107,7 @@ impl WriteTimes {
 }
 
 impl WriteStages {
-    /// Every stage with its name, in order.
+    /// Returns the name and histogram of every stage, in order.
     pub fn each(&self) -> [(&'static str, &Histogram); 9] {
         [
             ("inbox", &self.inbox),
@@ -121,7 +122,7 @@ impl WriteStages {
         ]
     }
 
-    /// Number and time of all syncs of the log.
+    /// Returns the number and total duration of all log syncs.
     pub fn log_syncs(&self) -> (u64, Duration) {
         let found = self.log_write.snapshot();
         (found.count, Duration::from_micros(found.sum_us))
@@ -132,10 +133,10 @@ impl WriteStages {
         if writes.is_empty() {
             return;
         }
-        let (begun, written, answered) = (
+        let (begun, written, responded) = (
             micros(batch.begun),
             micros(batch.written),
-            micros(batch.answered),
+            micros(batch.responded),
         );
         let count = writes.len() as u64;
         for ExecutedWrite { times, .. } in writes {
@@ -155,17 +156,17 @@ impl WriteStages {
             self.apply_queue.record(between(committed, begun), count);
         }
         self.apply_write.record(between(begun, written), count);
-        self.reply.record(between(written, answered), count);
+        self.reply.record(between(written, responded), count);
         let mut slowest = &writes[0];
         for write in writes {
             let arrived = write.times.arrived_us;
-            self.total.record(between(arrived, answered), 1);
+            self.total.record(between(arrived, responded), 1);
             if arrived < slowest.times.arrived_us {
                 slowest = write;
             }
         }
         let ExecutedWrite { times, committed } = slowest;
-        let total = Duration::from_micros(between(times.arrived_us, answered));
+        let total = Duration::from_micros(between(times.arrived_us, responded));
         self.samples.note(count, total, || {
             let committed = micros(*committed);
             let stages = [
@@ -174,13 +175,13 @@ impl WriteStages {
                 ("commit", between(times.proposed_us, committed)),
                 ("apply_queue", between(committed, begun)),
                 ("apply_write", between(begun, written)),
-                ("reply", between(written, answered)),
+                ("reply", between(written, responded)),
             ];
             (times.region_id, WriteSample { stages })
         });
     }
 
-    /// Samples of a region's writes, the oldest first.
+    /// Returns the samples of a region's writes, oldest first.
     pub fn samples_of(&self, region_id: u64) -> Vec<WriteSample> {
         self.samples.of_region(region_id)
     }
@@ -198,12 +199,13 @@ impl WriteStages {
     }
 }
 
-/// A time of the driver's clock in whole microseconds, enough for 584,000 years.
+/// Converts a time on the driver's clock to whole microseconds. A `u64` covers 584,000 years.
 fn micros(time: Duration) -> u64 {
     time.as_secs() * 1_000_000 + u64::from(time.subsec_micros())
 }
 
-/// The clock never goes back, but two threads that read it at once may report their times in either order.
+/// Returns the elapsed time, or 0 if it is negative. The clock is monotonic, but two threads that
+/// read it concurrently may report their times in either order.
 fn between(from_us: u64, to_us: u64) -> u64 {
     to_us.saturating_sub(from_us)
 }
@@ -228,7 +230,7 @@ mod tests {
         }
     }
 
-    /// Count and sum of each stage.
+    /// Returns the count and sum of each stage.
     fn found(stages: &WriteStages) -> Vec<(&'static str, u64, u64)> {
         let all = stages.each().into_iter();
         all.map(|(name, histogram)| {
@@ -239,9 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn the_stages_of_a_batch_add_up_to_the_total() {
+    fn stages_of_a_batch_add_up_to_the_total() {
         let stages = WriteStages::default();
-        // Two writes of an entry, one of the next entry, one of another region.
+        // Two writes in one entry, one in the next entry, and one in another region.
         let writes = [
             write(1_000, 1_010, 1_100, 3_000),
             write(1_005, 1_050, 1_100, 3_000),
@@ -251,7 +253,7 @@ mod tests {
         let batch = BatchTimes {
             begun: us(3_500),
             written: us(3_900),
-            answered: us(4_000),
+            responded: us(4_000),
         };
         stages.record_batch(&writes, &batch);
         let expected = [
@@ -275,12 +277,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_without_writes_records_nothing() {
+    fn batch_without_writes_records_nothing() {
         let stages = WriteStages::default();
         let batch = BatchTimes {
             begun: us(1),
             written: us(2),
-            answered: us(3),
+            responded: us(3),
         };
         stages.record_batch(&[], &batch);
         assert!(
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn log_batches_are_counted_each_and_a_clock_seen_out_of_order_is_no_time() {
+    fn log_stages_are_recorded_and_negative_durations_count_as_zero() {
         let stages = WriteStages::default();
         stages.record_log_queue(us(100), us(130));
         stages.record_log_queue(us(140), us(130));

@@ -1,35 +1,36 @@
-//! Log compaction: the leader decides, every replica truncates, a worker deletes.
+//! Log compaction: the leader decides, every replica truncates, and a worker deletes the entries.
 //!
-//! Tick      Every `log_gc_tick_interval` a leader looks at its log ([`compact_to`]) and
-//!           proposes a CompactLog entry if enough may go.
-//! Apply     The truncated index and its term go into the same batch as the applied index
-//!           (`apply::admin`).
-//! Applied   The shard frees the entries from its cache and lets the log gc worker delete
-//!           them from the raft engine, once the kv engine holds the truncated index
-//!           durably (rule `truncate-before-delete`).
+//! 1. Every `log_gc_tick_interval`, a leader checks its log ([`compact_to`]) and proposes a
+//!    CompactLog entry if enough entries can be removed.
+//! 2. Applying the entry writes the truncated index and term in the same batch as the applied index
+//!    (`apply::admin`).
+//! 3. The shard then frees the cached entries. The log GC worker deletes them from the Raft engine
+//!    once the truncated index is durable in the data engine (rule `truncate-before-delete`).
 //!
-//! Policy
-//! * Entries that every member has are deleted, once there are enough of them to be worth a log entry.
-//! * Once the log exceeds its limits of count or bytes, a member that was not heard from for two election
-//!   timeouts is ignored. A live follower that lags keeps the log up to twice the limits.
-//! * For a follower that recovers by a snapshot, the log behind the snapshot is kept: while the snapshot is
-//!   made, sent and installed, and until the follower has caught up. Without any part of it the follower
-//!   would need another snapshot at once. So this log may exceed the limits, as far as every store with a
-//!   replica has room:
-//!   - A store gives such logs half of its free space above `store.reserve-space`, and at most
-//!     [`HELD_LOG_BYTES_MAX`](crate::HELD_LOG_BYTES_MAX) (4 GiB), for all its regions together. The log that
-//!     has been kept for the longest time comes first (`held_logs`).
-//!   - The leader's heartbeats ask the followers for their limits (`log_room`). A store without an answer
-//!     has an earlier version, which may fail to start with many log files: there the log may have four
-//!     times the limit of bytes.
-//!   - It has at most [`HELD_ENTRIES_MAX`] entries.
-//!   - A log that exceeds this is no longer kept at all, as a part of it would be useless. The other rules
-//!     apply again.
-//!   - No log is kept for a snapshot or follower without progress for a minute, nor for a snapshot that no
-//!     follower needs any more (`recovery`).
+//! Policy:
+//! * Entries that every member has are removed once there are enough of them to justify a log
+//!   entry.
+//! * Once the log exceeds its entry or size limit, members that have been unresponsive for two
+//!   election timeouts are ignored. For a responsive but lagging follower, the log can grow to
+//!   twice the limits.
+//! * For a follower that recovers from a snapshot, the log after the snapshot is retained while the
+//!   snapshot is generated, sent and installed, and until the follower has caught up. If any part
+//!   were missing, the follower would immediately need another snapshot. This log may therefore
+//!   exceed the limits, provided that every store with a replica has space for it:
+//!   - A store allows such logs, across all its regions, half of its free space above
+//!     `store.reserve-space`, up to [`HELD_LOG_BYTES_MAX`](crate::HELD_LOG_BYTES_MAX) (4 GiB). The
+//!     log that has been retained longest has priority (`held_logs`).
+//!   - The leader's heartbeats ask the followers for their limits (`log_capacity`). A store that
+//!     reports none runs an older version, which may fail to start with many log files. For such a
+//!     store, the log is capped at four times the size limit.
+//!   - The log may have at most [`HELD_ENTRIES_MAX`] entries.
+//!   - A log that exceeds these limits is no longer retained at all, because a partial log would be
+//!     useless. The other rules then apply again.
+//!   - No log is retained for a snapshot or follower that has made no progress for a minute, or for
+//!     a snapshot that no follower needs any more (`recovery`).
 //!
-//! Invariant: truncated <= applied, on every replica; a CompactLog that does not move the
-//! truncated index forward changes nothing.
+//! Invariant: on every replica, the truncated index never exceeds the applied index. A CompactLog
+//! that does not advance the truncated index has no effect.
 
 use prost::Message as _;
 use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, CompactLogRequest};
@@ -42,40 +43,42 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// Most entries of a log that is kept for a snapshot: each takes 32 bytes of memory, and a start reads
-/// them all.
+/// Maximum number of entries in a log that is retained for a snapshot. Each entry takes 32 bytes of
+/// memory, and startup reads them all.
 const HELD_ENTRIES_MAX: u64 = 4 << 20;
-/// Size up to which a live follower that lags keeps the log, in limits.
-const SLOW_FOLLOWER_LIMITS: u64 = 2;
+/// How far the log may grow for a responsive but lagging follower, as a multiple of the limits.
+const SLOW_FOLLOWER_LIMIT_FACTOR: u64 = 2;
 
-/// Input of the policy: one follower.
+/// A follower's state, as input to the compaction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FollowerLog {
-    /// Its log matches the leader's up to here.
+    /// The follower's log matches the leader's up to this index.
     pub matched: u64,
-    /// It was heard from lately.
+    /// Whether the leader has heard from the follower recently.
     pub live: bool,
-    /// It has received a snapshot, and now receives the log behind that.
+    /// Whether the follower has received a snapshot and is now receiving the entries after it.
     pub catches_up: bool,
 }
 
-/// Input of the policy: a leader's log.
+/// The state of a leader's log, as input to the compaction policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogFacts {
     pub truncated: u64,
     pub applied: u64,
     pub last: u64,
-    /// Encoded bytes of the log.
+    /// Encoded size of the log.
     pub bytes: u64,
     pub followers: Vec<FollowerLog>,
-    /// Lowest index of a snapshot that is being made or sent.
+    /// Lowest index of any snapshot that is being generated or sent.
     pub snapshot: Option<u64>,
-    /// Most bytes that the log may have on every store with a replica, while it is kept for snapshots.
-    pub room: u64,
+    /// Maximum log size that every store with a replica can hold while the log is retained for
+    /// snapshots.
+    pub capacity: u64,
 }
 
 impl LogFacts {
-    /// The index from which on the log is within `times` times the limits, if all entries are equally large.
+    /// Returns the index to compact to for the log to fit in `times` times the limits, assuming
+    /// equally sized entries.
     fn horizon(&self, limits: &LogLimits, times: u64) -> u64 {
         let count = self.last.saturating_sub(self.truncated).max(1);
         let average = (self.bytes / count).max(1);
@@ -84,9 +87,9 @@ impl LogFacts {
         self.last.saturating_sub(window)
     }
 
-    /// The lowest index behind which a recovering follower needs the log.
+    /// Returns the lowest index after which a recovering follower needs the log.
     fn recovers_from(&self) -> Option<u64> {
-        // Ignores a snapshot that no follower needs any more.
+        // Ignore a snapshot that no follower needs any more.
         let needed = self
             .snapshot
             .filter(|index| self.followers.iter().any(|f| f.matched < *index));
@@ -98,23 +101,23 @@ impl LogFacts {
 /// The limits of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogLimits {
-    /// Entries.
+    /// Maximum number of entries.
     pub count: u64,
-    /// Bytes.
+    /// Maximum size in bytes.
     pub bytes: u64,
     /// Fewer entries than this are not worth a compaction.
     pub threshold: u64,
 }
 
-/// The policy: the index up to which the log should be compacted, if that is worth an entry. It is above the
-/// truncated index and not above the applied one.
+/// Implements the policy. Returns the index up to which the log should be compacted, if that
+/// justifies an entry. The index is above the truncated index and not above the applied index.
 pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
     let count = facts.last.saturating_sub(facts.truncated);
     let held_by_all = facts.followers.iter().map(|follower| follower.matched);
     let mut target = held_by_all.fold(facts.applied, u64::min);
     let over = count > limits.count || facts.bytes > limits.bytes;
     if over {
-        let horizon = facts.horizon(limits, SLOW_FOLLOWER_LIMITS);
+        let horizon = facts.horizon(limits, SLOW_FOLLOWER_LIMIT_FACTOR);
         let holding = facts
             .followers
             .iter()
@@ -122,11 +125,14 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
             .map(|follower| follower.matched);
         target = holding.fold(facts.applied, u64::min);
     }
-    // Within the ordinary limits there is always room.
-    if facts.bytes <= facts.room.max(limits.bytes) && count <= HELD_ENTRIES_MAX.max(limits.count) {
+    // A log within the normal limits can always be retained.
+    if facts.bytes <= facts.capacity.max(limits.bytes)
+        && count <= HELD_ENTRIES_MAX.max(limits.count)
+    {
         target = target.min(facts.recovers_from().unwrap_or(u64::MAX));
     }
-    // A compaction adds an entry itself. If it removed only one, it would cause the next compaction.
+    // A compaction adds an entry of its own. If it removed only one entry, it would trigger the
+    // next compaction.
     let worth = match over {
         true => 1,
         false => limits.threshold.max(2),
@@ -135,13 +141,13 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
 }
 
 impl<E: Engine> Peer<E> {
-    /// Proposes a compaction if a check is due and the policy asks for one.
+    /// Proposes a compaction if a check is due and the policy calls for one.
     pub(crate) fn maybe_compact_log(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if !self.leads() {
             if self.log_gc.has_led() {
                 self.log_gc.next_at = None;
-                self.log_gc.heard.clear();
+                self.log_gc.contacts.clear();
             }
             return;
         }
@@ -154,7 +160,8 @@ impl<E: Engine> Peer<E> {
         let facts = self.log_facts(context);
         let mut followers = facts.followers.iter();
         if self.snapshots.leads_since.is_some() && followers.any(|f| f.live && f.matched == 0) {
-            // A follower that has not answered yet may need the log behind a snapshot of the last leader.
+            // A follower that has not responded yet may need the log after a snapshot from the
+            // previous leader.
             return;
         }
         let Some(index) = compact_to(&log_limits(context.options), &facts) else {
@@ -168,7 +175,8 @@ impl<E: Engine> Peer<E> {
             facts.applied
         );
         if facts.recovers_from().is_some_and(|from| from < index) {
-            // This log is given up, so the next one that the region keeps ranks behind those of others.
+            // This log is released, so the next log that the region retains ranks after those of
+            // other regions.
             self.snapshots.since_ms = Some(context.now.wall_ms);
         }
         let Ok(term) = self.raft.storage().term(index) else {
@@ -188,7 +196,8 @@ impl<E: Engine> Peer<E> {
                 ..AdminRequest::default()
             }),
         };
-        // Refused during a leader transfer, or with too many uncommitted bytes: the next check tries again.
+        // Fails during a leader transfer, or with too many uncommitted bytes. The next check
+        // retries.
         if self
             .raft
             .propose(bytes::Bytes::new(), command.encode_to_vec().into())
@@ -196,7 +205,8 @@ impl<E: Engine> Peer<E> {
         {
             context.metrics.log_compactions_proposed.increment();
             if planted!(CompactAboveApplied) {
-                // Planted: entries go when their compaction is applied, up to what is applied.
+                // Planted fault: deletes the whole log without waiting for the compaction to be
+                // applied.
                 let (region_id, to_index) = (self.region.id, self.raft.storage().last().index);
                 let job = RegionJob::GcLog {
                     region_id,
@@ -207,7 +217,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Collects the input of the policy.
+    /// Collects the input for the compaction policy.
     pub(crate) fn log_facts(&self, context: &StepContext<'_>) -> LogFacts {
         let now = context.now.monotonic;
         let storage = self.raft.storage();
@@ -238,11 +248,11 @@ impl<E: Engine> Peer<E> {
             bytes: storage.log_bytes(),
             followers,
             snapshot: snapshots.filter(|index| *index >= truncated).min(),
-            room: self.log_room(context),
+            capacity: self.log_capacity(context),
         }
     }
 
-    /// The index from which on the log is within its ordinary limits.
+    /// Returns the index to compact to for the log to fit within its normal limits.
     pub(crate) fn log_horizon(&self, options: &StoreOptions) -> u64 {
         let storage = self.raft.storage();
         let facts = LogFacts {
@@ -254,7 +264,7 @@ impl<E: Engine> Peer<E> {
         facts.horizon(&log_limits(options), 1)
     }
 
-    /// Has the log gc worker delete the entries up to the truncated index.
+    /// Asks the log GC worker to delete the entries up to the truncated index.
     pub(crate) fn ask_log_gc(&mut self, context: &mut StepContext<'_>) {
         let to_index = self.raft.storage().truncated().index;
         if self.log_gc.outstanding || to_index <= self.log_gc.requested_to {
@@ -268,8 +278,8 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// The log gc worker has deleted entries. The answer may be meant for an earlier peer of the region,
-    /// which was destroyed meanwhile.
+    /// Handles the log GC worker's response. It may be meant for an earlier peer of the region that
+    /// has since been destroyed.
     pub(crate) fn on_log_deleted(&mut self, context: &mut StepContext<'_>, index: u64) {
         if !self.log_gc.outstanding {
             return;
@@ -312,7 +322,7 @@ mod tests {
         }
     }
 
-    /// A log of entries of ten bytes that is applied to its end.
+    /// Returns a fully applied log of ten-byte entries.
     fn log(truncated: u64, last: u64, followers: &[FollowerLog]) -> LogFacts {
         LogFacts {
             truncated,
@@ -321,24 +331,24 @@ mod tests {
             bytes: (last - truncated) * 10,
             followers: followers.to_vec(),
             snapshot: None,
-            room: 0,
+            capacity: 0,
         }
     }
 
     #[test]
-    fn compaction_is_no_reason_for_the_next_one() {
+    fn compaction_entry_does_not_trigger_another_compaction() {
         let limits = LogLimits {
             threshold: 1,
             ..LIMITS
         };
         let both = |last| [follower(last, true), follower(last, true)];
         assert_eq!(compact_to(&limits, &log(10, 12, &both(12))), Some(12));
-        // What is left is the entry that truncated the log.
+        // Only the CompactLog entry itself remains.
         assert_eq!(compact_to(&limits, &log(12, 13, &both(13))), None);
     }
 
     #[test]
-    fn what_all_have_goes_once_it_is_worth_it() {
+    fn fully_replicated_entries_are_compacted_at_the_threshold() {
         let both = [follower(60, true), follower(80, true)];
         assert_eq!(compact_to(&LIMITS, &log(10, 90, &both)), Some(60));
         assert_eq!(compact_to(&LIMITS, &log(11, 90, &both)), None);
@@ -350,19 +360,19 @@ mod tests {
         assert_eq!(
             compact_to(&LIMITS, &behind),
             None,
-            "not above what is applied"
+            "never above the applied index"
         );
     }
 
     #[test]
-    fn silent_follower_holds_the_log_up_to_the_limits_only() {
+    fn unresponsive_follower_holds_the_log_only_up_to_the_limits() {
         let one_silent = [follower(900, true), follower(20, false)];
         assert_eq!(compact_to(&LIMITS, &log(10, 1_010, &one_silent)), None);
         assert_eq!(compact_to(&LIMITS, &log(10, 1_011, &one_silent)), Some(900));
     }
 
     #[test]
-    fn live_slow_follower_holds_the_log_up_to_twice_the_limits() {
+    fn lagging_follower_holds_the_log_up_to_twice_the_limits() {
         let slow = [follower(2_000, true), follower(20, true)];
         assert_eq!(compact_to(&LIMITS, &log(10, 2_000, &slow)), Some(20));
         assert_eq!(compact_to(&LIMITS, &log(20, 2_020, &slow)), None);
@@ -370,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_count_as_the_number_of_entries_does() {
+    fn size_limit_triggers_compaction_like_the_entry_limit() {
         let slow = [follower(100, true), follower(20, true)];
         let heavy = |bytes| LogFacts {
             bytes,
@@ -381,54 +391,55 @@ mod tests {
     }
 
     #[test]
-    fn running_snapshot_holds_what_is_behind_it_as_far_as_there_is_room() {
+    fn log_after_a_snapshot_in_flight_is_retained_up_to_capacity() {
         let gone = [follower(3, false)];
-        let sending = |bytes, room| LogFacts {
+        let sending = |bytes, capacity| LogFacts {
             bytes,
             snapshot: Some(400),
-            room,
+            capacity,
             ..log(10, 3_000, &gone)
         };
         let most = 40 * LIMITS.bytes;
         assert_eq!(compact_to(&LIMITS, &sending(most, most)), Some(400));
         assert_eq!(compact_to(&LIMITS, &sending(most + 1, most)), Some(3_000));
-        // Where there is none the ordinary limits hold.
+        // Without extra capacity, the normal limits apply.
         assert_eq!(compact_to(&LIMITS, &sending(LIMITS.bytes, 0)), Some(400));
         let over = sending(LIMITS.bytes + 1, 0);
         assert_eq!(compact_to(&LIMITS, &over), Some(3_000));
     }
 
-    /// With a snapshot alone it would need the next one: the log went on meanwhile.
+    /// The log has grown since the snapshot, so without these entries the follower would need
+    /// another snapshot.
     #[test]
-    fn follower_that_has_its_snapshot_holds_the_log_until_it_has_caught_up() {
+    fn log_is_retained_until_a_follower_catches_up_after_a_snapshot() {
         let behind = |catches_up| {
             let lagging = FollowerLog {
                 catches_up,
                 ..follower(400, true)
             };
             LogFacts {
-                room: 40 * LIMITS.bytes,
+                capacity: 40 * LIMITS.bytes,
                 ..log(10, 9_000, &[follower(9_000, true), lagging])
             }
         };
         assert_eq!(compact_to(&LIMITS, &behind(true)), Some(400));
         assert_eq!(compact_to(&LIMITS, &behind(false)), Some(9_000));
-        let without_room = LogFacts {
+        let over_capacity = LogFacts {
             bytes: LIMITS.bytes + 1,
-            room: LIMITS.bytes,
+            capacity: LIMITS.bytes,
             ..behind(true)
         };
-        assert_eq!(compact_to(&LIMITS, &without_room), Some(9_000));
+        assert_eq!(compact_to(&LIMITS, &over_capacity), Some(9_000));
     }
 
-    /// Two followers took what they needed from the log while a snapshot was made for one.
+    /// Both followers caught up from the log while a snapshot was being generated for one of them.
     #[test]
-    fn snapshot_that_nobody_is_behind_holds_nothing() {
+    fn snapshot_that_no_follower_needs_does_not_hold_the_log() {
         let arrived = [follower(100, true), follower(100, true)];
-        let made = LogFacts {
+        let facts = LogFacts {
             snapshot: Some(59),
             ..log(10, 100, &arrived)
         };
-        assert_eq!(compact_to(&LIMITS, &made), Some(100));
+        assert_eq!(compact_to(&LIMITS, &facts), Some(100));
     }
 }

@@ -1,13 +1,15 @@
 //! Inputs and effects of a peer's step.
 //!
-//! Step     A peer gets a [`StepContext`] with the time, the settings and the [`Outbox`] of its shard. It
-//!          puts all its effects into the outbox.
-//! Flush    The shard turns the outbox into actions. Messages that need no sync leave at once. The log
-//!          records of all peers become one `LogBatch`. Votes and append responses travel in it: the log
-//!          writer sends them after its sync, without another step of the shard.
+//! A peer receives a [`StepContext`] with the time, the settings and its shard's [`Outbox`], and
+//! puts all its effects into the outbox.
 //!
-//! Invariant: a message in `after_sync` and the log records that it acknowledges are added by the same step,
-//! so they are in the same batch.
+//! On a flush, the shard turns the outbox into actions. Messages that need no sync are sent
+//! immediately. The log records of all peers become one `LogBatch`, which also carries votes and
+//! append responses. The log writer sends those right after the sync, without another step of the
+//! shard.
+//!
+//! Invariant: a message in `after_sync` and the log records that it acknowledges are added by the
+//! same step, so they are in the same batch.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +30,7 @@ use crate::request::{RegionResponse, Reply};
 use crate::throttle::Throttle;
 use crate::time::Now;
 
-/// Everything that a step may use beside its peer.
+/// Everything that a step needs besides the peer itself.
 pub(crate) struct StepContext<'a> {
     pub now: Now,
     pub store_id: u64,
@@ -39,17 +41,18 @@ pub(crate) struct StepContext<'a> {
     /// Number of peers in the shard, at least one.
     pub peers: usize,
     pub options: &'a StoreOptions,
-    /// Logs of this store that are kept long for followers that recover by a snapshot.
+    /// Tracks the logs that this store retains for followers recovering from a snapshot.
     pub held_logs: &'a HeldLogs,
     pub metrics: &'a StoreMetrics,
     pub out: &'a mut Outbox,
 }
 
-/// Effects that gather until the next flush.
+/// Effects that accumulate until the next flush.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub messages: BTreeMap<u64, Vec<RaftMessage>>,
-    /// Most messages to one store in the last flush, as an estimate for the next one.
+    /// The largest number of messages to one store in the last flush, used to preallocate for the
+    /// next flush.
     pub messages_expected: usize,
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
     pub reads: Vec<ReadTask>,
@@ -58,23 +61,23 @@ pub(crate) struct Outbox {
     pub reports: Vec<RegionHeartbeatRequest>,
     pub log: WriteBatch,
     pub log_sync: bool,
-    /// Messages by store that leave after `log` is synced.
+    /// Messages, by store, that are sent after `log` is synced.
     pub after_sync: BTreeMap<u64, Vec<RaftMessage>>,
-    /// Readys in `log` that must be synced: region and number.
+    /// Region ID and number of each Ready in `log` that must be synced.
     pub logged: Vec<(u64, u64)>,
     pub apply: Vec<ApplyTask>,
     pub jobs: Vec<RegionJob>,
-    /// Snapshot messages with the store of each receiver.
+    /// Snapshot messages, each with its recipient's store ID.
     pub snapshots: Vec<(u64, Box<RaftMessage>)>,
     pub store: Vec<StoreRequest>,
-    /// Splits to ask the driver for.
+    /// Splits to request from the driver.
     pub splits: Vec<SplitProposal>,
     /// Regions whose peers are scheduled for destruction, oldest first.
     pub destroy: Vec<u64>,
 }
 
 impl Outbox {
-    /// True if a flush would return any action but a log batch.
+    /// Returns whether a flush would produce any action other than a log batch.
     pub fn has_actions(&self) -> bool {
         let to_others = self.messages.is_empty() && self.snapshots.is_empty();
         let to_callers = self.replies.is_empty() && self.reads.is_empty();
@@ -83,13 +86,13 @@ impl Outbox {
         !(to_others && to_callers && to_store && to_driver && self.destroy.is_empty())
     }
 
-    /// Queues a message to a store; does nothing for `None`.
+    /// Queues a message to a store. Does nothing for `None`.
     pub fn send_to(&mut self, store_id: u64, message: Option<RaftMessage>) {
         if let Some(message) = message {
-            let room = self.messages_expected;
+            let capacity = self.messages_expected;
             let messages = self.messages.entry(store_id);
             messages
-                .or_insert_with(|| Vec::with_capacity(room))
+                .or_insert_with(|| Vec::with_capacity(capacity))
                 .push(message);
         }
     }

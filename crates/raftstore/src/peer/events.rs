@@ -1,4 +1,4 @@
-//! Dispatches a peer's events to its operations: requests, ticks, flushes and changes of the leader.
+//! Dispatches a peer's events: requests, ticks, flushes and leader changes.
 
 use strata_raft::Role;
 use strata_storage::Engine;
@@ -11,9 +11,9 @@ use crate::request::pending::PendingRequest;
 use crate::request::{Request, RequestBody};
 
 impl<E: Engine> Peer<E> {
-    /// Checks a request and queues it, or refuses it.
+    /// Validates a request, and then queues or refuses it.
     pub(crate) fn on_request(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
-        if let Some(error) = pending.given_up(context.now.monotonic) {
+        if let Some(error) = pending.abort_reason(context.now.monotonic) {
             context.metrics.requests_dropped.increment();
             context.out.replies.push((pending.reply, Err(error)));
             return;
@@ -77,7 +77,8 @@ impl<E: Engine> Peer<E> {
             ready = self.raft.tick(context.now.monotonic);
             let is_asking = self.raft.soft_state().role == Role::Candidate;
             if std::mem::take(&mut self.campaign_first) && self.leader == 0 && !is_asking {
-                // Refused if another peer leads or campaigns already, which serves as well.
+                // This fails if another peer is already leading or campaigning, which is just as
+                // good.
                 let _ = self.raft.campaign(context.now.monotonic);
                 ready = true;
             }
@@ -116,8 +117,8 @@ impl<E: Engine> Peer<E> {
         refuse_expired(&mut self.parked, context, now, park_time, &error);
     }
 
-    /// Runs once a flush, after all events: proposes queued writes, starts read index rounds, processes
-    /// Readys until there is none, and publishes the peer's view.
+    /// Runs once per flush, after all events. Proposes queued writes, starts read index rounds,
+    /// processes Readys until none is left, and publishes the peer's view.
     pub(crate) fn collect(&mut self, context: &mut StepContext<'_>) {
         self.propose_changes(context);
         self.propose_writes(context);
@@ -130,13 +131,13 @@ impl<E: Engine> Peer<E> {
                 break;
             }
             self.on_ready(context);
-            // After a change of role, requests that waited for a leader can be proposed.
+            // After a role change, requests that were waiting for a leader can be proposed.
             self.propose_changes(context);
             self.propose_writes(context);
             self.ask_reads(context);
             if self.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
-                // Apply is behind, so further committed entries can wait: with one Ready a flush, other
-                // peers of the shard get their turn.
+                // Apply is lagging, so further committed entries can wait. Taking only one Ready
+                // per flush gives the shard's other peers a turn.
                 break;
             }
         }
@@ -147,19 +148,19 @@ impl<E: Engine> Peer<E> {
         self.publish(context.now.monotonic);
     }
 
-    /// Handles a new leader, or the loss of the old one: all requests that are not proposed are checked
-    /// and queued again.
+    /// Handles a new leader or the loss of the old one. All requests that have not been proposed
+    /// are revalidated and queued again.
     pub(crate) fn on_leader_change(&mut self, context: &mut StepContext<'_>, led_before: bool) {
         let now = context.now.monotonic;
         if led_before && !self.leads() && !self.proposals.is_empty() {
             self.lost_leadership_at = Some(now);
         }
-        // Its entries are those of an earlier leadership.
+        // The entries in the window belong to an earlier term as leader.
         self.window.clear();
         self.changes.end_split(None);
         if self.leads() {
             self.lost_leadership_at = None;
-            // No follower has answered this leader yet.
+            // No follower has responded to this leader yet.
             self.view.set_lagging(Vec::new());
             self.snapshots.leads_since = Some(now);
             self.size.forget();
@@ -176,7 +177,7 @@ impl<E: Engine> Peer<E> {
         self.report_if_leader(context);
     }
 
-    /// Tells the Raft core that messages to a store did not arrive.
+    /// Reports to the Raft core that messages to a store could not be delivered.
     pub(crate) fn on_unreachable(&mut self, store_id: u64) {
         let unreachable = self
             .region

@@ -1,18 +1,20 @@
 //! Hibernation: an idle peer skips the ticks that would do nothing.
 //!
-//! Sleep   After a flush or a tick without work, [`Peer::maybe_hibernate`] computes how many of the next
-//!         ticks would only count. That is none while a request, a proposal or a timer is pending. The shard
-//!         skips the peer for that many ticks, or until the first periodic work is due.
-//! Wake    Any event for the peer wakes it. The skipped ticks are counted first, all at once, so its Raft
-//!         core is in the state that it would have with them.
+//! After a flush or an idle tick, [`Peer::maybe_hibernate`] computes how many of the next ticks
+//! would only advance a counter. That number is zero while a request, proposal or timer is pending.
+//! The shard skips the peer for that many ticks, or until periodic work is due.
 //!
-//! Why: a tick checks every queue of a peer, and most regions of a store are idle. With many peers these
-//! checks miss the processor's caches and cost more than the work itself.
+//! Any event wakes the peer. The skipped ticks are first counted all at once, so the Raft core is
+//! in the same state as if it had received them.
 //!
-//! Invariant: a skipped tick would have had no effect but to raise Raft's tick count. (`leader_heard_at` of
-//! a leader may lag by the ticks between two heartbeats, which does not matter: it is compared with seconds.)
+//! Hibernation matters because a tick checks all of a peer's queues, and most regions on a store
+//! are idle. With many peers, these checks miss the CPU caches and cost more than the real work.
 //!
-//! Whatever [`Peer::on_tick`] checks must be checked here, too.
+//! Invariant: a skipped tick would have done nothing except increment Raft's tick count. (A
+//! leader's `leader_contact_at` may lag by one heartbeat interval. That is harmless, because it is
+//! compared with timeouts of several seconds.)
+//!
+//! Everything that [`Peer::on_tick`] checks must also be checked here.
 
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ use crate::region::change_peers::region::is_joint;
 use crate::region::stale_peer::stale_time;
 
 impl<E: Engine> Peer<E> {
-    /// Ends the hibernation before an event: counts the skipped ticks up to `ticks`.
+    /// Wakes the peer before an event, and counts the skipped ticks up to `ticks`.
     pub(crate) fn wake(&mut self, ticks: u64) {
         assert!(
             ticks >= self.hibernation.counted,
@@ -40,10 +42,10 @@ impl<E: Engine> Peer<E> {
         self.hibernation = Hibernation::awake(ticks);
     }
 
-    /// Begins to hibernate if the peer is idle. All ticks up to `ticks` must be counted.
+    /// Starts hibernating if the peer is idle. All ticks up to `ticks` must have been counted.
     pub(crate) fn maybe_hibernate(&mut self, options: &StoreOptions, ticks: u64) {
         let is_watching = self
-            .leader_heard_at
+            .leader_contact_at
             .is_some_and(|tick| self.awaits_catch_up(tick, options));
         let until = match self.is_idle() && !is_watching && !self.awaits_measure(options) {
             true => self.next_due(options),
@@ -56,8 +58,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// True if nothing is pending that a tick would check. Checks that are cheap, or often true under load,
-    /// come first.
+    /// Returns whether a tick would find nothing pending. Conditions that are cheap, or often true
+    /// under load, are checked first.
     fn is_idle(&self) -> bool {
         let waits = !self.proposals.is_empty()
             || !self.writes.is_empty()
@@ -68,14 +70,14 @@ impl<E: Engine> Peer<E> {
             || self.campaigns_first()
             || self.is_installing()
             || self.changes.is_due()
-            || self.snapshots.are_timed()
+            || self.snapshots.has_timers()
             || self.raft.storage().has_snapshot_request()
             || self.leads() && is_joint(&self.region)
             || self.raft.has_ready();
         !waits
     }
 
-    /// When the next periodic work is due; `None`: with the next tick.
+    /// Returns when the next periodic work is due, or `None` if it is due on the next tick.
     fn next_due(&self, options: &StoreOptions) -> Option<Duration> {
         if self.leads() {
             let report = self.reported_at? + options.report_interval;
@@ -83,7 +85,7 @@ impl<E: Engine> Peer<E> {
         } else if self.log_gc.has_led() {
             None
         } else {
-            Some(self.leader_heard_at? + stale_time(options))
+            Some(self.leader_contact_at? + stale_time(options))
         }
     }
 }

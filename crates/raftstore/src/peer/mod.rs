@@ -1,23 +1,23 @@
 //! One replica of one region on this store.
 //!
-//! A peer owns the Raft core with its storage, and all pending requests: those that wait for a leader,
-//! queued writes, proposals, reads, a leader transfer. This file creates the peer from the parts in `state/`.
-//! Each operation has a file of its own with methods of [`Peer`]: in `peer/` what a replica does by itself,
-//! in `region/` what changes the region. Imports point from the operations to this file, and from here to
-//! `state/`.
+//! A peer owns the Raft core with its storage, and all pending requests: requests that wait for a
+//! leader, queued writes, proposals, reads and a leader transfer. This file assembles the peer from
+//! the types in `state/`. Each operation has its own file of [`Peer`] methods: `peer/` contains the
+//! operations of a single replica, and `region/` those that change the region. The operations
+//! import this file, and this file imports `state/`.
 //!
-//! Invariants
+//! Invariants:
 //! * Every request is in exactly one queue, or its reply is in the outbox.
-//! * `leader` and `term` are those of the last Ready, which are also the published ones.
+//! * `leader` and `term` are the values from the last Ready, and match the published view.
 //!
-//! Elsewhere: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persisted, applied),
-//! `read_index` (reads), `send`, `transfer_leader`, `report`.
+//! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persistence
+//! and apply results), `read_index` (reads), `send`, `transfer_leader` and `report`.
 
 mod compact_log;
 pub(crate) mod context;
 mod events;
 mod hibernate;
-mod log_room;
+mod log_capacity;
 mod propose;
 mod read_index;
 mod replicate;
@@ -57,39 +57,38 @@ use crate::peer::state::write_window::WriteWindow;
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::time::Now;
 
-/// Bytes of committed entries that are taken from the Raft core, or from the log, in one
-/// step.
+/// Maximum size of the committed entries that one step takes from the Raft core or from the log.
 pub(crate) const MAX_COMMITTED_BYTES_PER_READY: u64 = 1 << 20;
 
 /// A replica of a region.
 pub struct Peer<E: Engine> {
     /// Ticks that the shard may skip for this peer.
     pub(crate) hibernation: Hibernation,
-    /// True if it has handled an event since the last flush.
+    /// Whether the peer has handled an event since the last flush.
     pub(crate) touched: bool,
     pub(crate) region: Arc<Region>,
-    /// New regions of the last split, as they were then. Errors name them to clients that still send their
-    /// keys here.
+    /// The regions that the last split created, as they were at that time. They are included in
+    /// errors for clients that still send those regions' keys to this peer.
     pub(crate) split_off: Arc<[Region]>,
     pub(crate) peer: metapb::Peer,
     pub(crate) raft: RawNode<PeerStorage<E>>,
     pub(crate) view: Arc<PeerView>,
     /// Term as of the last Ready.
     pub(crate) term: u64,
-    /// Peer id of the leader as of the last Ready; 0: none.
+    /// Peer ID of the leader as of the last Ready, or 0 if there is none.
     pub(crate) leader: u64,
     pub(crate) committed: u64,
     pub(crate) apply_state: RaftApplyState,
-    /// Encoded bytes of the entries above the applied index and up to `applying_index`.
+    /// Encoded size of the entries above the applied index, up to `applying_index`.
     pub(crate) apply_backlog_bytes: usize,
-    /// Index of the last entry handed to apply.
+    /// Index of the last entry that was passed to the apply shard.
     pub(crate) applying_index: u64,
-    /// Index of the last entry that may be applied: committed, and synced here. Invariant: not below
-    /// `applying_index`; above it only while the backlog is full, a snapshot is installed, or entries are
-    /// fetched.
+    /// Index of the last entry that may be applied, because it is committed and locally synced.
+    /// Never below `applying_index`, and above it only while the backlog is full, a snapshot is
+    /// being installed, or entries are being fetched.
     pub(crate) applicable_index: u64,
-    /// Commit index on disk at the start. Until it is applied again, the region may lack changes that are
-    /// known to be committed.
+    /// The commit index on disk at startup. Until the log is replayed up to this index, the region
+    /// may lack changes that are known to be committed.
     replay_to: u64,
     /// Readys that are not synced yet, oldest first.
     pub(crate) unsynced: VecDeque<UnsyncedReady>,
@@ -97,13 +96,13 @@ pub struct Peer<E: Engine> {
     pub(crate) writes: WriteQueue,
     /// Writes that are proposed and not applied, and their recent rate.
     pub(crate) window: WriteWindow,
-    /// Proposals since the last Ready. The next one tells their terms.
+    /// Proposals since the last Ready. The next Ready determines their terms.
     pub(crate) fresh: Vec<FreshProposal>,
-    /// Reads that need a clock entry, which is not proposed yet.
+    /// Reads that need a clock entry that has not been proposed yet.
     pub(crate) needs_clock_entry: Vec<ReadTask>,
     /// The next flush proposes a clock entry even if no read needs one.
     pub(crate) advance_clock: bool,
-    /// Proposals whose entries are not handed to apply yet, by ascending index.
+    /// Proposals whose entries have not been passed to the apply shard yet, in index order.
     pub(crate) proposals: VecDeque<Proposal>,
     pub(crate) reads: Reads,
     pub(crate) transfer: Option<Transfer>,
@@ -112,30 +111,33 @@ pub struct Peer<E: Engine> {
     pub(crate) addresses: Addresses,
     /// Requests that wait for a leader.
     pub(crate) parked: VecDeque<PendingRequest>,
-    /// When this peer lost its leadership with proposals pending. They are answered after `park_time` at
-    /// the latest.
+    /// When this peer lost leadership with proposals pending. They receive a response within
+    /// `park_time`.
     pub(crate) lost_leadership_at: Option<Duration>,
     pub(crate) reported_at: Option<Duration>,
-    /// The pending peers in that report.
+    /// The pending peers in the last report.
     pub(crate) reported_pending: Vec<u64>,
     pub(crate) clock_proposed_at: Option<Duration>,
-    /// When it last heard from a leader, or last asked the other members whether it still is one.
-    pub(crate) leader_heard_at: Option<Duration>,
-    /// Time without a leader before that, since the other members were last asked.
+    /// When this peer last heard from a leader, or last asked the other members whether it is still
+    /// a member.
+    pub(crate) leader_contact_at: Option<Duration>,
+    /// Time that this peer spent without a leader before `leader_contact_at`, since it last asked the
+    /// other members.
     pub(crate) leaderless_for: Duration,
-    /// True: the next flush begins to destroy this peer.
+    /// Whether the next flush starts destroying this peer.
     pub(crate) destroy_scheduled: bool,
     pub(crate) log_gc: LogGc,
     pub(crate) size: RegionSize,
     pub(crate) snapshots: SnapshotSends,
-    /// A snapshot that is being installed here.
+    /// The snapshot that this peer is installing, if any.
     pub(crate) install: Option<Install>,
-    /// The store FSM has not answered the reservation of a snapshot's range.
+    /// Whether the peer is waiting for the store FSM to reserve a snapshot's range.
     pub(crate) reservation_pending: bool,
-    /// True: this peer campaigns with its first tick, as its region never had a leader: the first peer of a
-    /// new cluster's region, or after a split the one beside the old leader.
+    /// Whether this peer campaigns on its first tick, because its region has never had a leader.
+    /// Set for the first peer of a bootstrapped region, and after a split for the new peer on the
+    /// old leader's store.
     campaign_first: bool,
-    /// Counts of the Raft core that are already in the metrics.
+    /// The Raft core's counters that have already been added to the metrics.
     counted: Counts,
 }
 
@@ -143,7 +145,7 @@ impl<E: Engine> Peer<E> {
     /// Starts the replica from its storage.
     ///
     /// # Errors
-    /// The stored state contradicts itself; the process must not go on.
+    /// The stored state is inconsistent, and the process must stop.
     pub fn new(
         options: &StoreOptions,
         region: Arc<Region>,
@@ -154,7 +156,8 @@ impl<E: Engine> Peer<E> {
     ) -> Result<Self, strata_raft::Error> {
         let apply_state = *storage.apply_state();
         let hard_state = *storage.hard_state();
-        // A replica with the bootstrap's state, or with none, has not voted or acknowledged anything.
+        // A replica with the bootstrap state, or with no state, has not voted or acknowledged
+        // anything.
         let never_led = hard_state.term == BOOTSTRAP_TERM && hard_state.vote == 0;
         let fresh = never_led || hard_state == HardState::default();
         let install = storage
@@ -201,7 +204,7 @@ impl<E: Engine> Peer<E> {
             reported_at: None,
             reported_pending: Vec::new(),
             clock_proposed_at: None,
-            leader_heard_at: None,
+            leader_contact_at: None,
             leaderless_for: Duration::ZERO,
             destroy_scheduled: false,
             log_gc: LogGc::new(apply_state.truncated_index),
@@ -217,52 +220,53 @@ impl<E: Engine> Peer<E> {
         Ok(this)
     }
 
-    /// Id of the region.
+    /// Returns the region's ID.
     pub fn region_id(&self) -> u64 {
         self.region.id
     }
 
-    /// False for a peer that a message created and that waits for its first snapshot.
+    /// Returns false for a peer that was created by a message and is waiting for its first
+    /// snapshot.
     pub fn is_initialized(&self) -> bool {
         !self.region.peers.is_empty()
     }
 
-    /// The Raft core, for inspection.
+    /// Returns the Raft core, for inspection.
     pub fn raft(&self) -> &RawNode<PeerStorage<E>> {
         &self.raft
     }
 
-    /// Applied and truncated index, and the region's clock.
+    /// Returns the applied index, truncated index and region clock.
     pub fn apply_state(&self) -> &RaftApplyState {
         &self.apply_state
     }
 
-    /// True while entries are applied again whose effects a crash has lost.
+    /// Returns whether the peer is still replaying entries whose effects were lost in a crash.
     pub(crate) fn is_replaying(&self) -> bool {
         self.apply_state.applied_index < self.replay_to
     }
 
-    /// True if this peer leads, as of the last Ready.
+    /// Returns whether this peer is the leader, as of the last Ready.
     pub fn leads(&self) -> bool {
         self.leader == self.peer.id
     }
 
-    /// True if this peer campaigns with its first tick, which has not come yet.
+    /// Returns whether this peer will campaign on its first tick, which is still to come.
     pub(crate) fn campaigns_first(&self) -> bool {
         self.campaign_first
     }
 
-    /// Sets whether this peer campaigns with its first tick.
-    pub(crate) fn campaigns_at_once(&mut self, campaigns: bool) {
+    /// Sets whether this peer campaigns on its first tick.
+    pub(crate) fn set_campaign_first(&mut self, campaigns: bool) {
         self.campaign_first = campaigns;
     }
 
-    /// The leader as of the last Ready.
+    /// Returns the leader as of the last Ready.
     pub(crate) fn known_leader(&self) -> Option<metapb::Peer> {
         find_peer(&self.region, self.leader)
     }
 
-    /// Adds what the Raft core has counted since the last call to the metrics.
+    /// Adds the increase in the Raft core's counters since the last call to the metrics.
     pub(crate) fn note_counts(&mut self, metrics: &StoreMetrics) {
         let counts = self.raft.counts();
         let before = std::mem::replace(&mut self.counted, counts);
@@ -303,8 +307,8 @@ impl<E: Engine> Peer<E> {
     }
 }
 
-/// Removes and answers the requests that were cancelled, have passed their deadline, or have waited for
-/// `park_time`; the last get `error`.
+/// Removes and fails the requests that were cancelled, have passed their deadline, or have waited
+/// for `park_time`. Those that waited for `park_time` receive `error`.
 pub(crate) fn refuse_expired(
     queue: &mut VecDeque<PendingRequest>,
     context: &mut StepContext<'_>,
@@ -317,7 +321,7 @@ pub(crate) fn refuse_expired(
     }
     for pending in std::mem::take(queue) {
         let refusal = pending
-            .given_up(now)
+            .abort_reason(now)
             .or_else(|| (pending.arrived + park_time <= now).then(|| error.clone()));
         match refusal {
             None => queue.push_back(pending),
@@ -351,9 +355,10 @@ fn raft_config(
         max_committed_bytes_per_ready: MAX_COMMITTED_BYTES_PER_READY,
         check_quorum: true,
         pre_vote: true,
-        // Without it half of all messages would only carry commit indices when writes come one by one.
+        // Otherwise, with sequential writes, half of all messages would carry only a commit index.
         lazy_commit: true,
-        // Apply writes them without a flush (rule `change-committed-for-good`).
+        // Apply writes conf changes without flushing the data engine (rule
+        // `change-committed-for-good`).
         sync_changes: true,
         quiet_after_start,
         seed: options.seed ^ region.id.rotate_left(32),

@@ -1,23 +1,27 @@
-//! Writes: queued, proposed, answered.
+//! Queues writes, proposes them and responds to them.
 //!
-//! Queue    Writes that arrive before a flush gather in the region's queue. A write is refused at once if the
-//!          queue is full, if it needs disk space and the disk is nearly full, or if it would wait too long
-//!          behind others (`write_window`, `throttle`). It stays in the queue no longer than `park_time` or
-//!          `max_write_wait`, whichever is longer.
-//! Propose  Small writes share one entry, which carries the leader's time and the region's epoch. Writes
-//!          that were cancelled or have passed their deadline are refused: they are not in the log yet.
-//! Name     The next Ready tells the term of the entry. Term and index identify the proposal from then on.
-//! Answer   Apply executes the entry and answers its proposal. If another entry was committed at that index,
-//!          the writes were never executed and are answered `StaleCommand`.
-//! Give up  `Undetermined` means that the write may still be executed. It is the answer in three cases:
-//!          the write's deadline has passed; the leadership was lost `park_time` ago; this peer leads again
-//!          and overwrites the index.
+//! 1. Writes that arrive before a flush accumulate in the region's queue. A write is refused
+//!    immediately if the queue is full, if it needs disk space and the disk is nearly full, or if
+//!    it would wait too long for earlier writes (`write_window`, `throttle`). It stays queued for
+//!    at most `park_time` or `max_write_wait`, whichever is longer.
+//! 2. Small writes are proposed together in one entry, which carries the leader's time and the
+//!    region's epoch. Writes that were cancelled or have passed their deadline are refused before
+//!    they enter the log.
+//! 3. The next Ready reveals the entry's term. From then on, the term and index identify the
+//!    proposal.
+//! 4. The apply shard executes the entry and responds to its proposal. If a different entry was
+//!    committed at that index, the writes were never executed and fail with `StaleCommand`.
 //!
-//! Invariants
+//! `Undetermined` means that the write may still be executed. It is returned in three cases: the
+//! write's deadline has passed, the peer lost leadership `park_time` ago, or the peer has become
+//! leader again and overwrites the index.
+//!
+//! Invariants:
 //! * Only data commands share an entry.
-//! * A write that is refused with any error but `Undetermined` was not executed and never will be.
-//! * A Ready is taken right after proposing, before any other event. So the Ready holds the
-//!   proposed entry at the index that the Raft core returned for it.
+//! * A write that fails with any error other than `Undetermined` was not executed and never will
+//!   be.
+//! * A Ready is taken right after proposing, before any other event. The Ready therefore contains
+//!   the proposed entry at the index that the Raft core returned for it.
 
 use std::time::Duration;
 
@@ -37,30 +41,31 @@ use crate::request::RequestBody;
 use crate::request::limits::attach_limits;
 use crate::request::pending::{Expiry, PendingRequest, ReadTask};
 
-/// Shortest pause that a refused client is told to make.
+/// Minimum backoff that is suggested to a refused client.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// Shortest time between two entries that only move a region's clock.
+/// Minimum interval between two entries that only advance the region clock.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A write with a shorter estimated wait is accepted however close its deadline is, as the estimate may be
-/// wrong.
-const WAIT_ALWAYS: Duration = Duration::from_millis(500);
+/// A write with a shorter estimated wait is accepted regardless of its deadline, because the
+/// estimate may be wrong.
+const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
-/// The deadline of proposed [`Changes`](crate::Changes): their sender holds latches until it knows the outcome.
+/// Proposed [`Changes`](crate::Changes) never time out, because their sender holds latches until it
+/// knows the outcome.
 const NO_DEADLINE: Duration = Duration::MAX;
 
 impl<E: Engine> Peer<E> {
-    /// Queues a write, or refuses it. The next flush proposes it.
+    /// Queues a write for the next flush to propose, or refuses it.
     pub(crate) fn on_write(&mut self, context: &mut StepContext<'_>, mut pending: PendingRequest) {
         assert!(
             self.leads(),
-            "region {}: peer {} takes a write, peer {} leads",
+            "region {}: peer {} accepted a write, but the leader is peer {}",
             self.region.id,
             self.peer.id,
             self.leader
         );
         if let Some(shortage) = context.disk_nearly_full
-            && needs_room(&pending)
+            && needs_disk_space(&pending)
         {
             context.metrics.requests_disk_full.increment();
             let store_id = context.store_id;
@@ -68,10 +73,10 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
-        let room = context.options.max_queued_write_bytes;
+        let max_bytes = context.options.max_queued_write_bytes;
         let queued = self.writes.bytes();
         if self.writes.len() >= context.options.max_parked_requests
-            || (queued > 0 && queued + pending.bytes > room)
+            || (queued > 0 && queued + pending.bytes > max_bytes)
         {
             context.metrics.requests_busy.increment();
             context
@@ -81,21 +86,25 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let now = context.now.monotonic;
-        // The cluster's own writes are small, and timestamps wait for them.
+        // System writes are exempt: they are small, and timestamp allocation waits for them.
         let is_throttled = context.throttle.is_active()
             && !matches!(pending.request.body, RequestBody::SystemWrite(_));
         let mut wait = self.window.wait(now, self.writes.len());
         if is_throttled {
             wait = wait.max(context.throttle.wait(now));
         }
-        // Half of the time until the deadline: the rest is for the write itself and for a low estimate.
+        // Allow half of the time until the deadline. The rest covers the write itself and any
+        // underestimate.
         let left = pending.request.header.deadline.saturating_sub(now) / 2;
-        let patience = context.options.max_write_wait.min(left.max(WAIT_ALWAYS));
-        if wait > patience {
+        let max_wait = context
+            .options
+            .max_write_wait
+            .min(left.max(WAIT_ALWAYS_ACCEPTED));
+        if wait > max_wait {
             context.metrics.requests_busy.increment();
             let error = Error::ServerIsBusy {
                 reason: "the region receives writes faster than it can execute them",
-                backoff_ms: (wait - patience)
+                backoff_ms: (wait - max_wait)
                     .min(context.options.max_write_wait)
                     .max(BACKOFF_MIN)
                     .as_millis() as u64,
@@ -110,12 +119,12 @@ impl<E: Engine> Peer<E> {
         self.writes.push_back(pending);
     }
 
-    /// Proposes queued writes until the log or apply has too many.
+    /// Proposes queued writes until too many are uncommitted or unapplied.
     pub(crate) fn propose_writes(&mut self, context: &mut StepContext<'_>) {
         self.propose_clock(context);
         while self.leads()
             && !self.writes.is_empty()
-            // They would be applied after the split, and refused for its new epoch.
+            // The writes would be applied after the split, and refused because of the new epoch.
             && !self.changes.is_splitting()
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
             && !self.has_deferred()
@@ -128,7 +137,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Takes as many writes as may share an entry, at least one.
+    /// Dequeues as many writes as may share an entry. The first write is taken regardless of its
+    /// size.
     fn take_group(&mut self, context: &mut StepContext<'_>) -> Vec<PendingRequest> {
         let (mut bytes, mut commands, mut rewrites) = (0, 0, 0);
         let mut group = Vec::new();
@@ -142,8 +152,8 @@ impl<E: Engine> Peer<E> {
             if !group.is_empty() && !fits {
                 break;
             }
-            let pending = self.writes.pop_front().expect("looked at above");
-            let refusal = pending.given_up(context.now.monotonic);
+            let pending = self.writes.pop_front().expect("checked above");
+            let refusal = pending.abort_reason(context.now.monotonic);
             if let Some(error) = refusal.or_else(|| self.check_term(&pending)) {
                 context.metrics.requests_dropped.increment();
                 context.out.replies.push((pending.reply, Err(error)));
@@ -157,7 +167,8 @@ impl<E: Engine> Peer<E> {
         group
     }
 
-    /// Refuses changes that were computed in another term: its leaders may have written the same keys.
+    /// Refuses changes that were computed in another term, because another leader may have written
+    /// the same keys since.
     fn check_term(&self, pending: &PendingRequest) -> Option<Error> {
         let RequestBody::Changes(changes) = &pending.request.body else {
             return None;
@@ -169,7 +180,7 @@ impl<E: Engine> Peer<E> {
         })
     }
 
-    /// Proposes one entry. False: the Raft core refused it, and the writes are back in the queue.
+    /// Proposes one entry. If the Raft core refuses it, requeues the writes and returns false.
     fn propose_group(
         &mut self,
         context: &mut StepContext<'_>,
@@ -201,7 +212,8 @@ impl<E: Engine> Peer<E> {
                 true
             }
             Err(_) => {
-                // Too many uncommitted bytes, a leader transfer, or this peer no longer leads.
+                // There are too many uncommitted bytes, a leader transfer is in progress, or this
+                // peer is no longer the leader.
                 let mut commands = entry.commands.into_iter();
                 for (pending, count) in group.iter_mut().zip(counts) {
                     restore_commands(pending, commands.by_ref().take(count));
@@ -221,9 +233,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// A read has found a value that has expired by the leader's time and not by the region's clock. The
-    /// next flush proposes a clock entry, at most one a second; in between, the region's clock alone
-    /// decides.
+    /// Handles a read that found a value that has expired by the leader's time but not by the
+    /// region clock. The next flush proposes a clock entry, at most once a second. In between,
+    /// reads use only the region clock.
     pub(crate) fn on_needs_clock_entry(
         &mut self,
         context: &mut StepContext<'_>,
@@ -258,7 +270,8 @@ impl<E: Engine> Peer<E> {
                 let waiting = reads.into_iter().map(Waiting::Clock).collect();
                 self.fresh.push(FreshProposal { index, waiting });
             }
-            // Refused as in `propose_group`: the region's clock alone decides.
+            // Refused for the same reasons as in `propose_group`. The reads use only the region
+            // clock.
             Err(_) => context.out.reads.extend(reads),
         }
     }
@@ -270,19 +283,19 @@ impl<E: Engine> Peer<E> {
         }
         let error = busy(context);
         let now = context.now.monotonic;
-        let patience = context
+        let max_wait = context
             .options
             .park_time
             .max(context.options.max_write_wait);
         let mut waiting = self.writes.take();
-        refuse_expired(&mut waiting, context, now, patience, &error);
+        refuse_expired(&mut waiting, context, now, max_wait, &error);
         waiting
             .into_iter()
             .for_each(|pending| self.writes.push_back(pending));
     }
 
-    /// Answers proposals with `Undetermined` at their deadline, and all of them `park_time` after this peer
-    /// has lost its leadership, so that clients look for the new leader.
+    /// Fails proposals with `Undetermined` at their deadline. Also fails all of them `park_time`
+    /// after this peer loses leadership, so that clients look for the new leader.
     pub(crate) fn expire_proposals(&mut self, context: &mut StepContext<'_>) {
         if self.proposals.is_empty() && self.lost_leadership_at.is_none() {
             return;
@@ -305,7 +318,8 @@ impl<E: Engine> Peer<E> {
         }
         let leads = self.leads();
         for proposal in &mut self.proposals {
-            // If an earlier leadership's entry was overwritten, nothing may ever be applied at its index.
+            // If an entry from an earlier term was overwritten, it is possible that nothing is ever
+            // applied at its index.
             let is_of_past_term = leads && proposal.id.term < self.term;
             for waiting in &mut proposal.waiting {
                 let ends = is_of_past_term
@@ -325,16 +339,16 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Answers earlier proposals from the index of `id` on, where this leader's log now holds other entries,
-    /// with `Undetermined`. They may still be executed: until an entry of this term is committed, a replica
-    /// that holds the old entries may win an election and commit them.
+    /// Fails earlier proposals at or after the index of `id` with `Undetermined`, because this
+    /// leader's log now has different entries there. They may still be executed: until an entry of
+    /// this term is committed, a replica with the old entries can win an election and commit them.
     pub(crate) fn drop_overwritten(&mut self, context: &mut StepContext<'_>, id: EntryId) {
         while self
             .proposals
             .back()
             .is_some_and(|last| last.id.index >= id.index)
         {
-            let overwritten = self.proposals.pop_back().expect("looked at above");
+            let overwritten = self.proposals.pop_back().expect("checked above");
             let error = Error::Undetermined {
                 region_id: self.region.id,
                 leader: self.known_leader(),
@@ -360,9 +374,10 @@ fn command_count(pending: &PendingRequest) -> usize {
     }
 }
 
-/// True for a request that stores a value. Opening a session needs no check: its record is small, and clerks
-/// need a session to delete. Nor do writes to the system region, which the cluster itself makes.
-fn needs_room(pending: &PendingRequest) -> bool {
+/// Returns whether a request stores a value and therefore needs disk space. Opening a session is
+/// exempt, because its record is small and clerks need a session to delete data. Writes to the
+/// system region, which come from the cluster itself, are exempt too.
+fn needs_disk_space(pending: &PendingRequest) -> bool {
     let stores = |command: &DataCommand| match &command.body {
         Some(Body::Write(write)) => write.mutations.iter().any(|one| one.value.is_some()),
         Some(Body::CompareAndSwap(swap)) => swap.value.is_some(),
@@ -377,8 +392,8 @@ fn needs_room(pending: &PendingRequest) -> bool {
     }
 }
 
-/// Counts the commands that may write or return far more bytes than they hold. An entry is applied as a
-/// whole, so their number in an entry must be limited.
+/// Counts the commands that may write or return far more bytes than they contain. An entry is
+/// applied atomically, so the number of such commands per entry must be limited.
 fn rewrite_count(pending: &PendingRequest) -> usize {
     let rewrites = |command: &&DataCommand| {
         let body = &command.body;

@@ -1,19 +1,20 @@
 //! Linearizable reads that the gate could not serve under a lease.
 //!
-//! Lease    If the leader has a lease by now, the read waits until the present commit index is applied here,
-//!          because followers may have served those entries already.
-//! Ask      Otherwise all waiting reads share one read index round. A leader confirms its leadership with a
-//!          quorum, a follower asks its leader.
-//! Confirm  The round's read index comes with a Ready.
-//! Serve    When that index is applied here, the reads are served on an engine snapshot taken afterwards. If
-//!          the region's range has changed meanwhile, they are refused and the clients look the region up
-//!          again.
+//! 1. If the leader has acquired a lease in the meantime, the read waits until the current commit
+//!    index is applied locally, because followers may already have served those entries.
+//! 2. Otherwise all waiting reads share one read index round. A leader confirms its leadership with
+//!    a quorum, and a follower asks its leader.
+//! 3. A Ready delivers the round's read index.
+//! 4. Once that index is applied locally, the reads are served from a new engine snapshot. If the
+//!    region's range has changed in the meantime, they are refused and the clients look up the
+//!    region again.
 //!
-//! Invariants
-//! * The context of a round is never reused, not even after a restart: a delayed answer must not confirm a
-//!   later read.
-//! * A round starts after its reads have arrived, and a read is served after its index is applied. None is
-//!   served during the install of a snapshot, which replaces the applied data.
+//! Invariants:
+//! * A round's context is never reused, even after a restart, because a delayed response must not
+//!   confirm a later read.
+//! * A round starts after its reads have arrived, and a read is served after its index is applied.
+//!   No read is served while a snapshot is being installed, because the install replaces the
+//!   applied data.
 
 use std::time::Duration;
 
@@ -28,11 +29,11 @@ use crate::request::RequestBody;
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadTask};
 
 impl<E: Engine> Peer<E> {
-    /// Takes a read that this peer may serve.
+    /// Accepts a read that this peer is allowed to serve.
     pub(crate) fn on_read(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
         let now = context.now.monotonic;
         let leased = self.leads() && self.raft.lease_until().is_some_and(|until| now < until);
-        // A follower may have served committed entries that are not applied here yet.
+        // A follower may have served committed entries that this peer has not applied yet.
         if leased && self.committed <= self.apply_state.applied_index {
             context.metrics.reads_lease.increment();
             let task = self.read_task(context, pending);
@@ -58,13 +59,13 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Starts a round for all reads that have none.
+    /// Starts a read index round for all reads that are not in one yet.
     pub(crate) fn ask_reads(&mut self, context: &mut StepContext<'_>) {
         if !self.reads.needs_round() {
             return;
         }
         let round_context = self.reads.next_context();
-        // Refused until the leader has committed an entry of its term. The reads stay in the queue.
+        // This fails until the leader has committed an entry in its term. The reads stay queued.
         if self.raft.read_index(round_context.clone()).is_ok() {
             context.metrics.read_index_rounds.increment();
             let reads = std::mem::take(&mut self.reads.asking);
@@ -77,14 +78,14 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// A round is confirmed.
+    /// Handles the read index of a confirmed round.
     pub(crate) fn on_read_state(&mut self, context: &mut StepContext<'_>, state: &ReadState) {
         let found = self
             .reads
             .rounds
             .iter()
             .position(|round| round.context == state.request_context);
-        // The round is gone if it was asked twice and this is the second answer.
+        // The round is gone if it was requested twice and this is the second response.
         let Some(round) = found.and_then(|at| self.reads.rounds.remove(at)) else {
             return;
         };
@@ -103,15 +104,16 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// The region's range has changed: checks the reads without an index again. While a snapshot is being
-    /// installed they are refused. Reads with an index are checked when they are served.
+    /// Revalidates the reads that have no read index yet, after the region's range has changed.
+    /// They are refused if a snapshot is being installed. Reads that have an index are checked when
+    /// they are served.
     pub(crate) fn recheck_reads(&mut self, context: &mut StepContext<'_>) {
         for pending in self.reads.take_unconfirmed() {
             self.on_request(context, pending);
         }
     }
 
-    /// Serves the reads whose index is applied.
+    /// Serves the reads whose read index has been applied.
     pub(crate) fn serve_reads_up_to_applied(&mut self, context: &mut StepContext<'_>) {
         let applied = self.apply_state.applied_index;
         assert!(
@@ -127,7 +129,7 @@ impl<E: Engine> Peer<E> {
         context.out.reads.extend(waiting.map(|(_, task)| task));
     }
 
-    /// Refuses reads that were cancelled or have waited too long, and repeats the rounds of a follower,
+    /// Refuses reads that were cancelled or have waited too long, and retries a follower's rounds,
     /// whose messages may have been lost.
     pub(crate) fn expire_reads(&mut self, context: &mut StepContext<'_>) {
         if self.reads.is_empty() {
@@ -145,17 +147,17 @@ impl<E: Engine> Peer<E> {
         };
         refuse_expired(&mut self.reads.asking, context, now, park_time, &error);
         for round in &mut self.reads.rounds {
-            // Only their deadline counts: they have a round.
+            // These reads are already in a round, so only their deadline applies.
             refuse_expired(&mut round.reads, context, now, Duration::MAX / 2, &error);
         }
         self.reads.rounds.retain(|round| !round.reads.is_empty());
         for (_, task) in self
             .reads
             .confirmed
-            .extract_if(.., |(_, task)| task.given_up(now).is_some())
+            .extract_if(.., |(_, task)| task.abort_reason(now).is_some())
         {
             context.metrics.requests_dropped.increment();
-            let error = task.given_up(now).unwrap_or(Error::DeadlineExceeded);
+            let error = task.abort_reason(now).unwrap_or(Error::DeadlineExceeded);
             context.out.replies.push((task.reply, Err(error)));
         }
         self.repeat_rounds(context);
@@ -163,13 +165,13 @@ impl<E: Engine> Peer<E> {
 
     fn repeat_rounds(&mut self, context: &mut StepContext<'_>) {
         if self.leads() {
-            // A leader's heartbeats repeat the round.
+            // A leader's heartbeats retry the round.
             return;
         }
         let now = context.now.monotonic;
-        let patience = context.options.tick_interval * (2 * context.options.heartbeat_ticks) as u32;
+        let timeout = context.options.tick_interval * (2 * context.options.heartbeat_ticks) as u32;
         for round in &mut self.reads.rounds {
-            if round.asked_at + patience <= now
+            if round.asked_at + timeout <= now
                 && self.raft.read_index(round.context.clone()).is_ok()
             {
                 round.asked_at = now;
@@ -182,7 +184,7 @@ impl<E: Engine> Peer<E> {
         let body = match pending.request.body {
             RequestBody::Read(command) => ReadBody::Raw(command),
             RequestBody::SystemRead => ReadBody::System,
-            // The Ready that confirms a round may also end the leadership.
+            // The Ready that confirms a round may also end this peer's leadership.
             RequestBody::Snapshot => ReadBody::Snapshot {
                 term: if self.leads() { self.term } else { 0 },
             },

@@ -1,20 +1,24 @@
-//! Replication: Raft messages, Readys, and entries on their way to the log and to apply.
+//! Replication: handles Raft messages and Readys, and passes entries to the log and the apply
+//! shard.
 //!
-//! Message    Checked for region, store, peer and membership, then stepped into the Raft core.
-//! Ready      Messages that need no sync (a leader's appends, heartbeats) leave with this flush. Entries and
-//!            hard state join the shard's log batch. Committed entries go to the apply shard, together with
-//!            the proposals that wait for them.
-//! Persisted  The log writer has synced the batch and sent the votes and append responses in it. A leader
-//!            now counts its own log towards the quorum, and the next Ready holds the entries that may be
-//!            applied.
-//! Applied    The Raft core takes over the applied index, and reads that waited for it are served.
+//! 1. An incoming message is checked against the region, store, peer and membership, and then
+//!    stepped into the Raft core.
+//! 2. From the Ready, messages that need no sync (a leader's appends and heartbeats) are sent with
+//!    the current flush. Entries and the hard state are added to the shard's log batch. Committed
+//!    entries go to the apply shard, along with the proposals that wait for them.
+//! 3. The log writer syncs the batch and sends the votes and append responses in it. A leader now
+//!    counts its own log towards the quorum, and the next Ready contains the entries that may be
+//!    applied.
+//! 4. Once entries are applied, the Raft core receives the applied index, and the reads that waited
+//!    for it are served.
 //!
-//! Invariants
-//! * An entry goes to apply only if it is committed and synced here (rule `apply-after-sync`).
-//! * Nothing waits for the sync of a commit index alone, because it may be lost. The exception is a commit
-//!   index that covers a change of the region (rule `change-committed-for-good`, kept by the Raft core).
-//! * Committed entries stay in memory up to a limit of bytes. Beyond it only `applicable_index` moves, and
-//!   the entries are read from the log again when apply has caught up.
+//! Invariants:
+//! * An entry is applied only if it is committed and locally synced (rule `apply-after-sync`).
+//! * Nothing waits for the sync of a commit index alone, because it is safe to lose. The exception
+//!   is a commit index that covers a region change (rule `change-committed-for-good`, enforced by
+//!   the Raft core).
+//! * Committed entries stay in memory up to a size limit. Above the limit, only `applicable_index`
+//!   advances, and the entries are read back from the log once apply has caught up.
 
 use strata_proto::eraftpb::{Entry, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
@@ -28,7 +32,7 @@ use crate::peer::state::ready::UnsyncedReady;
 use crate::peer::{MAX_COMMITTED_BYTES_PER_READY, Peer};
 
 impl<E: Engine> Peer<E> {
-    /// Takes a message from another store.
+    /// Handles a Raft message from another store.
     pub(crate) fn on_raft_message(
         &mut self,
         context: &mut StepContext<'_>,
@@ -37,16 +41,16 @@ impl<E: Engine> Peer<E> {
         if !self.is_for_this_peer(context, &envelope) {
             return;
         }
-        // A member asks whether it still is one. It is, so there is nothing to answer.
+        // The sender is asking whether it is still a member. It is, so no response is needed.
         let Some(message) = envelope.message.take() else {
             return;
         };
         let from_sender = envelope
             .from_peer
             .is_some_and(|from| from.id == message.from);
-        // Without its data a peer cannot take over the leadership.
+        // A peer cannot become leader while it is installing a snapshot.
         let transfer = message.msg_type() == MessageType::MsgTimeoutNow && self.is_installing();
-        // Every log begins behind the bootstrap's index or a snapshot, never at 0.
+        // Every log starts after the bootstrap index or a snapshot, never at 0.
         let from_nothing = !self.is_initialized()
             && message.msg_type() == MessageType::MsgAppend
             && message.index == 0;
@@ -61,7 +65,7 @@ impl<E: Engine> Peer<E> {
         }
         let now = context.now.monotonic;
         let sender = (message.from, message.msg_type());
-        self.note_log_room(context, sender, &envelope.extra_ctx);
+        self.note_log_capacity(context, sender, &envelope.extra_ctx);
         self.note_leader_contact(now, &message);
         if message.msg_type() == MessageType::MsgSnapshot {
             envelope.message = Some(message);
@@ -80,8 +84,9 @@ impl<E: Engine> Peer<E> {
         self.note_counts(context.metrics);
     }
 
-    /// True if a message is for this peer and its sender was not removed from the region. A message for a
-    /// newer peer of this store, or one that says that this peer was removed, schedules its destruction.
+    /// Returns whether a message is for this peer and its sender has not been removed from the
+    /// region. Schedules this peer's destruction if the message is for a newer peer on this store,
+    /// or says that this peer was removed.
     fn is_for_this_peer(&mut self, context: &mut StepContext<'_>, envelope: &RaftMessage) -> bool {
         let Some(to) = envelope
             .to_peer
@@ -94,7 +99,7 @@ impl<E: Engine> Peer<E> {
         let newer = to.id > self.peer.id;
         if (envelope.is_tombstone && to.id == self.peer.id) || newer {
             if self.is_replaying() {
-                // The region is not up to date yet. The sender repeats the message.
+                // The region is not up to date yet. The sender will resend the message.
                 context.metrics.messages_dropped_refused.increment();
                 return false;
             }
@@ -114,7 +119,7 @@ impl<E: Engine> Peer<E> {
     /// Processes one Ready.
     pub(crate) fn on_ready(&mut self, context: &mut StepContext<'_>) {
         let mut ready = self.raft.ready(context.now.monotonic);
-        self.name_fresh_proposals(context, &ready);
+        self.assign_proposal_terms(context, &ready);
         for message in std::mem::take(&mut ready.messages) {
             self.send(context, message);
         }
@@ -128,7 +133,8 @@ impl<E: Engine> Peer<E> {
             self.write_log(context, &mut ready);
             self.raft.advance_append_async(ready);
         }
-        // If nothing before this Ready must be synced, and it needs no sync itself, it is done.
+        // If neither this Ready nor an earlier one is waiting for a sync, it counts as persisted
+        // now.
         self.on_persisted(context, 0);
         self.take_committed(context, committed);
         for state in read_states {
@@ -139,7 +145,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Takes over term, commit index and leader; returns whether the leader changed.
+    /// Updates the term, commit index and leader from a Ready. Returns whether the leader changed.
     fn note_state(&mut self, ready: &Ready) -> bool {
         let (old_leader, old_term) = (self.leader, self.term);
         if let Some(hard_state) = &ready.hard_state {
@@ -176,7 +182,7 @@ impl<E: Engine> Peer<E> {
         if ready.must_sync {
             context.out.log_sync = true;
             context.out.logged.push((self.region.id, number));
-            // The log writer sends them; those that it cannot send come back.
+            // The log writer sends these messages. Keep only those that it cannot send.
             messages = messages
                 .into_iter()
                 .filter_map(|message| self.send_after_sync(context, message))
@@ -189,7 +195,7 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Adds a Ready to those that are not synced.
+    /// Adds a Ready to the queue of unsynced Readys.
     pub(crate) fn await_sync(&mut self, ready: UnsyncedReady) {
         let last = self.unsynced.back().map_or(0, |last| last.number);
         assert!(
@@ -201,14 +207,14 @@ impl<E: Engine> Peer<E> {
         self.unsynced.push_back(ready);
     }
 
-    /// Ready `number` and all before it are synced. Those that follow count as synced, too, up to the next
-    /// one that must be.
+    /// Handles the sync of all Readys up to `number`. Later Readys also count as synced, up to the
+    /// next one that requires a sync.
     pub(crate) fn on_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let mut last_synced = None;
         while let Some(front) = self.unsynced.front()
             && (front.number <= number || !front.must_sync)
         {
-            let ready = self.unsynced.pop_front().expect("looked at above");
+            let ready = self.unsynced.pop_front().expect("checked above");
             last_synced = Some(ready.number);
             for message in ready.messages {
                 self.send(context, message);
@@ -216,7 +222,7 @@ impl<E: Engine> Peer<E> {
         }
         assert!(
             number == 0 || last_synced >= Some(number),
-            "region {}: ready {number} is synced, and the last that waited for it is {last_synced:?}",
+            "region {}: ready {number} is synced, but the last pending ready is {last_synced:?}",
             self.region.id
         );
         if let Some(number) = last_synced {
@@ -226,20 +232,20 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Whether a synced log gives this peer something to do. It does not if the peer is a follower whose
-    /// responses the log writer sends, and there is no committed entry to apply.
+    /// Returns whether this peer has work to do once its log is synced. A follower has none if the
+    /// log writer sends its responses and there are no committed entries to apply.
     pub(crate) fn waits_for_sync(&self) -> bool {
         let follows = self.raft.soft_state().role == Role::Follower;
-        let answered = self.unsynced.iter().all(|ready| ready.messages.is_empty());
+        let has_no_messages = self.unsynced.iter().all(|ready| ready.messages.is_empty());
         !follows
-            || !answered
+            || !has_no_messages
             || self.is_installing()
             || self.raft.has_snapshot()
             || self.raft.hard_state().commit > self.applicable_index
     }
 
-    /// Hands committed entries to apply. If its backlog is full, they are dropped from memory and read from
-    /// the log later.
+    /// Passes committed entries to the apply shard. If the backlog is full, they are dropped from
+    /// memory and read back from the log later.
     fn take_committed(&mut self, context: &mut StepContext<'_>, entries: Vec<Entry>) {
         let Some(last) = entries.last().map(|entry| entry.index) else {
             return;
@@ -270,7 +276,7 @@ impl<E: Engine> Peer<E> {
         self.hand_to_apply(context, entries);
     }
 
-    /// Hands entries to the apply shard, with the proposals that wait for them.
+    /// Passes entries to the apply shard, with the proposals that wait for them.
     fn hand_to_apply(&mut self, context: &mut StepContext<'_>, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
@@ -285,7 +291,7 @@ impl<E: Engine> Peer<E> {
         );
         assert!(
             last.index <= self.applicable_index,
-            "region {}: entry {} is handed to apply, up to {} may be",
+            "region {}: entry {} is passed to apply, but the applicable index is {}",
             self.region.id,
             last.index,
             self.applicable_index
@@ -304,7 +310,8 @@ impl<E: Engine> Peer<E> {
         }));
     }
 
-    /// Reads entries that [`Peer::take_committed`] has dropped from the log, as far as the backlog has room.
+    /// Reads the entries that [`Peer::take_committed`] dropped back from the log, as many as fit in
+    /// the backlog.
     pub(crate) fn resume_apply(&mut self, context: &mut StepContext<'_>) {
         while self.has_deferred()
             && !self.is_installing()
@@ -312,9 +319,9 @@ impl<E: Engine> Peer<E> {
         {
             let range = (self.applying_index + 1, self.applicable_index + 1);
             let storage = self.raft.storage();
-            // No more than the backlog can take: the rest would be dropped and read again.
-            let room = context.options.max_apply_backlog_bytes - self.apply_backlog_bytes;
-            if !storage.request_fetch(self.peer.id, range.0, room as u64) {
+            // Fetch no more than the backlog can hold, or the rest would be dropped and read again.
+            let available = context.options.max_apply_backlog_bytes - self.apply_backlog_bytes;
+            if !storage.request_fetch(self.peer.id, range.0, available as u64) {
                 return;
             }
             let entries = storage
@@ -326,11 +333,11 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Entries were read from the log for a follower, or for [`Peer::resume_apply`].
+    /// Handles entries that were read from the log for a follower or for [`Peer::resume_apply`].
     pub(crate) fn on_log_fetched(&mut self, context: &mut StepContext<'_>, log: FetchedLog) {
         let fetch = log.fetch;
         if fetch.peer_id != self.peer.id {
-            // Requested by a peer that was destroyed since.
+            // The peer that requested these entries has since been destroyed.
             return;
         }
         context.metrics.log_fetches_total.increment();
@@ -341,12 +348,12 @@ impl<E: Engine> Peer<E> {
         self.resume_apply(context);
     }
 
-    /// True while entries that may be applied are not handed to apply.
+    /// Returns whether some entries may be applied but have not been passed to the apply shard yet.
     pub(crate) fn has_deferred(&self) -> bool {
         self.applicable_index > self.applying_index
     }
 
-    /// Entries of this region are applied and written to the kv engine.
+    /// Handles entries that have been applied and written to the data engine.
     pub(crate) fn on_applied(&mut self, context: &mut StepContext<'_>, applied: Applied) {
         assert!(
             applied.state.applied_index >= self.apply_state.applied_index,
@@ -358,7 +365,7 @@ impl<E: Engine> Peer<E> {
         assert!(
             applied.state.applied_index <= self.applying_index
                 && applied.entry_bytes <= self.apply_backlog_bytes,
-            "region {}: entry {} and {} bytes are applied, handed over are entry {} and {} bytes",
+            "region {}: applied entry {} and {} bytes, but submitted only entry {} and {} bytes",
             self.region.id,
             applied.state.applied_index,
             applied.entry_bytes,
@@ -375,8 +382,8 @@ impl<E: Engine> Peer<E> {
             self.on_region_change(context, change);
         }
         if self.is_installing() {
-            // The published state stays the old one until the install has ended. The Raft core need not
-            // hear of entries in front of the snapshot.
+            // Keep publishing the old state until the install finishes. The Raft core does not need
+            // to know about entries before the snapshot.
             if !begun {
                 self.apply_state = applied.state;
             }
@@ -393,7 +400,7 @@ impl<E: Engine> Peer<E> {
         self.serve_reads_up_to_applied(context);
     }
 
-    /// A change of the region itself is applied.
+    /// Handles an applied change to the region itself.
     fn on_region_change(&mut self, context: &mut StepContext<'_>, change: RegionChange) {
         match change {
             RegionChange::InstallBegun => self.on_install_begun(context),
@@ -405,14 +412,17 @@ impl<E: Engine> Peer<E> {
             RegionChange::Split(split) => self.on_split(context, split),
             RegionChange::Removed { .. } => self.schedule_destroy(context),
             RegionChange::Destroyed => {
-                panic!("region {}: destroyed under its peer", self.region.id)
+                panic!(
+                    "region {}: destroyed while its peer is running",
+                    self.region.id
+                )
             }
         }
     }
 
-    /// Gives the proposals since the last Ready the term of their entries. It is read from the entries, as
-    /// `term` may be out of date.
-    fn name_fresh_proposals(&mut self, context: &mut StepContext<'_>, ready: &Ready) {
+    /// Assigns each proposal since the last Ready the term of its entry. The term is read from the
+    /// entries, because `term` may be stale.
+    fn assign_proposal_terms(&mut self, context: &mut StepContext<'_>, ready: &Ready) {
         for fresh in std::mem::take(&mut self.fresh) {
             let entry = ready
                 .entries

@@ -1,10 +1,11 @@
 //! Region heartbeats: a leader's reports to the scheduler.
 //!
-//! A leader reports when it is elected, when the region changes, when a new leader of the system region asks
-//! for all reports, and otherwise every `report_interval`. A lost report does no harm, as each is complete.
+//! A leader reports when it is elected, when the region changes, when a new leader of the system
+//! region requests all reports, and otherwise every `report_interval`. A lost report is harmless,
+//! because each report is complete.
 //!
-//! Peers that are silent or far behind are reported as pending. Moves wait for them, so a leader also
-//! reports as soon as one has caught up.
+//! Peers that are unresponsive or far behind are reported as pending. Replica moves wait for
+//! pending peers, so a leader also reports as soon as such a peer has caught up.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::peer::context::StepContext;
 use crate::peer::transfer_leader::LAG_ENTRIES_MAX;
 
 impl<E: Engine> Peer<E> {
-    /// Reports the region if this peer leads it.
+    /// Reports the region if this peer is its leader.
     pub(crate) fn report_if_leader(&mut self, context: &mut StepContext<'_>) {
         if !self.tracks_followers() {
             self.reported_at = None;
@@ -33,20 +34,22 @@ impl<E: Engine> Peer<E> {
             region: Some((*self.region).clone()),
             leader: Some(self.peer),
             term: self.term,
-            // 0 means that the region is not measured yet.
+            // 0 means that the region has not been measured yet.
             approximate_size: self.size.bytes.map_or(0, |bytes| bytes.max(1)),
             pending_peers,
             ..RegionHeartbeatRequest::default()
         });
     }
 
-    /// Between stepping down and the next Ready, [`Peer::leads`] is still true, but the Raft core has dropped the
-    /// progress of its followers. A report would then show all of them as caught up.
+    /// Returns whether this peer is the leader and still tracks its followers. Between stepping
+    /// down and the next Ready, [`Peer::leads`] is still true, but the Raft core has dropped their
+    /// progress. A report would then show all of them as caught up.
     fn tracks_followers(&self) -> bool {
         self.leads() && self.raft.soft_state().role == Role::Leader
     }
 
-    /// True if a peer that was reported as pending responds, and so may catch up at any time.
+    /// Returns whether a peer that was reported as pending is responsive, and so may catch up at
+    /// any time.
     pub(crate) fn awaits_catch_up(&self, now: Duration, options: &StoreOptions) -> bool {
         self.reported_pending
             .iter()
@@ -60,7 +63,7 @@ impl<E: Engine> Peer<E> {
         pending.map(|lag| lag.peer).collect()
     }
 
-    /// The other replicas that lack committed entries, or were not heard from lately.
+    /// Returns the other replicas that lack committed entries or have not responded recently.
     fn lagging(&self, context: &StepContext<'_>) -> Vec<LaggingPeer> {
         let status = self.raft.status();
         let (committed, first) = (status.hard_state.commit, status.first_index);
@@ -79,7 +82,7 @@ impl<E: Engine> Peer<E> {
         lagging.collect()
     }
 
-    /// Reports the region if it is time.
+    /// Reports the region if a report is due.
     pub(crate) fn maybe_report(&mut self, context: &mut StepContext<'_>) {
         let due = self
             .reported_at

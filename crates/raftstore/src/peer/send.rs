@@ -1,4 +1,4 @@
-//! Addresses Raft messages to the stores of their receivers, and puts them into the outbox.
+//! Addresses Raft messages to their recipients' stores, and puts them into the outbox.
 
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::metapb;
@@ -25,7 +25,7 @@ impl<E: Engine> Peer<E> {
             return;
         };
         let to_store_id = to_peer.store_id;
-        let extra_ctx = self.log_room_context(message.msg_type());
+        let extra_ctx = self.log_capacity_context(message.msg_type());
         let mut message = self.envelope(to_peer, message);
         message.extra_ctx = extra_ctx;
         if snapshot {
@@ -34,8 +34,8 @@ impl<E: Engine> Peer<E> {
         context.out.send_to(to_store_id, Some(message));
     }
 
-    /// Has a message sent by the log writer, after it has synced the present log batch. Returns the message
-    /// if its receiver's store is not known, or if it is a snapshot.
+    /// Queues a message for the log writer to send after it syncs the current log batch. Returns
+    /// the message instead if the recipient's store is unknown, or if the message is a snapshot.
     pub(crate) fn send_after_sync(
         &self,
         context: &mut StepContext<'_>,

@@ -1,9 +1,8 @@
 //! Transfers the leadership of a region to the peer on another store.
 //!
-//! Request  The leader starts the transfer in its Raft core, which refuses proposals until it has ended. The
-//!          request is refused if the target lags far behind.
-//! Finish   The request succeeds when the target leads. It fails when another peer does, or after two
-//!          election timeouts.
+//! The leader starts the transfer in its Raft core, which refuses proposals until the transfer
+//! ends. The request is refused if the target lags far behind. It succeeds when the target becomes
+//! leader, and fails when another peer does, or after two election timeouts.
 //!
 //! Invariant: a region has at most one leader transfer at a time.
 
@@ -18,7 +17,8 @@ use crate::peer::state::admin::Transfer;
 use crate::request::RegionResponse;
 use crate::request::pending::PendingRequest;
 
-/// Most entries by which the target may lag. The region accepts no writes until the target has caught up.
+/// Maximum number of entries by which the target may lag. The region accepts no writes until the
+/// target has caught up.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1024;
 
 impl<E: Engine> Peer<E> {
@@ -57,7 +57,7 @@ impl<E: Engine> Peer<E> {
         context.out.replies.push((pending.reply, result));
     }
 
-    /// True if a peer is known to lag too far behind to take over at once.
+    /// Returns whether a peer is known to lag too far behind to take over quickly.
     fn lags(&self, peer_id: u64) -> bool {
         let last = self.raft.storage().last().index;
         let status = self.raft.status();
@@ -68,7 +68,7 @@ impl<E: Engine> Peer<E> {
         })
     }
 
-    /// Answers the request of a leader transfer once a leader is known.
+    /// Responds to a leader transfer request once a leader is known.
     pub(crate) fn finish_transfer(&mut self, context: &mut StepContext<'_>) {
         if self.leader == 0 {
             return;
@@ -87,18 +87,18 @@ impl<E: Engine> Peer<E> {
         context.out.replies.push((pending.reply, result));
     }
 
-    /// Refuses the request if the transfer takes too long.
+    /// Fails the request if the transfer has timed out.
     pub(crate) fn expire_transfer(&mut self, context: &mut StepContext<'_>) {
         let Some(transfer) = &self.transfer else {
             return;
         };
         let now = context.now.monotonic;
-        let patience = context.options.election_timeout() * 2;
-        let late = (transfer.pending.arrived + patience <= now).then_some(Error::ServerIsBusy {
+        let timeout = context.options.election_timeout() * 2;
+        let late = (transfer.pending.arrived + timeout <= now).then_some(Error::ServerIsBusy {
             reason: "the leadership transfer timed out",
-            backoff_ms: patience.as_millis() as u64,
+            backoff_ms: timeout.as_millis() as u64,
         });
-        if let Some(error) = transfer.pending.given_up(now).or(late)
+        if let Some(error) = transfer.pending.abort_reason(now).or(late)
             && let Some(transfer) = self.transfer.take()
         {
             context

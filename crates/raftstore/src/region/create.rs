@@ -1,28 +1,29 @@
-//! Creates a peer on the first message for it.
+//! Creates a peer when the first message for it arrives.
 //!
-//! Unknown   A shard gets a message for a region that it does not know, and asks the store FSM. The number
-//!           of open questions is limited.
-//! Decide    If the region has a tombstone, the message must have a later epoch and be for a newer peer. A
-//!           sender that is missing from the tombstone's members is told that it was removed. Only a request
-//!           for a vote or a leader's first heartbeat creates a peer. Any other message is for a peer that
-//!           was here before and has lost its data.
-//! Hold      While a live region covers a part of the range that the message names, the message is held
-//!           (rule `covered-range-waits`): that region has not applied its split yet, or does not know yet
-//!           that it was removed. The held messages are decided again whenever a region changes its range or
-//!           goes. Their number and time are limited.
-//! Withdraw  If a snapshot arrives for another region and covers the range of a peer that waits for its own,
-//!           it is from before a split of that region. The waiting peer is removed, only its votes stay in
-//!           the raft engine, and the split creates it again.
-//! Create    The shard opens the replica. Hard state and log come from the raft engine (rule
-//!           `vote-read-first`), so that an earlier vote is not forgotten. The peer may vote, but has no
-//!           range, no membership and no data before its first snapshot. Then it handles the message.
+//! 1. A shard receives a message for an unknown region, and passes it to the store FSM. The number
+//!    of such outstanding messages is limited.
+//! 2. If the region has a tombstone, the message must have a later epoch and be for a newer peer. A
+//!    sender that is not among the tombstone's members is told that it was removed. Only a vote
+//!    request or a leader's first heartbeat creates a peer. Any other message is for a peer that
+//!    used to exist on this store and has lost its data.
+//! 3. While a live region covers part of the message's range, the message is held (rule
+//!    `covered-range-waits`), because that region has not applied its split yet, or does not know
+//!    yet that it was removed. Held messages are re-evaluated whenever a region changes its range
+//!    or is removed. Their number and holding time are limited.
+//! 4. The shard opens the replica. The hard state and log are read from the Raft engine (rule
+//!    `vote-read-first`), so that an earlier vote is not forgotten. The peer then handles the
+//!    message. It can vote, but has no range, membership or data until its first snapshot.
 //!
-//! Invariants
-//! * A region is in at most one of these: the directory, the peers being created, those being
-//!   destroyed.
-//! * No peer waits for its first snapshot where a region of the directory, or a snapshot that is about to
-//!   be installed, covers its range.
-//! * A held message has changed nothing.
+//! If a snapshot for another region covers the range of a peer that is waiting for its first
+//! snapshot, it predates a split of that region. The waiting peer is withdrawn: only its votes
+//! remain in the Raft engine, and the split creates it again.
+//!
+//! Invariants:
+//! * A region is in at most one of these sets: `LocalRegions`, the peers being created, and the
+//!   peers being destroyed.
+//! * No peer waits for its first snapshot while its range is covered by a region in `LocalRegions`,
+//!   or by a snapshot that is about to be installed.
+//! * A held message has had no effect.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -46,9 +47,10 @@ use crate::region::stale_peer::{expects_reply, tombstone_response};
 use crate::shard::Shard;
 use crate::time::Now;
 
-/// How long a message is held; its sender repeats it much sooner.
+/// How long a message is held. Its sender resends it much sooner.
 const HOLD_TIME: Duration = Duration::from_secs(10);
-/// Most messages that are held of one region: one vote and one heartbeat of a few members.
+/// Maximum number of held messages per region: enough for a vote request and a heartbeat from each
+/// of several members.
 const MAX_HELD_OF_REGION: usize = 16;
 
 /// A message whose range is still covered by another region.
@@ -62,11 +64,11 @@ struct Held {
 struct Created {
     peer: PeerMeta,
     view: Arc<PeerView>,
-    /// The region as the creating message describes it.
+    /// The region as described by the message that created the peer.
     expected: Region,
 }
 
-/// All covered ranges of this store.
+/// All key ranges that are in use on this store.
 #[derive(Clone, Copy)]
 pub(crate) struct Covered<'a> {
     pub local_regions: &'a LocalRegions,
@@ -82,8 +84,8 @@ impl Covered<'_> {
     }
 }
 
-/// Decision about a message.
-enum Verdict {
+/// The decision about a message for an unknown region.
+enum Decision {
     Create {
         region: Box<Region>,
         peer: PeerMeta,
@@ -95,24 +97,25 @@ enum Verdict {
     },
 }
 
-/// Reads the tombstone of a region: the region as the peer knew it, its own peer among the others.
+/// Reads a region's tombstone: the region as the destroyed peer last knew it, with that peer among
+/// the members.
 pub(crate) type TombstoneOf = Box<dyn Fn(u64) -> Option<Region> + Send + Sync>;
 
-/// Peers that messages create, and messages that are held. Part of the store FSM.
+/// The part of the store FSM that tracks peers created by messages, and held messages.
 pub(crate) struct Creations {
     store_id: u64,
     raft_shards: usize,
-    /// Most messages that are held, and most peers that wait for their first snapshot.
+    /// Maximum number of held messages, and of peers that wait for their first snapshot.
     limit: usize,
     tombstone_of: TombstoneOf,
-    /// Created peers that are not in the directory yet, by region.
+    /// Created peers that are not in `LocalRegions` yet, by region ID.
     created: BTreeMap<u64, Created>,
     held: VecDeque<Held>,
     metrics: Arc<StoreMetrics>,
 }
 
 impl Creations {
-    /// Without created peers and held messages.
+    /// Creates an instance with no created peers or held messages.
     pub(crate) fn new(
         store_id: u64,
         options: &StoreOptions,
@@ -130,17 +133,18 @@ impl Creations {
         }
     }
 
-    /// A region's peer was destroyed or withdrawn.
+    /// Forgets a region's peer after it was destroyed or withdrawn.
     pub(crate) fn on_destroyed(&mut self, region_id: u64) {
         self.created.remove(&region_id);
     }
 
-    /// Takes the view of a created peer that enters the directory now.
+    /// Takes the view of a created peer that is being added to `LocalRegions`.
     pub(crate) fn take_view(&mut self, region_id: u64) -> Option<Arc<PeerView>> {
         self.created.remove(&region_id).map(|created| created.view)
     }
 
-    /// Other regions that overlap this one and whose peers wait for their first snapshot.
+    /// Returns the other regions that overlap `region` and whose peers are waiting for their first
+    /// snapshot.
     pub(crate) fn within(&self, region: &Region) -> Vec<u64> {
         let created = self.created.iter();
         let within = created
@@ -148,7 +152,7 @@ impl Creations {
         within.map(|(id, _)| *id).collect()
     }
 
-    /// The peers that wait for their first snapshot, by region.
+    /// Returns the peers that are waiting for their first snapshot, by region ID.
     pub(crate) fn creating(&self) -> OrdMap<u64, PeerMeta> {
         let peers = self.created.iter();
         peers.map(|(id, created)| (*id, created.peer)).collect()
@@ -163,11 +167,11 @@ impl Creations {
     ) -> Vec<StoreResponse> {
         let region_id = message.region_id;
         let settled = self.response(region_id, ShardEvent::UnknownHandled);
-        let judged = self.judge(now.monotonic, covered, message);
-        judged.into_iter().chain([settled]).collect()
+        let processed = self.process(now.monotonic, covered, message);
+        processed.into_iter().chain([settled]).collect()
     }
 
-    /// Decides the held messages again, as a region has changed its range or is gone.
+    /// Re-evaluates the held messages after a region has changed its range or been removed.
     pub(crate) fn retry_held(&mut self, now: Now, covered: Covered<'_>) -> Vec<StoreResponse> {
         let mut responses = Vec::new();
         for held in std::mem::take(&mut self.held) {
@@ -175,12 +179,12 @@ impl Creations {
                 self.metrics.messages_dropped_held.increment();
                 continue;
             }
-            responses.extend(self.judge(held.since, covered, held.message));
+            responses.extend(self.process(held.since, covered, held.message));
         }
         responses
     }
 
-    fn judge(
+    fn process(
         &mut self,
         since: Duration,
         covered: Covered<'_>,
@@ -188,11 +192,11 @@ impl Creations {
     ) -> Option<StoreResponse> {
         let region_id = message.region_id;
         if covered.local_regions.get(region_id).is_some() || self.created.contains_key(&region_id) {
-            // It was created meanwhile.
+            // The peer was created in the meantime.
             return Some(self.response(region_id, ShardEvent::Message(message)));
         }
-        match self.verdict(covered, &message) {
-            Verdict::Create {
+        match self.decide(covered, &message) {
+            Decision::Create {
                 region,
                 peer,
                 expected,
@@ -213,19 +217,19 @@ impl Creations {
                 };
                 Some(self.response(region_id, event))
             }
-            Verdict::Hold => {
+            Decision::Hold => {
                 self.hold(message, since);
                 None
             }
-            Verdict::Refuse { response } => {
+            Decision::Refuse { response } => {
                 self.metrics.messages_dropped_unknown.increment();
                 response.map(|message| self.response(region_id, ShardEvent::SendMessage(message)))
             }
         }
     }
 
-    fn verdict(&self, covered: Covered<'_>, message: &RaftMessage) -> Verdict {
-        let refuse = Verdict::Refuse { response: None };
+    fn decide(&self, covered: Covered<'_>, message: &RaftMessage) -> Decision {
+        let refuse = Decision::Refuse { response: None };
         let (Some(from), Some(to)) = (message.from_peer, message.to_peer) else {
             return refuse;
         };
@@ -239,7 +243,7 @@ impl Creations {
             let removed = knows_members(&tombstone) && find_peer(&tombstone, from.id).is_none();
             if older && removed && expects_reply(message) {
                 let response = tombstone_response(message, gone).map(Box::new);
-                return Verdict::Refuse { response };
+                return Decision::Refuse { response };
             }
             let own = find_peer_on(&tombstone, self.store_id).map_or(0, |own| own.id);
             if epoch.conf_ver <= gone.conf_ver || to.id <= own {
@@ -251,7 +255,7 @@ impl Creations {
         if !may_create(message) || !well_formed || !known {
             return refuse;
         }
-        // The region that the first snapshot will bring.
+        // The region that the first snapshot is expected to contain.
         let expected = Region {
             id: message.region_id,
             start_key: message.start_key.clone(),
@@ -261,7 +265,7 @@ impl Creations {
         };
         let is_covered = covered.covers(&expected) && !planted!(CoveredRangeIgnored);
         if is_covered || self.created.len() >= self.limit {
-            return Verdict::Hold;
+            return Decision::Hold;
         }
         let region = Region {
             id: message.region_id,
@@ -269,7 +273,7 @@ impl Creations {
             ..Region::default()
         };
         let region = Box::new(region);
-        Verdict::Create {
+        Decision::Create {
             region,
             peer: to,
             expected,
@@ -301,77 +305,84 @@ impl Creations {
     }
 }
 
-/// False for the tombstone of a peer that never got its snapshot. It names only that peer, so it does not
-/// tell who was removed.
+/// Returns false for the tombstone of a peer that never received its snapshot. Such a tombstone
+/// lists only that peer, so it does not show who was removed.
 fn knows_members(tombstone: &Region) -> bool {
     tombstone.peers.len() > 1
 }
 
-/// True for messages that may create a peer.
+/// Returns whether a message may create a peer.
 fn may_create(message: &RaftMessage) -> bool {
     let Some(inner) = message.message.as_ref().filter(|_| !message.is_tombstone) else {
         return false;
     };
     match inner.msg_type() {
         MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => true,
-        // Commit index 0: this peer has never answered the leader.
+        // A commit index of 0 means that this peer has never responded to the leader.
         MessageType::MsgHeartbeat => inner.commit == 0,
         _ => false,
     }
 }
 
 impl<E: Engine> Shard<E> {
-    /// Passes a message for a region without a peer here to the store FSM, or drops it.
+    /// Passes a message for a region with no peer in this shard to the store FSM, or drops it.
     pub(crate) fn on_unknown_region(&mut self, mut message: RaftMessage) {
-        let busy = self.unknown_out >= self.options.max_pending_messages;
-        let silent = message.is_tombstone || !(may_create(&message) || expects_reply(&message));
-        if self.destroying.contains_key(&message.region_id) || busy || silent {
+        let busy = self.unknown_in_flight >= self.options.max_pending_messages;
+        let is_ignored = message.is_tombstone || !(may_create(&message) || expects_reply(&message));
+        if self.destroying.contains_key(&message.region_id) || busy || is_ignored {
             self.metrics.messages_dropped_unknown.increment();
             return;
         }
         if !may_create(&message)
             && let Some(inner) = &mut message.message
         {
-            // Only its sender matters.
+            // Only the sender matters, so drop the payload.
             inner.entries.clear();
             inner.snapshot = None;
         }
-        self.unknown_out += 1;
+        self.unknown_in_flight += 1;
         let message = Box::new(message);
         self.out.store.push(StoreRequest::Unknown { message });
     }
 
-    /// The store FSM has handled a message.
+    /// Records that the store FSM has handled a message for an unknown region.
     pub(crate) fn on_unknown_handled(&mut self) {
-        assert!(self.unknown_out > 0, "no message is with the store FSM");
-        self.unknown_out -= 1;
+        assert!(
+            self.unknown_in_flight > 0,
+            "no message is outstanding at the store FSM"
+        );
+        self.unknown_in_flight -= 1;
     }
 
-    /// Another region is about to cover the range of a peer that waits for its first snapshot: removes the
-    /// peer, unless a write of it is not synced.
+    /// Removes a peer that is waiting for its first snapshot, because another region is about to
+    /// cover its range. Does nothing if the peer has unsynced writes.
     pub(crate) fn on_withdraw(&mut self, region_id: u64) {
-        let silent = |peer: &Peer<E>| {
-            // Its votes must be synced before the next peer of the region reads them.
+        let can_withdraw = |peer: &Peer<E>| {
+            // The peer's votes must be synced before the region's next peer reads them.
             !peer.is_initialized() && !peer.is_installing() && peer.unsynced.is_empty()
         };
-        if !self.peers.get(&region_id).is_some_and(|peer| silent(peer)) {
+        if !self
+            .peers
+            .get(&region_id)
+            .is_some_and(|peer| can_withdraw(peer))
+        {
             return;
         }
         self.peers.remove(&region_id);
         self.out.store.push(StoreRequest::Withdrawn { region_id });
     }
 
-    /// Sends a message of the store FSM to another store.
+    /// Sends a message from the store FSM to another store.
     pub(crate) fn on_send_message(&mut self, message: RaftMessage) {
         if let Some(to) = message.to_peer {
             self.out.send_to(to.store_id, Some(message));
         }
     }
 
-    /// Creates a peer without range, membership and data, which then handles its first message.
+    /// Creates a peer with no range, membership or data, and delivers its first message.
     ///
     /// # Panics
-    /// If the raft engine holds what a peer without data cannot have, or cannot be read.
+    /// If the Raft engine cannot be read, or holds state that a peer without data cannot have.
     pub(crate) fn on_create(
         &mut self,
         now: Now,
@@ -383,14 +394,15 @@ impl<E: Engine> Shard<E> {
         let region_id = region.id;
         assert!(
             !self.peers.contains_key(&region_id) && !self.destroying.contains_key(&region_id),
-            "region {region_id}: created where it has a peer"
+            "region {region_id}: created, but already has a peer"
         );
         let stop = |error: &dyn std::fmt::Display| -> ! {
             panic!("region {region_id}: its new peer cannot start: {error}")
         };
         if planted!(VoteForgottenAtCreation) {
-            // Planted: term and vote of the region stay, whoever comes (rule `vote-read-first`).
-            let forgotten = crate::region::destroy::without_log(region_id);
+            // Planted fault: discards the region's term and vote, which a new peer must keep (rule
+            // `vote-read-first`).
+            let forgotten = crate::region::destroy::log_deletion_batch(region_id);
             let written = self.engines.raft.write(&forgotten, Durability::Unsynced);
             written.unwrap_or_else(|error| stop(&error));
         }

@@ -1,26 +1,29 @@
 //! Destroys a peer that was removed from its region.
 //!
-//! Scheduled    Apply has removed the peer and written its tombstone; or another member says that a later
-//!              membership does not have it ([`Peer::on_tombstone`]); or a message is for a newer peer of
-//!              this store.
-//! 1 Close      The flush sends the peer's pending messages. Those in a log batch are sent after its sync,
-//!              as always. Then the peer leaves its shard: the data epoch changes for readers, and requests
-//!              are answered `RegionNotFound`.
-//! 2 Tombstone  Synced in the kv engine, after the region's entries. The apply shard removes the region.
-//!              Apply state and sessions stay.
-//! 3 Log        Log and RaftLocalState are deleted, synced by the log writer.
-//! 4 Clear      The region worker deletes data that no live region covers, the sessions, and at last the
-//!              apply state, synced.
-//! 5 Gone       The store FSM removes the region from the directory. The tombstone stays. Only now a newer
-//!              peer of the region may be created.
-//! Start        A tombstone with an apply state means that a destroy was interrupted: steps 3 to 5 are
-//!              repeated before any peer is loaded ([`finish_destroy`]). Without an apply state it was
-//!              finished, and a RaftLocalState belongs to a newer peer, which has voted.
+//! Destruction is scheduled when the apply shard has removed the peer and written its tombstone,
+//! when another member reports a later membership without the peer ([`Peer::on_tombstone`]), or
+//! when a message arrives for a newer peer on this store. It has five steps:
 //!
-//! Invariants (rule `tombstone-before-log`)
-//! * The raft state is deleted after the tombstone is synced, and the data after the raft state. So no start
-//!   finds a live region without its log, or a member without its votes.
-//! * A tombstone keeps the id of the peer. Ids are never reused, so no late message creates the peer again.
+//! 1. Close: the flush sends the peer's pending messages. Those in a log batch are sent after its
+//!    sync, as usual. The peer is then removed from its shard: the data epoch changes for readers,
+//!    and requests fail with `RegionNotFound`.
+//! 2. Tombstone: the tombstone is synced to the data engine, after the region's entries. The apply
+//!    shard removes the region. The apply state and sessions remain.
+//! 3. Log: the log and RaftLocalState are deleted, and the log writer syncs the deletion.
+//! 4. Clear: the region worker deletes the data that no live region covers, then the sessions, and
+//!    finally the apply state, with a sync.
+//! 5. Finish: the store FSM removes the region from `LocalRegions`. The tombstone remains. Only now
+//!    may a newer peer of the region be created.
+//!
+//! At startup, a tombstone with an apply state means that a destruction was interrupted, so steps 3
+//! to 5 are repeated before any peer is loaded ([`finish_destroy`]). If there is no apply state,
+//! the destruction finished, and any RaftLocalState belongs to a newer peer that has voted.
+//!
+//! Invariants (rule `tombstone-before-log`):
+//! * The Raft state is deleted after the tombstone is synced, and the data after the Raft state.
+//!   Startup therefore never finds a live region without its log, or a member without its votes.
+//! * A tombstone records the peer's ID. IDs are never reused, so a delayed message cannot recreate
+//!   the peer.
 
 use std::sync::Arc;
 
@@ -41,32 +44,32 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::shard::Shard;
 
-/// Stands for the deletion of a log where a log batch lists the numbers of its Readys; no Ready has it.
+/// A reserved Ready number that marks the deletion of a log in a log batch's list of Readys.
 const LOG_DELETED: u64 = u64::MAX;
 
-/// Present step of a destroy.
+/// The current phase of a peer's destruction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The tombstone is not synced yet.
+    /// Waiting for the tombstone to be synced.
     Tombstone,
-    /// The deletion of the log is not synced yet.
+    /// Waiting for the deletion of the log to be synced.
     Log,
-    /// The region worker clears the data.
+    /// The region worker is clearing the data.
     Clear,
 }
 
 /// A peer that is being destroyed.
 #[derive(Debug)]
 pub(crate) struct Destroying {
-    /// The region as its tombstone has it.
+    /// The region as recorded in its tombstone.
     region: Region,
-    /// False: the peer waited for its first snapshot and holds no data.
+    /// False if the peer was still waiting for its first snapshot.
     has_data: bool,
     phase: Phase,
 }
 
-/// The tombstone of a peer: its region as last known. The peer is added to the members if it is missing, so
-/// that its id is kept.
+/// Returns a peer's tombstone, which contains the region as last known. The peer is added to the
+/// members if it is missing, so that its ID is recorded.
 pub(crate) fn tombstone_of(region: &Region, own: PeerMeta) -> RegionLocalState {
     let mut region = region.clone();
     if find_peer_on(&region, own.store_id).is_none() {
@@ -89,7 +92,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Another member says that the region has a later membership without this peer.
+    /// Handles another member's report that a later membership of the region excludes this peer.
     pub(crate) fn on_tombstone(&mut self, context: &mut StepContext<'_>, conf_ver: u64) {
         let own = self.region.region_epoch.unwrap_or_default().conf_ver;
         if conf_ver > own {
@@ -99,11 +102,13 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Answers all pending requests. Proposals get `Undetermined`, as the other members may execute them.
+    /// Fails all pending requests. Proposals fail with `Undetermined`, because the other members
+    /// may execute them.
     fn close(mut self, context: &mut StepContext<'_>) -> (Arc<Region>, PeerMeta) {
         let region_id = self.region.id;
         self.view.bump_data_epoch();
-        // Without a leader the gate passes requests to the shard, which answers `RegionNotFound`.
+        // With no leader, the gate passes requests to the shard, which responds with
+        // `RegionNotFound`.
         self.leader = 0;
         self.publish(context.now.monotonic);
         let absent = Error::RegionNotFound { region_id };
@@ -132,7 +137,7 @@ impl<E: Engine> Peer<E> {
 }
 
 impl<E: Engine> Shard<E> {
-    /// Does step 1 and starts step 2 for every scheduled peer.
+    /// Performs step 1 and starts step 2 for every scheduled peer.
     pub(crate) fn begin_destroys(&mut self, now: crate::time::Now) {
         for region_id in std::mem::take(&mut self.out.destroy) {
             if self
@@ -140,7 +145,8 @@ impl<E: Engine> Shard<E> {
                 .get(&region_id)
                 .is_some_and(|peer| peer.is_installing())
             {
-                // The install ends first, as it would write Normal over the tombstone.
+                // Wait for the install to finish, or it would overwrite the tombstone with the
+                // state Normal.
                 self.out.destroy.push(region_id);
                 continue;
             }
@@ -174,13 +180,13 @@ impl<E: Engine> Shard<E> {
             let before = self.destroying.insert(region_id, destroying);
             assert!(
                 before.is_none(),
-                "region {region_id}: destroyed while {before:?} is"
+                "region {region_id}: already being destroyed: {before:?}"
             );
         }
     }
 
-    /// Handles the progress of a region whose peer is being destroyed: entries are applied, or the tombstone
-    /// is synced.
+    /// Handles apply progress for a region whose peer is being destroyed: entries were applied, or
+    /// the tombstone was synced.
     pub(crate) fn on_applied_without_peer(&mut self, applied: Applied) {
         let region_id = applied.region_id;
         for change in applied.changes {
@@ -194,12 +200,13 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// An entry before the tombstone has split the region: the new regions stay, with their data.
+    /// Handles a split that was applied before the tombstone. The new regions and their data are
+    /// kept.
     fn on_split_of_destroyed(&mut self, split: SplitApplied) {
         let region_id = split.region.id;
         let destroying = self.destroying.get_mut(&region_id);
         let destroying =
-            destroying.unwrap_or_else(|| panic!("region {region_id}: split, not here"));
+            destroying.unwrap_or_else(|| panic!("region {region_id}: split, but not found"));
         destroying.region.start_key = split.region.start_key.clone();
         destroying.region.end_key = split.region.end_key.clone();
         self.out.store.push(StoreRequest::Split {
@@ -209,18 +216,19 @@ impl<E: Engine> Shard<E> {
         });
     }
 
-    /// Step 2 is synced: starts step 3.
+    /// Starts step 3, once step 2 is synced.
     fn on_tombstone_synced(&mut self, region_id: u64) {
         self.advance_destroy(region_id, Phase::Tombstone, Phase::Log);
-        self.out.log.append(without_log(region_id));
+        self.out.log.append(log_deletion_batch(region_id));
         self.out.log_sync = true;
         self.out.logged.push((region_id, LOG_DELETED));
     }
 
-    /// A log batch of a region without a peer is synced. If it has deleted the region's log, starts step 4.
+    /// Handles a synced log batch for a region with no peer. If the batch deleted the region's log,
+    /// starts step 4.
     pub(crate) fn on_log_of_destroyed(&mut self, region_id: u64, number: u64) {
         if number != LOG_DELETED {
-            // A Ready of the peer from before.
+            // This is an earlier Ready of the destroyed peer.
             return;
         }
         self.advance_destroy(region_id, Phase::Log, Phase::Clear);
@@ -235,7 +243,7 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Step 4 is synced: starts step 5.
+    /// Starts step 5, once step 4 is synced.
     pub(crate) fn on_cleared(&mut self, region_id: u64) {
         self.advance_destroy(region_id, Phase::Clear, Phase::Clear);
         if let Some(Destroying { region, .. }) = self.destroying.remove(&region_id) {
@@ -244,10 +252,9 @@ impl<E: Engine> Shard<E> {
     }
 
     fn advance_destroy(&mut self, region_id: u64, from: Phase, to: Phase) {
-        let destroying = self
-            .destroying
-            .get_mut(&region_id)
-            .unwrap_or_else(|| panic!("region {region_id}: {from:?} ends, nothing is destroyed"));
+        let destroying = self.destroying.get_mut(&region_id).unwrap_or_else(|| {
+            panic!("region {region_id}: {from:?} ended, but no peer is being destroyed")
+        });
         assert_eq!(
             destroying.phase, from,
             "region {region_id}: a response does not match the phase of its destruction"
@@ -256,19 +263,19 @@ impl<E: Engine> Shard<E> {
     }
 }
 
-/// A batch that deletes a region's log and RaftLocalState.
-pub(crate) fn without_log(region_id: u64) -> WriteBatch {
+/// Returns a batch that deletes a region's log and RaftLocalState.
+pub(crate) fn log_deletion_batch(region_id: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
     let (start, end) = keys::region_raft_range(region_id);
     batch.delete_range(Cf::RaftLog, start, end);
     batch
 }
 
-/// Repeats steps 3 to 5 of an interrupted destroy at a start. `live` are the regions of all live peers. Each
-/// step is synced before the next.
+/// Repeats steps 3 to 5 of an interrupted destruction at startup. `live` lists the regions of all
+/// live peers. Each step is synced before the next starts.
 ///
 /// # Errors
-/// Those of the engines; the process must not go on.
+/// An engine failed, and the process must stop.
 pub(crate) fn finish_destroy<E: Engine>(
     engines: &Engines<E>,
     region: &Region,
@@ -276,7 +283,7 @@ pub(crate) fn finish_destroy<E: Engine>(
 ) -> Result<(), EngineError> {
     engines
         .raft
-        .write(&without_log(region.id), Durability::Synced)?;
+        .write(&log_deletion_batch(region.id), Durability::Synced)?;
     let mut batch = clear_region(region, live);
     batch.delete(Cf::Raft, keys::apply_state(region.id));
     engines.kv.write(&batch, Durability::Synced)

@@ -1,6 +1,6 @@
-//! Operations on a region as a whole: on its replicas, its range, its data. Each folder or file has one
-//! operation with all its steps, through peer, apply, store and workers. The steps are methods of `Peer`,
-//! `Shard` and `StoreFsm`, which call them where they dispatch events.
+//! Operations on a region as a whole: on its replicas, range and data. Each module contains one
+//! operation with all its steps across the peer, apply shard, store FSM and workers. The steps are
+//! methods of `Peer`, `Shard` and `StoreFsm`, which call them from their event dispatch.
 
 pub(crate) mod change_peers;
 pub(crate) mod create;

@@ -1,21 +1,24 @@
-//! Stale peers: they were removed from their region and do not know it yet.
+//! Stale peers, which have been removed from their region but do not know it yet.
 //!
-//! Ask      A peer that has not heard from a leader for `peer_stale_time` asks all other members whether it
-//!          still is a member, and repeats that after the same time. It asks even if it knows a leader: a
-//!          learner never campaigns, and would keep its last leader for ever.
-//! Answer   A peer that knows a later membership without the sender of a message answers with a tombstone
-//!          message. So does a store that has a tombstone of the region ([`create`](crate::region::create)).
-//! Obey     The peer destroys itself if the tombstone message is for it and has a later membership than its
-//!          own.
+//! 1. A peer that has not heard from a leader for `peer_stale_time` asks all other members whether
+//!    it is still a member, and repeats the question at the same interval. It asks even if it knows
+//!    a leader, because a learner never campaigns and would remember its last leader forever.
+//! 2. A peer that knows a later membership without a message's sender responds with a tombstone
+//!    message. So does a store that has a tombstone for the region
+//!    ([`create`](crate::region::create)).
+//! 3. The stale peer destroys itself if the tombstone message is addressed to it and has a later
+//!    membership than its own.
 //!
-//! Invariants
-//! * Tombstone messages are sent only for removals that are committed and applied. So a member is never
-//!   destroyed, however old its state is. A peer that waits for its first snapshot, or the tombstone of such
-//!   a peer, knows an epoch but no membership, and sends none.
-//! * Messages of removed peers do not reach the Raft core, so they do not disturb elections.
+//! Invariants:
+//! * Tombstone messages are sent only for removals that are committed and applied, so a current
+//!   member is never destroyed, no matter how old its state is. A peer that waits for its first
+//!   snapshot knows an epoch but no membership, so neither that peer nor its tombstone triggers
+//!   such messages.
+//! * Messages from removed peers do not reach the Raft core, so they cannot disrupt elections.
 //!
-//! All members that a peer knows may have left while it was cut off. So after [`stale_time`] it asks the
-//! scheduler, by a report without a leader, and gets the same tombstone message from there.
+//! All members that a peer knows may have left the region while it was partitioned. So after
+//! [`stale_time`], it also sends the scheduler a report without a leader, and receives the same
+//! tombstone message from there.
 
 use std::time::Duration;
 
@@ -30,15 +33,18 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// A stale peer keeps its disk space, and may block a new peer in its range.
+/// Upper bound on the wait before a peer asks the scheduler. A stale peer occupies disk space, and
+/// may block a new peer in its range.
 const STALE_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Time without a leader after which a peer asks the scheduler whether it is a member.
+/// Returns how long a peer goes without a leader before it asks the scheduler whether it is still a
+/// member.
 pub(crate) fn stale_time(options: &StoreOptions) -> Duration {
     options.peer_stale_time.min(STALE_TIME_MAX)
 }
 
-/// True for messages that are no responses themselves: their sender is told if it was removed.
+/// Returns whether a message is a request rather than a response. Only the sender of a request is
+/// told that it was removed.
 pub(crate) fn expects_reply(message: &RaftMessage) -> bool {
     let Some(inner) = &message.message else {
         return message.extra_msg.is_some();
@@ -54,7 +60,7 @@ pub(crate) fn expects_reply(message: &RaftMessage) -> bool {
     )
 }
 
-/// A message that tells the sender of `message` that the membership of this epoch does not have it.
+/// Returns a message that tells the sender of `message` that it is not a member as of `epoch`.
 pub(crate) fn tombstone_response(message: &RaftMessage, epoch: RegionEpoch) -> Option<RaftMessage> {
     Some(RaftMessage {
         region_id: message.region_id,
@@ -67,8 +73,8 @@ pub(crate) fn tombstone_response(message: &RaftMessage, epoch: RegionEpoch) -> O
 }
 
 impl<E: Engine> Peer<E> {
-    /// True if the sender of a message was removed, as far as this peer has applied. The sender is told, and
-    /// the message must be dropped.
+    /// Returns whether a message's sender has been removed, according to this peer's applied state.
+    /// If so, the sender is notified, and the caller must drop the message.
     pub(crate) fn refuse_removed_sender(
         &self,
         context: &mut StepContext<'_>,
@@ -90,29 +96,30 @@ impl<E: Engine> Peer<E> {
         removed
     }
 
-    /// Notes when a leader's message arrives.
+    /// Records the arrival time of a message from a leader.
     pub(crate) fn note_leader_contact(&mut self, now: Duration, message: &Message) {
         if matches!(
             message.msg_type(),
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         ) {
-            self.leader_heard_at = Some(now);
+            self.leader_contact_at = Some(now);
             self.leaderless_for = Duration::ZERO;
         }
     }
 
-    /// Asks the scheduler, and less often the other members, while it hears from no leader.
+    /// While this peer hears from no leader, asks the scheduler whether it is still a member, and
+    /// less often asks the other members.
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if self.leads() {
-            self.leader_heard_at = Some(now);
+            self.leader_contact_at = Some(now);
             return;
         }
-        let since = *self.leader_heard_at.get_or_insert(now);
+        let since = *self.leader_contact_at.get_or_insert(now);
         if now < since + stale_time(context.options) {
             return;
         }
-        self.leader_heard_at = Some(now);
+        self.leader_contact_at = Some(now);
         context.out.reports.push(RegionHeartbeatRequest {
             region: Some((*self.region).clone()),
             down_peers: vec![PeerStats {

@@ -1,14 +1,15 @@
 //! The interface for layers that compute their writes on the leader, as transactions do.
 //!
-//! Such a layer takes a [`RegionSnapshot`], derives [`Changes`] from it, and has them replicated. It must keep other
-//! writers away from its keys in between. The store guarantees the rest.
+//! Such a layer takes a [`RegionSnapshot`], computes [`Changes`] from it, and submits them for
+//! replication. It must prevent other writes to its keys in between. The store guarantees the rest.
 //!
-//! Invariants
-//! * A snapshot holds every entry of earlier terms that is ever committed, and every write that was acknowledged.
-//! * Changes are proposed only in the term of their snapshot, and applied only in its range version. Otherwise
-//!   another leader, or another region, may have written the same keys since.
-//! * Proposed changes have no deadline. They are answered when they are applied or refused, or after this peer has
-//!   published that it lost the leadership in which it proposed them.
+//! Invariants:
+//! * A snapshot includes every entry from earlier terms that will ever be committed, and every
+//!   acknowledged write.
+//! * Changes are proposed only in their snapshot's term, and applied only at its range version.
+//!   Otherwise another leader or another region may have written the same keys in the meantime.
+//! * Proposed changes have no deadline. They receive a response when they are applied or refused,
+//!   or after this peer has published that it lost the leadership in which it proposed them.
 
 use std::sync::Arc;
 
@@ -21,26 +22,27 @@ use strata_storage::{Cf, ReadView, keys};
 /// A linearizable snapshot on a region's leader.
 #[derive(Clone)]
 pub struct RegionSnapshot {
-    /// The data engine. Only keys within the region may be read.
+    /// A snapshot of the data engine. Only keys within the region may be read.
     pub view: Arc<dyn ReadView + Send + Sync>,
     /// The region's range and epoch in the snapshot.
     pub region: Arc<Region>,
-    /// The term in which this store led the region at some moment after the request.
+    /// The term in which this store led the region at some point after the request arrived.
     pub term: u64,
 }
 
 /// Changes that every replica writes as given.
 #[derive(Clone, Debug)]
 pub struct Changes {
-    /// The term of the snapshot from which they were computed. The request's header names its epoch.
+    /// The term of the snapshot from which the changes were computed. The request header carries
+    /// the snapshot's epoch.
     pub term: u64,
-    /// False: they are accepted even if the disk is nearly full.
+    /// If false, the changes are accepted even if the disk is nearly full.
     pub needs_space: bool,
     pub(crate) command: DataCommand,
 }
 
 impl Changes {
-    /// Changes that were computed from a snapshot of this term.
+    /// Wraps changes that were computed from a snapshot in the given term.
     #[must_use]
     pub fn new(term: u64, changes: Vec<EngineChange>, needs_space: bool) -> Self {
         let body = Some(Body::Changes(ChangesCommand { changes }));
@@ -54,7 +56,7 @@ impl Changes {
         }
     }
 
-    /// The changes in their order.
+    /// Returns the changes in order.
     #[must_use]
     pub fn changes(&self) -> &[EngineChange] {
         match &self.command.body {
@@ -64,7 +66,7 @@ impl Changes {
     }
 }
 
-/// The column family that a change names.
+/// Returns the column family that a change refers to.
 #[must_use]
 pub fn family_cf(family: ChangedFamily) -> Cf {
     match family {
@@ -77,7 +79,7 @@ pub fn family_cf(family: ChangedFamily) -> Cf {
     }
 }
 
-/// Whether all changes are well-formed and within the region.
+/// Returns whether all changes are well-formed and within the region.
 pub(crate) fn fit_region(changes: &[EngineChange], region: &Region) -> bool {
     let (start, end) = keys::data_range(&region.start_key, &region.end_key);
     changes.iter().all(|change| {

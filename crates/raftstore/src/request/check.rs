@@ -1,11 +1,10 @@
-//! Checks of requests before they are served.
+//! Validates requests before they are served.
 //!
-//! Form      Needs only the request and the store's limits. Runs once, at the gate.
-//! Address   Compares the request with the region's peer. Runs at the gate against the published view,
-//!           and again in the shard against the peer itself.
+//! * The form check needs only the request and the store's limits. It runs once, at the gate.
+//! * The address check compares the request's target with the region's peer. It runs at the gate
+//!   against the published view, and again in the shard against the peer itself.
 //!
-//! Order of the address checks, which clients rely on: store, region, leader, peer, term,
-//! epoch, key.
+//! Clients rely on the order of the address checks: store, region, leader, peer, term, epoch, key.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -23,19 +22,19 @@ use crate::region::split::region::check_split_keys;
 use crate::request::limits::attached_bytes;
 use crate::request::{ReadCommand, RequestBody, RequestHeader};
 
-/// Bytes of an entry beside its commands: clock, epoch and field headers.
+/// Size of an entry excluding its commands: clock, epoch and field headers.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// Mode byte and keyspace id in front of every key of API v2.
+/// Size of the mode byte and keyspace ID that prefix every API v2 key.
 const V2_PREFIX_BYTES: usize = 4;
 
 /// State of a peer for the address checks.
 pub(crate) struct PeerFacts<'a> {
     pub region: &'a Region,
-    /// New regions of its last split.
+    /// The regions that the last split created.
     pub split_off: &'a [Region],
     pub peer_id: u64,
     pub term: u64,
-    /// The leader that the peer knows.
+    /// The leader according to the peer.
     pub leader: Option<Peer>,
 }
 
@@ -50,13 +49,13 @@ impl PeerFacts<'_> {
 /// Result of the address checks for a request that is not refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// The peer may serve it.
+    /// The peer may serve the request.
     Here,
-    /// No leader is known; the request waits for one.
+    /// No leader is known, so the request waits for one.
     NoLeader,
 }
 
-/// Checks the form of a request and returns the encoded size of its commands.
+/// Checks that a request is well-formed, and returns the encoded size of its commands.
 pub(crate) fn check_form(
     options: &StoreOptions,
     header: &RequestHeader,
@@ -101,7 +100,7 @@ pub(crate) fn check_form(
     }
 }
 
-/// Checks the keys of a split. Each must be a valid boundary: a key, or the encoding of one.
+/// Checks the keys of a split. Each must be a valid boundary: a raw key or an encoded key.
 fn check_split(
     options: &StoreOptions,
     header: &RequestHeader,
@@ -185,8 +184,9 @@ fn check_write(
     Ok(bytes)
 }
 
-/// Whether the commands load one value that a store could hold. Appends grow a value up to the entry limit, so
-/// restoring it takes an entry that exceeds the limit by its key. Messages may have twice that size.
+/// Returns whether the commands load a single value that a store could have held. Appends can grow
+/// a value up to the entry size limit, so restoring it needs an entry that exceeds the limit by the
+/// size of its key. Messages may be twice as large as the limit.
 fn is_single_load(options: &StoreOptions, commands: &[DataCommand]) -> bool {
     let [
         DataCommand {
@@ -201,7 +201,7 @@ fn is_single_load(options: &StoreOptions, commands: &[DataCommand]) -> bool {
     matches!(&load.pairs[..], [pair] if pair.value.len() <= limit && pair.key.len() <= limit / 2)
 }
 
-/// Size of a command within an entry, including the limits that the leader adds.
+/// Returns the size of a command within an entry, including the limits that the leader adds.
 pub(crate) fn command_bytes(command: &DataCommand) -> usize {
     let length = command.encoded_len() + attached_bytes(command);
     length + 1 + prost::length_delimiter_len(length)
@@ -247,7 +247,8 @@ fn check_command(options: &StoreOptions, command: &DataCommand) -> Result<(), In
     }
 }
 
-/// Checks the form of a session's operation. Whether the session is open is decided at apply.
+/// Checks that a session operation is well-formed. Whether the session is open is checked when it
+/// is applied.
 fn check_session(
     operation: &SessionOperation,
     command: &DataCommand,
@@ -275,9 +276,9 @@ fn check_ttl(seconds: u64) -> Result<(), InvalidRequest> {
     Ok(())
 }
 
-/// Refuses writes of the empty key until the cluster's level says that all stores accept it at apply.
-/// Reads of it always pass: clients probe the first region's leader with them and take an error for
-/// success.
+/// Refuses writes of the empty key until the cluster level guarantees that all stores can apply
+/// them. Reads of the empty key always pass, because clients use them to probe the first region's
+/// leader and would mistake an error for success.
 fn check_key(options: &StoreOptions, space: RawSpace, key: &Bytes) -> Result<(), InvalidRequest> {
     if key.is_empty() && options.cluster_level.get() < EMPTY_KEY_LEVEL {
         return Err(InvalidRequest::EmptyKey);
@@ -302,7 +303,8 @@ fn check_read_key(
     Ok(())
 }
 
-/// Reverse ranges name their upper bound first; an empty upper bound is unbounded.
+/// Checks that a range is not inverted. A reverse range gives its upper bound first. An empty upper
+/// bound is unbounded.
 fn check_range(start: &Bytes, end: &Bytes, reverse: bool) -> Result<(), InvalidRequest> {
     let (lower, upper) = if reverse { (end, start) } else { (start, end) };
     if !upper.is_empty() && lower > upper {
@@ -360,8 +362,8 @@ pub(crate) fn check_store(store_id: u64, header: &RequestHeader) -> Result<(), E
     }
 }
 
-/// Checks the epoch. Ordinary requests may know an older membership (`conf_ver`); changes of peers and
-/// splits may not. The error names the current region and those that were split off.
+/// Checks the epoch. Data requests may have a stale `conf_ver`, but membership changes and splits
+/// may not. The error lists the current region and the regions that were split off.
 pub(crate) fn check_epoch(
     header: &RequestHeader,
     body: &RequestBody,
@@ -388,8 +390,8 @@ pub(crate) fn check_epoch(
     }
 }
 
-/// Checks that single keys and the first bound of each scan lie in the region. The other bound of a scan,
-/// and both bounds of a deleted or checksummed range, are clipped to the region instead.
+/// Checks that individual keys and the start of each scan are in the region. The end of a scan, and
+/// both bounds of a deleted or checksummed range, are clipped to the region instead.
 fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
     match body {
         RequestBody::Read(ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key }) => {
@@ -413,7 +415,7 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
             .iter()
             .try_for_each(|(start, _)| check_scan_start(region, *space, start, *reverse)),
         RequestBody::Read(ReadCommand::Dump { start, .. }) => {
-            // A boundary is compared as it is, like a key of API v1.
+            // The bound is already in boundary form, so compare it unchanged, like an API v1 key.
             check_in_region(region, RawSpace::RawV1, start)
         }
         RequestBody::Write(commands) => commands
@@ -447,9 +449,9 @@ fn check_command_keys(region: &Region, command: &DataCommand) -> Result<(), Erro
     }
 }
 
-/// Checks that a scan begins inside the region. Otherwise it would silently skip the keys between its first
-/// bound and the region. The region's end key counts as inside, and so does an empty bound if the region is
-/// unbounded there: clients send both.
+/// Checks that a scan starts inside the region. Otherwise it would silently skip the keys between
+/// its start and the region. The region's end key counts as inside, and so does an empty bound if
+/// the region is unbounded on that side, because clients send both.
 fn check_scan_start(
     region: &Region,
     space: RawSpace,
@@ -474,7 +476,7 @@ fn check_scan_start(
     }
 }
 
-/// Checks that a key lies in a region.
+/// Checks that a key is in a region.
 pub(crate) fn check_in_region(region: &Region, space: RawSpace, key: &Bytes) -> Result<(), Error> {
     let compared = keys::compared_form(space, key);
     match keys::range_contains(&region.start_key, &region.end_key, &compared) {

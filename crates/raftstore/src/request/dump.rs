@@ -1,7 +1,7 @@
 //! Reads raw pairs with their expiry times, for backups.
 //!
-//! Unlike a scan, a page may end anywhere, because it says where the range continues. Expired values count towards
-//! its limits, so that its cost is bounded too.
+//! Unlike a scan, a page may end anywhere, because it includes the key at which the range
+//! continues. Expired values count towards a page's limits, so that its cost is bounded too.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -12,12 +12,13 @@ use strata_storage::{Direction, ReadView, keys, raw_value, read_apply_state};
 
 use crate::request::serve::{Copies, ReadFault};
 
-/// Most bytes of keys and values that a page covers, unless it has a single pair.
+/// Maximum size of the keys and values that a page covers, unless it has a single pair.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// Most pairs that a page covers.
+/// Maximum number of pairs that a page covers.
 const PAGE_PAIRS_MAX: usize = 8192;
 
-/// The first pairs between two boundaries. `start` lies in the region; an empty `end` is unbounded.
+/// Returns the first page of pairs between two boundaries. `start` must be in the region, and an
+/// empty `end` is unbounded.
 ///
 /// # Errors
 /// The engine failed, or a value is corrupt.
@@ -88,7 +89,7 @@ mod tests {
 
     const CLOCK_MS: u64 = 1000;
 
-    /// All pages of the range from `a` to `end`, in a region that ends at `m`.
+    /// Returns all pages of the range from `a` to `end`, in a region that ends at `m`.
     fn pages(
         pairs: impl IntoIterator<Item = (String, usize, Option<u64>)>,
         end: &[u8],
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_gets_its_own_page_and_the_last_page_leads_to_the_next_region() {
+    fn large_value_gets_its_own_page_and_last_page_points_to_next_region() {
         let pairs = [
             ("a", 1),
             ("b", 2 * PAGE_BYTES_MAX),
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_values_are_left_out_but_bound_a_page() {
+    fn expired_values_are_omitted_but_count_towards_the_page_limit() {
         let expired = (0..PAGE_PAIRS_MAX).map(|n| (format!("a{n:05}"), 1, Some(CLOCK_MS)));
         let pages = pages(
             expired.chain([("b".to_owned(), 1, Some(CLOCK_MS + 1))]),

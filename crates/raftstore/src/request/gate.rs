@@ -1,18 +1,19 @@
-//! Entry point of client requests: checks them, serves reads under the leader's lease, and routes the
-//! rest to the region's shard.
+//! The entry point for client requests. It validates them, serves reads under the leader's lease,
+//! and routes the rest to the region's shard.
 //!
-//! Check   Store; form and limits; then region, leader, peer, term, epoch and keys against the published
-//!         view of the peer.
-//! Read    On a leader with a lease that has applied all it knows to be committed: note the view's
-//!         generation, take an engine snapshot, check that generation and range version are unchanged,
-//!         serve. The calling thread also runs Raft, so it serves only point reads that need no disk.
-//! Route   Writes and all other requests go to the region's shard, which checks the address again: the
-//!         published view may be out of date by then.
+//! * Validation checks the store, then the form and limits, and then the region, leader, peer,
+//!   term, epoch and keys against the peer's published view.
+//! * A lease read requires a leader that holds a lease and has applied every entry that it knows to
+//!   be committed. The gate records the view's generation, takes an engine snapshot, checks that
+//!   the generation and range version are unchanged, and serves the read. The calling thread also
+//!   runs Raft, so it serves only point reads that need no disk access.
+//! * Writes and all other requests go to the region's shard, which checks the address again,
+//!   because the published view may be stale by then.
 //!
-//! All threads share the gate. It changes no state.
+//! All threads share the gate, and it changes no state.
 //!
-//! Invariant: the engine is read only after the lease was found valid, at a time taken after the
-//! request arrived.
+//! Invariant: the engine is read only after the lease has been validated against a time taken after
+//! the request arrived.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,32 +37,32 @@ use crate::time::Now;
 pub enum GateAction<S> {
     /// Deliver a result.
     Reply {
-        /// Takes the result.
+        /// Receives the result.
         reply: Reply,
         /// The result.
         result: Result<RegionResponse, Error>,
     },
-    /// Hand the request to a shard; refuse it as busy where the inbox is full.
+    /// Pass the request to a shard, or refuse it as busy if the inbox is full.
     ToShard {
         /// The shard.
         shard: usize,
         /// The request.
         pending: PendingRequest,
     },
-    /// Serve a read on this snapshot, away from the caller's thread.
+    /// Serve a read from this snapshot on another thread.
     Read {
         /// The snapshot.
         snapshot: S,
         /// The read.
         task: ReadTask,
     },
-    /// Hand a read to its shard, which proposes a clock entry before the read is served again.
+    /// Pass a read to its shard, which proposes a clock entry before the read is retried.
     NeedsClockEntry(ReadTask),
-    /// The process must stop.
+    /// The read failed, and the process must stop.
     Fatal(ReadFault),
 }
 
-/// Checks requests and serves reads under the lease.
+/// Validates requests and serves lease reads.
 pub struct Gate<E: Engine> {
     store_id: u64,
     options: StoreOptions,
@@ -70,18 +71,19 @@ pub struct Gate<E: Engine> {
     metrics: Arc<StoreMetrics>,
 }
 
-/// How a read under the lease went.
+/// The outcome of an attempted lease read.
 enum LeaseRead<S> {
-    RegionResponse(RegionResponse),
+    Response(RegionResponse),
     Snapshot(S),
     ClockBehind,
     TooLarge,
-    /// No lease, entries left to apply, or the peer has changed: the shard decides.
+    /// The shard must handle the read, because there is no lease, entries are unapplied, or the
+    /// peer's state has changed.
     ToShard,
 }
 
 impl<E: Engine> Gate<E> {
-    /// A gate of a store.
+    /// Creates the gate for a store.
     pub fn new(
         store_id: u64,
         options: StoreOptions,
@@ -98,13 +100,13 @@ impl<E: Engine> Gate<E> {
         }
     }
 
-    /// The regions of this store.
+    /// Returns this store's regions.
     pub fn local_regions(&self) -> &Arc<LocalRegionsCell> {
         &self.local_regions
     }
 
-    /// Checks a request and decides who serves it. `now` must be read after the request arrived.
-    /// Dropping the token cancels the request while it is neither proposed nor served.
+    /// Validates a request and decides where it is served. `now` must be read after the request
+    /// arrived. Dropping the token cancels the request if it has not been proposed or served yet.
     pub fn admit(
         &self,
         now: Now,
@@ -134,7 +136,7 @@ impl<E: Engine> Gate<E> {
                     taken: arrived,
                     ticket: 0,
                 };
-                (token, self.place(now, &entry, route, pending))
+                (token, self.dispatch(now, &entry, route, pending))
             }
         }
     }
@@ -166,7 +168,7 @@ impl<E: Engine> Gate<E> {
         Ok((entry, route, bytes))
     }
 
-    fn place(
+    fn dispatch(
         &self,
         now: Now,
         entry: &LocalRegion,
@@ -199,7 +201,7 @@ impl<E: Engine> Gate<E> {
                 shard: entry.shard,
                 pending,
             },
-            Ok(LeaseRead::RegionResponse(response)) => {
+            Ok(LeaseRead::Response(response)) => {
                 self.metrics.reads_lease.increment();
                 GateAction::Reply {
                     reply: pending.reply,
@@ -234,24 +236,24 @@ impl<E: Engine> Gate<E> {
         if !entry.leads() || !entry.view.holds_lease(now.monotonic) {
             return Ok(LeaseRead::ToShard);
         }
-        // A follower may have applied and served committed entries that are not applied here yet. The
-        // shard lets the read wait for them.
+        // A follower may have applied and served committed entries that this peer has not applied
+        // yet. The shard makes the read wait for them.
         if !entry.view.is_applied_to_commit() {
             return Ok(LeaseRead::ToShard);
         }
-        // The address was checked against this entry's range, perhaps before this generation.
+        // The address was checked against this entry's range, possibly in an earlier generation.
         let version = range_version(&entry.region);
         if matches!(body, ReadBody::Snapshot { term } if *term != entry.view.term()) {
             return Ok(LeaseRead::ToShard);
         }
-        // Planted: the peer that was read is the one that was checked.
+        // Planted fault: skips the check that the peer's state did not change during the read.
         let is_unchanged = || {
             let view = &entry.view;
             view.generation() == generation && view.range_version() == version
                 || planted!(ReadWithoutSecondCheck)
         };
         let is_cache_miss = match self.get_plain(&entry.region, body) {
-            Ok(Some(response)) if is_unchanged() => return Ok(LeaseRead::RegionResponse(response)),
+            Ok(Some(response)) if is_unchanged() => return Ok(LeaseRead::Response(response)),
             Ok(Some(_)) => return Ok(LeaseRead::ToShard),
             Ok(None) => false,
             Err(fault) if fault.is_cache_miss() => true,
@@ -293,7 +295,7 @@ impl<E: Engine> Gate<E> {
             }
         };
         Ok(match served? {
-            Served::RegionResponse(response) => LeaseRead::RegionResponse(response),
+            Served::Response(response) => LeaseRead::Response(response),
             Served::ClockBehind => LeaseRead::ClockBehind,
             Served::TooLarge => LeaseRead::TooLarge,
         })
@@ -323,8 +325,9 @@ impl<E: Engine> Gate<E> {
         }
     }
 
-    /// Fast path for a single key: if it is absent or never expires, no snapshot is needed, because
-    /// nothing else has to be consistent with it. `None`: take the ordinary path.
+    /// Fast path for a single key. If the key is absent or never expires, no snapshot is needed,
+    /// because nothing else has to be consistent with it. Returns `None` if the normal path is
+    /// required.
     fn get_plain(
         &self,
         region: &Region,
@@ -360,21 +363,21 @@ fn response_too_large(region: &Region, bytes_max: usize) -> Error {
 pub enum ReadOutcome {
     /// Deliver a result.
     Reply {
-        /// Takes the result.
+        /// Receives the result.
         reply: Reply,
         /// The result.
         result: Result<RegionResponse, Error>,
     },
-    /// Hand the read to its shard, which proposes a clock entry before the read is served again.
+    /// Pass the read to its shard, which proposes a clock entry before the read is retried.
     NeedsClockEntry(ReadTask),
-    /// The process must stop.
+    /// The read failed, and the process must stop.
     Fatal(ReadFault),
 }
 
-/// Serves a read on an engine snapshot. The caller takes the snapshot first: that the read was not
-/// cancelled and its region's data not replaced is checked here, afterwards.
+/// Serves a read from an engine snapshot. The caller takes the snapshot first. This function then
+/// checks that the read was not cancelled and that its region's data was not replaced.
 pub fn serve_task<E: Engine>(now: Duration, snapshot: &E::Snapshot, task: ReadTask) -> ReadOutcome {
-    let refusal = task.given_up(now).or_else(|| task.superseded());
+    let refusal = task.abort_reason(now).or_else(|| task.superseded());
     if let Some(error) = refusal {
         return ReadOutcome::Reply {
             reply: task.reply,
@@ -383,7 +386,7 @@ pub fn serve_task<E: Engine>(now: Duration, snapshot: &E::Snapshot, task: ReadTa
     }
     let bytes_max = task.response_bytes_max;
     match serve::<E>(snapshot, &task.region, &task.body, task.expiry, bytes_max) {
-        Ok(Served::RegionResponse(response)) => ReadOutcome::Reply {
+        Ok(Served::Response(response)) => ReadOutcome::Reply {
             reply: task.reply,
             result: Ok(response),
         },

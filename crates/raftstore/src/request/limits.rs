@@ -1,7 +1,7 @@
-//! Limits that all replicas must apply alike.
+//! Limits that all replicas must enforce identically.
 //!
-//! Settings may differ between stores, so apply must not read them. The leader writes its own limits into
-//! the command when it proposes it, and every replica uses those.
+//! Settings may differ between stores, so the apply shard must not read them. The leader writes its
+//! own limits into each command that it proposes, and every replica uses those.
 
 use strata_proto::stratapb::{DataCommand, data_command::Body};
 
@@ -9,10 +9,10 @@ use crate::apply::sessions::MAX_RESPONSES_BYTES;
 use crate::level::SPLIT_LEVEL;
 use crate::options::StoreOptions;
 
-/// Most bytes that [`attach_limits`] adds to the body of a command: two fields of a byte and a varint,
-/// and two bytes more for each of the two lengths around them.
+/// Maximum number of bytes that [`attach_limits`] adds to a command's body: two fields, each with a
+/// tag byte and a varint, plus two bytes for each of the two enclosing length prefixes.
 const LIMITS_BYTES_MAX: usize = 2 * (1 + 10) + 2 * 2;
-/// Most bytes that it adds to the session of a command.
+/// Maximum number of bytes that `attach_limits` adds to a command's session.
 const SESSION_LIMITS_BYTES_MAX: usize = 1 + 10 + 2;
 
 /// Writes the leader's limits into commands that are about to be proposed.
@@ -20,7 +20,8 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
     let bounds_responses = options.cluster_level.get() >= SPLIT_LEVEL;
     for command in commands {
         if let Some(operation) = &mut command.session {
-            // Overwrites the client's value: earlier versions ignore the field.
+            // Always overwrite the client's value. It must be 0 while older versions, which ignore
+            // the field, may be running.
             operation.max_answers_bytes = if bounds_responses {
                 MAX_RESPONSES_BYTES
             } else {
@@ -49,7 +50,7 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
     }
 }
 
-/// Most bytes that [`attach_limits`] adds to a command.
+/// Returns the maximum number of bytes that [`attach_limits`] adds to a command.
 pub(crate) fn attached_bytes(command: &DataCommand) -> usize {
     let body = match command.body {
         Some(Body::OpenSession(_) | Body::Append(_)) => LIMITS_BYTES_MAX,
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_fit_into_the_room_that_is_left_for_them() {
+    fn attached_limits_fit_in_the_reserved_bytes() {
         let options = StoreOptions {
             session_ttl: std::time::Duration::MAX,
             max_sessions_per_region: u32::MAX,
@@ -108,10 +109,10 @@ mod tests {
                 body: Some(body),
             };
             let before = command.encoded_len();
-            let room = attached_bytes(&command);
+            let reserved = attached_bytes(&command);
             attach_limits(std::slice::from_mut(&mut command), &options);
             assert!(command.encoded_len() > before, "{command:?}");
-            assert!(command.encoded_len() <= before + room, "{command:?}");
+            assert!(command.encoded_len() <= before + reserved, "{command:?}");
         }
     }
 }

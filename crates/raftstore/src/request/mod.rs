@@ -1,7 +1,8 @@
-//! Requests to a region and their answers.
+//! Requests to a region, and their responses.
 //!
-//! A [`Request`] comes with a [`Reply`], which the driver delivers exactly once, with an [`RegionResponse`] or
-//! an [`Error`]. Dropping the [`RequestToken`] cancels the request if it is not proposed yet.
+//! Each [`Request`] has a [`Reply`], which the driver delivers exactly once, with a
+//! [`RegionResponse`] or an [`Error`]. Dropping the [`RequestToken`] cancels the request if it has
+//! not been proposed yet.
 
 pub(crate) mod changes;
 pub(crate) mod check;
@@ -27,27 +28,29 @@ use crate::system::SystemView;
 /// One request to one region.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Region, peer, epoch and term that it addresses, and its deadline.
+    /// The target (region, peer, epoch and term) and the deadline.
     pub header: RequestHeader,
     /// The operation.
     pub body: RequestBody,
 }
 
-/// Address and deadline of a request.
+/// The target and deadline of a request.
 #[derive(Clone, Debug, Default)]
 pub struct RequestHeader {
     /// The region.
     pub region_id: u64,
-    /// The peer, with its store, that the sender takes for the receiver; `None`: not checked.
+    /// The peer and store that the sender expects to reach. Not checked if `None`.
     pub peer: Option<metapb::Peer>,
-    /// The epoch that the sender knows; only `version` is compared. `None`: not checked.
+    /// The epoch that the sender knows. Data requests compare only `version`. Not checked if
+    /// `None`.
     pub epoch: Option<metapb::RegionEpoch>,
-    /// The term that the sender knows; older by more than one is refused. 0: not checked.
+    /// The term that the sender knows. The request is refused if this is more than one term old.
+    /// Not checked if 0.
     pub term: u64,
-    /// True: any replica may answer a read, by ReadIndex.
+    /// Whether any replica may serve a read, using ReadIndex.
     pub replica_read: bool,
-    /// By the driver's monotonic clock. A request that is neither proposed nor served by then is refused
-    /// with `DeadlineExceeded`.
+    /// The deadline on the driver's monotonic clock. A request that has not been proposed or served
+    /// by then fails with `DeadlineExceeded`.
     pub deadline: Duration,
 }
 
@@ -56,52 +59,54 @@ pub struct RequestHeader {
 pub enum RequestBody {
     /// Reads raw data, linearizably.
     Read(ReadCommand),
-    /// Executes the commands in order, all in one entry, which other requests may share.
-    /// Answer: [`RegionResponse::Written`] with one outcome per command.
+    /// Executes the commands in order, all in one entry, which other requests may share. Response:
+    /// [`RegionResponse::Written`] with one outcome per command.
     Write(Vec<DataCommand>),
-    /// Takes a snapshot on the leader. Answer: [`RegionResponse::Snapshot`].
+    /// Takes a snapshot on the leader. Response: [`RegionResponse::Snapshot`].
     Snapshot,
-    /// Replicates changes that were computed from a snapshot. Answer: [`RegionResponse::Written`].
+    /// Replicates changes that were computed from a snapshot. Response:
+    /// [`RegionResponse::Written`].
     Changes(Box<Changes>),
-    /// Transfers the leadership to the peer on a store. Answer: [`RegionResponse::Done`] when that peer leads.
+    /// Transfers leadership to the peer on a store. Response: [`RegionResponse::Done`] once that
+    /// peer is the leader.
     TransferLeader {
         /// Store of the new leader.
         to_store_id: u64,
     },
-    /// Changes the peers of the region: one change in one step, several through a joint membership, which
-    /// the leader leaves by itself. Both parts of the header's epoch must match. Answer:
-    /// [`RegionResponse::Region`] when the change is applied; for several changes, when the joint membership is
-    /// entered.
+    /// Changes the region's membership. A single change takes one step. Multiple changes use a
+    /// joint membership, which the leader leaves automatically. Both parts of the header's epoch
+    /// must match. Response: [`RegionResponse::Region`] once the change is applied or, for multiple
+    /// changes, once the joint membership is entered.
     ChangePeers {
-        /// The changes; each peer and each store once.
+        /// The changes. Each peer and each store may appear only once.
         changes: Vec<PeerChange>,
     },
-    /// Splits the region in front of each key. Both parts of the header's epoch must match. Answer:
-    /// [`RegionResponse::Regions`] with all parts, when the split is applied.
+    /// Splits the region so that each key starts a part. Both parts of the header's epoch must
+    /// match. Response: [`RegionResponse::Regions`] with all parts, once the split is applied.
     Split {
-        /// Keys in the form of boundaries, ascending, inside the region.
+        /// Split keys in boundary form, in ascending order and inside the region.
         keys: Vec<Bytes>,
-        /// Cluster-wide unique ids for the new regions and their peers;
-        /// [`split_ids`](crate::split_ids) tells how many.
+        /// Cluster-wide unique IDs for the new regions and their peers.
+        /// [`split_ids`](crate::split_ids) returns how many are needed.
         ids: std::ops::Range<u64>,
     },
-    /// Reads the system region, linearizably. Answer: [`RegionResponse::System`].
+    /// Reads the system region, linearizably. Response: [`RegionResponse::System`].
     SystemRead,
-    /// Executes one command of the system region's state machine.
-    /// Answer: [`RegionResponse::SystemWritten`].
+    /// Executes one command of the system region's state machine. Response:
+    /// [`RegionResponse::SystemWritten`].
     SystemWrite(Bytes),
 }
 
-/// One change of a region's peers.
+/// One change to a region's membership.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PeerChange {
-    /// Whether the peer is added, and in which role, or removed.
+    /// Whether the peer is added as a voter, added as a learner, or removed.
     pub kind: PeerChangeKind,
-    /// Its id and store; the role is ignored. Ids are never reused.
+    /// The peer's ID and store. Its role is ignored. IDs are never reused.
     pub peer: metapb::Peer,
 }
 
-/// Kind of a change of peers.
+/// The kind of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerChangeKind {
     /// Adds a voter, or promotes a learner.
@@ -115,71 +120,75 @@ pub enum PeerChangeKind {
 /// A read of raw data. Ranges are clipped to the region.
 #[derive(Clone, Debug)]
 pub enum ReadCommand {
-    /// The value of a key. Answer: [`RegionResponse::Value`].
+    /// Reads the value of a key. Response: [`RegionResponse::Value`].
     Get {
-        /// Column family and comparison of the key.
+        /// The key space, which determines the column family and how the key is compared.
         space: RawSpace,
         /// The key as the client sent it.
         key: Bytes,
     },
-    /// The remaining time to live of a key. Answer: [`RegionResponse::Ttl`].
+    /// Reads the remaining TTL of a key. Response: [`RegionResponse::Ttl`].
     Ttl {
-        /// Column family and comparison of the key.
+        /// The key space, which determines the column family and how the key is compared.
         space: RawSpace,
         /// The key as the client sent it.
         key: Bytes,
     },
-    /// The values of several keys, in the order of the request; keys without a value are left out.
-    /// Answer: [`RegionResponse::Pairs`].
+    /// Reads the values of several keys, in request order. Keys with no value are omitted.
+    /// Response: [`RegionResponse::Pairs`].
     BatchGet {
-        /// Column family and comparison of the keys.
+        /// The key space, which determines the column family and how keys are compared.
         space: RawSpace,
         /// The keys as the client sent them.
         keys: Vec<Bytes>,
     },
-    /// Pairs of a range in order. Answer: [`RegionResponse::Pairs`].
+    /// Reads the pairs in a range, in order. Response: [`RegionResponse::Pairs`].
     Scan {
-        /// Column family and comparison of the keys.
+        /// The key space, which determines the column family and how keys are compared.
         space: RawSpace,
-        /// Forward: inclusive lower bound. Reverse: exclusive upper bound; empty: unbounded.
+        /// The inclusive lower bound or, for a reverse scan, the exclusive upper bound (empty if
+        /// unbounded).
         start: Bytes,
-        /// Forward: exclusive upper bound; empty: unbounded. Reverse: inclusive lower bound.
+        /// The exclusive upper bound (empty if unbounded) or, for a reverse scan, the inclusive
+        /// lower bound.
         end: Bytes,
-        /// Most pairs in the answer.
+        /// Maximum number of pairs in the response.
         limit: u32,
-        /// True: values are left empty.
+        /// Whether to return empty values.
         key_only: bool,
-        /// True: descending order.
+        /// Whether to scan in descending order.
         reverse: bool,
     },
-    /// Pairs of several ranges, in the order of the ranges. Answer: [`RegionResponse::Pairs`].
+    /// Reads the pairs in several ranges, one range after another. Response:
+    /// [`RegionResponse::Pairs`].
     BatchScan {
-        /// Column family and comparison of the keys.
+        /// The key space, which determines the column family and how keys are compared.
         space: RawSpace,
         /// `(start, end)` of each range, as in [`ReadCommand::Scan`].
         ranges: Vec<(Bytes, Bytes)>,
-        /// Most pairs of each range.
+        /// Maximum number of pairs per range.
         each_limit: u32,
-        /// True: values are left empty.
+        /// Whether to return empty values.
         key_only: bool,
-        /// True: each range in descending order.
+        /// Whether to scan each range in descending order.
         reverse: bool,
     },
-    /// CRC-64/XZ over key then value of each pair, all XORed, by the region's clock.
-    /// Answer: [`RegionResponse::Checksum`].
+    /// Computes the XOR of each pair's CRC-64/XZ, taken over the key and then the value. Expiry is
+    /// evaluated against the region clock. Response: [`RegionResponse::Checksum`].
     Checksum {
-        /// Column family and comparison of the keys.
+        /// The key space, which determines the column family and how keys are compared.
         space: RawSpace,
         /// Half-open ranges `(start, end)`; an empty end is unbounded.
         ranges: Vec<(Bytes, Bytes)>,
     },
-    /// The first pairs of a range, with their expiry times. Answer: [`RegionResponse::Page`].
+    /// Reads the first pairs in a range, with their expiry times. Response:
+    /// [`RegionResponse::Page`].
     Dump {
-        /// Column family of the keys.
+        /// The key space, which determines the column family.
         space: RawSpace,
-        /// Inclusive lower bound within the region, in the form of a boundary.
+        /// Inclusive lower bound within the region, in boundary form.
         start: Bytes,
-        /// Exclusive upper bound in that form; empty: unbounded.
+        /// Exclusive upper bound in boundary form, or empty if unbounded.
         end: Bytes,
     },
 }
@@ -187,17 +196,18 @@ pub enum ReadCommand {
 /// Result of a request that succeeded.
 #[derive(Clone)]
 pub enum RegionResponse {
-    /// The value of a key; `None`: there is none, or it has expired.
+    /// The value of a key, or `None` if it does not exist or has expired.
     Value(Option<Bytes>),
-    /// Remaining seconds, 0 for a value that never expires; `None`: there is no value.
+    /// The remaining TTL in seconds, 0 for a value that never expires, or `None` if there is no
+    /// value.
     Ttl(Option<u64>),
-    /// Keys, as clients name them, with their values.
+    /// Key-value pairs, with the keys in the form that clients use.
     Pairs(Vec<(Bytes, Bytes)>),
-    /// Pairs with their expiry times, and where their range continues.
+    /// Pairs with their expiry times, and the key at which the range continues.
     Page(DumpPage),
     /// Checksum of the visible pairs.
     Checksum {
-        /// CRC-64/XZ of each pair's key then value, XORed.
+        /// The XOR of each pair's CRC-64/XZ, taken over the key and then the value.
         crc64: u64,
         /// Number of pairs.
         pairs: u64,
@@ -214,9 +224,9 @@ pub enum RegionResponse {
     SystemWritten(Bytes),
     /// The region after a change.
     Region(metapb::Region),
-    /// All parts of a region that was split, in the order of their keys; the last has its id.
+    /// All parts of a split region, in key order. The last part keeps the region's ID.
     Regions(Vec<metapb::Region>),
-    /// Done, without a result.
+    /// The request succeeded and has no result.
     Done,
 }
 
@@ -250,54 +260,54 @@ impl fmt::Debug for RegionResponse {
     }
 }
 
-/// Outcome of one command of an entry. The same on every replica.
+/// The outcome of one command in an entry. It is the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandOutcome {
-    /// Executed.
+    /// The command was executed.
     Done,
-    /// The verdict of a compare-and-swap.
+    /// The result of a compare-and-swap.
     CompareAndSwap {
-        /// True: the new value was written.
+        /// Whether the new value was written.
         succeeded: bool,
-        /// The value seen before, by the region's clock.
+        /// The previous value, unless it had expired according to the region clock.
         previous: Option<Bytes>,
     },
     /// A key of the command is not in the region; the command changed nothing.
     KeyNotInRegion {
         /// The key as the client sent it.
         key: Bytes,
-        /// First boundary of the region.
+        /// The region's start key.
         start_key: Bytes,
-        /// Exclusive last boundary of the region; empty: unbounded.
+        /// The region's exclusive end key, or empty if it is unbounded.
         end_key: Bytes,
     },
     /// The response of the system region's state machine.
     System(Bytes),
-    /// A session was opened; its id, 20 bytes.
+    /// A session was opened. Contains its 20-byte ID.
     SessionOpened(Bytes),
     /// The session of the command has expired or never existed. The command was not executed.
     SessionExpired,
-    /// The sequence number is neither that of the session's last operation nor the next one. The
-    /// command was not executed.
+    /// The sequence number is neither the session's last number nor the next one. The command was
+    /// not executed.
     SequenceMismatch {
-        /// The command's number.
+        /// The command's sequence number.
         sequence: u64,
-        /// That of the session's last operation; 0: there was none.
+        /// The sequence number of the session's last operation, or 0 if there was none.
         last_sequence: u64,
     },
-    /// The value would have become longer than an entry may be. The command changed nothing.
+    /// The value would have exceeded the maximum entry size. The command changed nothing.
     ValueTooLarge {
         /// Length that the value would have had, in bytes.
         bytes: u64,
         /// Largest length allowed, in bytes.
         limit_bytes: u64,
     },
-    /// The command has no body that this version knows, or an impossible key. It changed nothing.
+    /// The command is not valid for this region or has an invalid key. It changed nothing.
     Refused,
 }
 
 impl CommandOutcome {
-    /// Bytes of the value in it.
+    /// Returns the size of the value in this outcome.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             CommandOutcome::CompareAndSwap {
@@ -312,12 +322,13 @@ impl CommandOutcome {
 
 /// Delivers the result of one request, exactly once.
 ///
-/// The stepped core returns replies with their results, and the driver calls [`Reply::deliver`]. A reply
-/// that is dropped instead delivers [`Error::Stopping`], so that no client waits for a stopped store. Once
-/// the command is proposed it may still be executed, and a dropped reply delivers [`Error::Undetermined`].
+/// The stepped core returns replies with their results, and the driver calls [`Reply::deliver`].
+/// Dropping a reply delivers [`Error::Stopping`], so that no client waits for a stopped store. Once
+/// the command is proposed, it may still be executed, so dropping the reply delivers
+/// [`Error::Undetermined`] instead.
 pub struct Reply {
     deliver: Option<ReplyFn>,
-    /// Region to whose log the command was proposed.
+    /// The region in whose log the command was proposed.
     proposed_to: Option<u64>,
 }
 
@@ -340,7 +351,7 @@ impl Reply {
         self
     }
 
-    /// Hands the result to the sender of the request.
+    /// Passes the result to the sender of the request.
     pub fn deliver(mut self, result: Result<RegionResponse, Error>) {
         if let Some(deliver) = self.deliver.take() {
             deliver(result);
@@ -368,20 +379,20 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// The sender's handle of a request. Dropping it cancels the request if it is not proposed yet;
-/// [`RequestToken::detach`] lets it run.
+/// The sender's handle to a request. Dropping it cancels the request if it has not been proposed
+/// yet. Use [`RequestToken::detach`] to let the request run.
 #[derive(Debug)]
 pub struct RequestToken {
     cancelled: Option<Arc<AtomicBool>>,
 }
 
 impl RequestToken {
-    /// Token of a request that is answered already.
+    /// Returns the token for a request that has already completed.
     pub(crate) fn finished() -> Self {
         RequestToken { cancelled: None }
     }
 
-    /// A token, and the flag that is set when the token is dropped.
+    /// Creates a token, and the flag that is set when the token is dropped.
     pub(crate) fn new() -> (Self, Cancellation) {
         let flag = Arc::new(AtomicBool::new(false));
         (
@@ -392,14 +403,15 @@ impl RequestToken {
         )
     }
 
-    /// True while the request waits to be proposed or served and can still be cancelled.
+    /// Returns whether the request is waiting to be proposed or served, and so can still be
+    /// cancelled.
     pub fn is_waiting(&self) -> bool {
         self.cancelled
             .as_ref()
             .is_some_and(|flag| Arc::strong_count(flag) > 1)
     }
 
-    /// Observes the request, also after the token is dropped.
+    /// Returns a handle that observes the request, even after the token is dropped.
     pub fn watch(&self) -> RequestWatch {
         RequestWatch {
             flag: self
@@ -410,21 +422,22 @@ impl RequestToken {
         }
     }
 
-    /// Lets the request run to its end; it can no longer be cancelled.
+    /// Lets the request run to completion. It can no longer be cancelled.
     pub fn detach(mut self) {
         self.cancelled = None;
     }
 }
 
-/// Observes a request, for tests: whether it still waits, also after its token was dropped.
+/// Lets tests observe whether a request is still waiting, even after its token is dropped.
 #[derive(Debug)]
 pub struct RequestWatch {
-    /// Owned by the request and by its token.
+    /// The request and its token each hold a strong reference.
     flag: Weak<AtomicBool>,
 }
 
 impl RequestWatch {
-    /// True while the request waits to be proposed or served. `token`: the token still exists.
+    /// Returns whether the request is waiting to be proposed or served. `token` says whether the
+    /// token still exists.
     pub fn is_waiting(&self, token: bool) -> bool {
         self.flag.strong_count() > usize::from(token)
     }
@@ -445,7 +458,7 @@ pub struct Cancellation {
 }
 
 impl Cancellation {
-    /// True once the sender has dropped the token.
+    /// Returns whether the sender has dropped the token.
     pub fn is_cancelled(&self) -> bool {
         self.flag
             .as_ref()

@@ -18,29 +18,30 @@ use crate::request::{Cancellation, ReadCommand, Reply, Request};
 pub struct PendingRequest {
     /// The request.
     pub request: Request,
-    /// Takes the result.
+    /// Receives the result.
     pub reply: Reply,
     /// Set when the sender cancels the request.
     pub cancellation: Cancellation,
-    /// Encoded size of its commands in bytes; 0 for reads.
+    /// Encoded size of the request's commands, or 0 for a read.
     pub bytes: usize,
-    /// When it came to the gate, by the driver's clock.
+    /// When the request arrived at the gate, by the driver's clock.
     pub arrived: Duration,
-    /// When the region's shard took it from the inbox; until then the same as `arrived`.
+    /// When the region's shard dequeued the request. Equal to `arrived` until then.
     pub taken: Duration,
-    /// A write's place in the shard's throttle; 0 if it need not wait.
+    /// A write's position in the shard's throttle, or 0 if it does not have to wait.
     pub ticket: u64,
 }
 
 impl PendingRequest {
-    /// The error for a request that was cancelled or has passed its deadline; it must not be started.
-    pub(crate) fn given_up(&self, now: Duration) -> Option<Error> {
-        // Planted: nothing is begun behind its deadline.
+    /// Returns an error if the request was cancelled or has passed its deadline, in which case it
+    /// must not be started.
+    pub(crate) fn abort_reason(&self, now: Duration) -> Option<Error> {
+        // Planted fault: starts a request after its deadline.
         let deadline = match planted!(ProposedPastDeadline) {
             true => Duration::MAX,
             false => self.request.header.deadline,
         };
-        given_up(&self.cancellation, deadline, now)
+        abort_reason(&self.cancellation, deadline, now)
     }
 }
 
@@ -53,22 +54,23 @@ pub enum ReadBody {
     System,
     /// A snapshot for the caller to read.
     Snapshot {
-        /// The term in which this peer led when the read was confirmed; 0: it no longer did.
+        /// The term in which this peer was leader when the read was confirmed, or 0 if it was no
+        /// longer leader.
         term: u64,
     },
 }
 
-/// Most keys of a batch get that counts as a point read.
+/// Maximum number of keys in a batch get that counts as a point read.
 const POINT_KEYS_MAX: usize = 16;
 
-/// How much work a read may be.
+/// Classifies a read by its potential cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadClass {
     /// A few keys. The calling thread serves it if they are in memory.
     Point,
     /// Many keys.
     Batch,
-    /// Ranges.
+    /// Key ranges.
     Scan,
 }
 
@@ -90,32 +92,32 @@ impl ReadBody {
     }
 }
 
-/// How a read may judge the expiry of values.
+/// How a read evaluates the expiry of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// By the region's clock alone.
+    /// Uses only the region clock.
     RegionClock,
-    /// By the region's clock, which may lag behind the leader's time. If a value has expired by the
-    /// leader's time alone, a clock entry is proposed first and the read served again.
+    /// Uses the region clock, which may lag behind the leader's time. If a value has expired only
+    /// by the leader's time, a clock entry is proposed and the read is retried.
     Leader {
         /// The leader's time when the read began, in milliseconds since 1970.
         time_ms: u64,
     },
 }
 
-/// A read that can be served: the applied state is recent enough. Any engine snapshot taken from now on
-/// will do.
+/// A read that is ready to be served, because the applied state is recent enough. It can use any
+/// engine snapshot taken from now on.
 #[derive(Debug)]
 pub struct ReadTask {
     /// The region to which ranges are clipped.
     pub region: Arc<Region>,
-    /// The raft shard of the region.
+    /// The region's Raft shard.
     pub shard: usize,
     /// What to read.
     pub body: ReadBody,
-    /// How expiry is judged.
+    /// How expiry is evaluated.
     pub expiry: Expiry,
-    /// Most bytes of keys and values in the answer. A single pair may have more.
+    /// Maximum size of the keys and values in the response. A single pair may exceed it.
     pub response_bytes_max: usize,
     /// Deadline by the driver's clock.
     pub deadline: Duration,
@@ -123,25 +125,27 @@ pub struct ReadTask {
     pub cancellation: Cancellation,
     /// Published state of the region's peer.
     pub view: Arc<PeerView>,
-    /// Data epoch of the view when the read was issued.
+    /// The view's data epoch when the read was issued.
     pub data_epoch: u64,
-    /// Takes the result.
+    /// Receives the result.
     pub reply: Reply,
 }
 
 impl ReadTask {
-    /// The error for a read whose engine snapshot may not hold the region's data: they were cleared, or
-    /// the region's range has changed. Must be called after the snapshot was taken.
+    /// Returns an error if the read's engine snapshot may not hold the region's data, because the
+    /// data was cleared or the region's range has changed. Must be called after the snapshot was
+    /// taken.
     pub(crate) fn superseded(&self) -> Option<Error> {
         let region_id = self.region.id;
         if self.view.range_version() != range_version(&self.region) {
-            // The client looks the region up again.
+            // An empty list makes the client look up the region again.
             let current = Vec::new();
             return Some(Error::EpochNotMatch { region_id, current });
         }
-        // Planted: cleared data are not read.
+        // Planted fault: skips this check, and so may read cleared data.
         let moved = self.view.data_epoch() != self.data_epoch && !planted!(ReadWithoutSecondCheck);
-        // A later leader's entries may be in the snapshot, and the caller would take it for one of its own term.
+        // The snapshot may contain a later leader's entries, but the caller would assume that it is
+        // from its own term.
         let is_deposed =
             matches!(self.body, ReadBody::Snapshot { term } if term != self.view.term());
         (moved || is_deposed).then_some(Error::NotLeader {
@@ -150,13 +154,13 @@ impl ReadTask {
         })
     }
 
-    /// The error for a read that was cancelled or has passed its deadline.
-    pub(crate) fn given_up(&self, now: Duration) -> Option<Error> {
-        given_up(&self.cancellation, self.deadline, now)
+    /// Returns an error if the read was cancelled or has passed its deadline.
+    pub(crate) fn abort_reason(&self, now: Duration) -> Option<Error> {
+        abort_reason(&self.cancellation, self.deadline, now)
     }
 }
 
-fn given_up(cancellation: &Cancellation, deadline: Duration, now: Duration) -> Option<Error> {
+fn abort_reason(cancellation: &Cancellation, deadline: Duration, now: Duration) -> Option<Error> {
     if cancellation.is_cancelled() {
         Some(Error::Cancelled)
     } else if deadline <= now {

@@ -1,12 +1,12 @@
-//! Serves a read on an engine snapshot.
+//! Serves a read from an engine snapshot.
 //!
-//! The caller provides a snapshot that holds everything acknowledged before the read began. This module
-//! clips ranges to the region and leaves out expired values.
+//! The caller provides a snapshot that includes everything acknowledged before the read started.
+//! This module clips ranges to the region and omits expired values.
 //!
-//! Expiry is an event of the log: a value has expired when the region's clock, read from the same
+//! Expiry happens through the log: a value has expired once the region clock, read from the same
 //! snapshot, has passed its expiry time. If only the leader's own time has passed it, the result is
-//! [`Served::ClockBehind`]: a clock entry is proposed, and the read is served again when that is applied.
-//! The region's clock is read only for values that can expire.
+//! [`Served::ClockBehind`]: a clock entry is proposed, and the read is retried once that entry is
+//! applied. The region clock is read only for values that can expire.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -28,42 +28,42 @@ use crate::system::SnapshotSystemView;
 
 static CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
 
-/// Sizes in bytes of the first and of the largest chunk of memory that copies share. Each chunk is twice the
-/// one before. A copy of more than an eighth of the largest chunk gets memory of its own.
+/// Sizes of the first and the largest shared chunk for copies. Each chunk is twice as large as the
+/// previous one. A copy larger than an eighth of the largest chunk gets its own allocation.
 const COPIES_BYTES_MIN: usize = 512;
 const COPIES_BYTES_MAX: usize = 64 << 10;
 
 /// Result of a read.
 #[derive(Debug)]
 pub enum Served {
-    /// The answer.
-    RegionResponse(RegionResponse),
-    /// A value has expired by the leader's time and not by the region's clock: a clock entry has to
+    /// The response.
+    Response(RegionResponse),
+    /// A value has expired by the leader's time but not by the region clock, so a clock entry must
     /// be applied first.
     ClockBehind,
-    /// The pairs exceed the limit of an answer. A truncated answer would be taken for a complete one, so
-    /// there is none.
+    /// The pairs exceed the response size limit. Nothing is returned, because a client would
+    /// mistake a truncated response for a complete one.
     TooLarge,
 }
 
-/// The engine failed, or data on disk are damaged. The store stops.
+/// The engine failed, or data on disk is corrupt. The store must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFault {
     /// The engine failed or a record is corrupt.
     #[error(transparent)]
     Storage(#[from] strata_storage::Error),
-    /// A raw value is damaged.
+    /// A raw value is corrupt.
     #[error("region {region_id}: raw value is corrupt: {fault}")]
     RawValue {
         /// The region.
         region_id: u64,
-        /// What is wrong.
+        /// The decoding error.
         fault: raw_value::RawValueError,
     },
 }
 
 impl ReadFault {
-    /// True if nothing has failed: a read that must not block needs the disk.
+    /// Returns whether this only means that a non-blocking read would have needed the disk.
     pub(crate) fn is_cache_miss(&self) -> bool {
         *self == strata_storage::EngineError::NotCached.into()
     }
@@ -75,11 +75,11 @@ impl From<strata_storage::EngineError> for ReadFault {
     }
 }
 
-/// Serves a read. Keys and values of its answer have at most `bytes_max` bytes, unless it is a single
-/// pair.
+/// Serves a read. The keys and values in the response are limited to `bytes_max` bytes, unless
+/// there is only one pair.
 ///
 /// # Errors
-/// The engine failed or holds damaged data: the process must not go on.
+/// The engine failed or holds corrupt data, and the process must stop.
 pub fn serve<E: Engine>(
     snapshot: &E::Snapshot,
     region: &Arc<Region>,
@@ -90,22 +90,20 @@ pub fn serve<E: Engine>(
     match body {
         ReadBody::System => {
             let view = SnapshotSystemView::new(snapshot.clone());
-            Ok(Served::RegionResponse(RegionResponse::System(Arc::new(
-                view,
-            ))))
+            Ok(Served::Response(RegionResponse::System(Arc::new(view))))
         }
-        ReadBody::Snapshot { term } => Ok(Served::RegionResponse(RegionResponse::Snapshot(
-            RegionSnapshot {
+        ReadBody::Snapshot { term } => {
+            Ok(Served::Response(RegionResponse::Snapshot(RegionSnapshot {
                 view: Arc::new(snapshot.clone()),
                 region: region.clone(),
                 term: *term,
-            },
-        ))),
+            })))
+        }
         ReadBody::Raw(command) => serve_raw(snapshot, region, command, expiry, bytes_max),
     }
 }
 
-/// As [`serve`], for raw data.
+/// Like [`serve`], for raw data only.
 pub(crate) fn serve_raw(
     view: &impl ReadView,
     region: &Region,
@@ -121,15 +119,15 @@ pub(crate) fn serve_raw(
         clock_behind: Cell::new(false),
         bytes_max,
     };
-    let response = reader.response(command)?;
+    let response = reader.execute(command)?;
     Ok(match response {
         _ if reader.clock_behind.get() => Served::ClockBehind,
-        Some(response) => Served::RegionResponse(response),
+        Some(response) => Served::Response(response),
         None => Served::TooLarge,
     })
 }
 
-/// Whether a value can be seen.
+/// Whether a value is visible to a read.
 enum Visibility<V> {
     Visible { value: V, ttl_seconds: u64 },
     Expired,
@@ -139,51 +137,51 @@ struct Reader<'a, V> {
     view: &'a V,
     region: &'a Region,
     expiry: Expiry,
-    /// The region's clock, once a value made it necessary.
+    /// The region clock, which is loaded when a value first needs it.
     clock_ms: Cell<Option<u64>>,
-    /// Set when a value asked for a clock entry.
+    /// Set when a value requires a clock entry.
     clock_behind: Cell<bool>,
-    /// Most bytes of keys and values in an answer.
+    /// Maximum size of the keys and values in a response.
     bytes_max: usize,
 }
 
-/// Copies the keys and values of one answer into shared chunks of memory: they are freed together, and an
-/// allocation for each would cost as much as the look-up.
+/// Copies the keys and values of one response into shared chunks of memory. They are freed together
+/// anyway, and allocating each separately would cost as much as the lookup.
 #[derive(Default)]
 pub(super) struct Copies {
-    room: BytesMut,
-    /// Bytes of the last chunk.
+    chunk: BytesMut,
+    /// Size of the most recent chunk.
     chunk_bytes: usize,
 }
 
 impl Copies {
     pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        // A large copy that does not fit would leave much of the present chunk unused.
+        // A large copy that does not fit would leave much of the current chunk unused.
         if bytes.is_empty() || bytes.len() > COPIES_BYTES_MAX / 8 {
             return Bytes::copy_from_slice(bytes);
         }
-        // The capacity of `room` excludes the copies that were split off.
-        if self.room.capacity() < bytes.len() {
+        // The capacity of `chunk` excludes the copies that were split off.
+        if self.chunk.capacity() < bytes.len() {
             self.chunk_bytes = (self.chunk_bytes * 2).clamp(COPIES_BYTES_MIN, COPIES_BYTES_MAX);
-            self.room = BytesMut::with_capacity(self.chunk_bytes.max(bytes.len()));
+            self.chunk = BytesMut::with_capacity(self.chunk_bytes.max(bytes.len()));
         }
-        self.room.extend_from_slice(bytes);
-        self.room.split().freeze()
+        self.chunk.extend_from_slice(bytes);
+        self.chunk.split().freeze()
     }
 }
 
-/// Pairs of an answer, up to its limit in bytes.
+/// Collects the pairs of a response, up to its size limit.
 #[derive(Default)]
 struct Pairs {
     copies: Copies,
     found: Vec<(Bytes, Bytes)>,
     bytes: usize,
-    /// A pair did not fit: there is no answer.
+    /// Whether a pair did not fit, in which case there is no response.
     overflowed: bool,
 }
 
 impl Pairs {
-    /// Adds a pair. The first always fits, so every value that was written can be read.
+    /// Adds a pair. The first pair always fits, so every value that was written can be read.
     fn push(&mut self, key: Bytes, value: Bytes, bytes_max: usize) -> ControlFlow<()> {
         self.bytes += key.len() + value.len();
         self.overflowed = self.bytes > bytes_max && !self.found.is_empty();
@@ -200,8 +198,8 @@ impl Pairs {
 }
 
 impl<V: ReadView> Reader<'_, V> {
-    /// `None`: the answer is too large.
-    fn response(&self, command: &ReadCommand) -> Result<Option<RegionResponse>, ReadFault> {
+    /// Executes a read command. Returns `None` if the response is too large.
+    fn execute(&self, command: &ReadCommand) -> Result<Option<RegionResponse>, ReadFault> {
         let mut pairs = Pairs::default();
         match command {
             ReadCommand::Get { space, key } => {
@@ -317,11 +315,11 @@ impl<V: ReadView> Reader<'_, V> {
                 pairs.copies.copy(value)
             };
             left -= 1;
-            let room = pairs.push(key, value, self.bytes_max);
+            let flow = pairs.push(key, value, self.bytes_max);
             if left == 0 {
                 ControlFlow::Break(())
             } else {
-                room
+                flow
             }
         })
     }
@@ -359,7 +357,8 @@ impl<V: ReadView> Reader<'_, V> {
         })
     }
 
-    /// Visits the pairs of an engine range that have not expired, with keys in the clients' form.
+    /// Visits the unexpired pairs in an engine key range, with the keys in the form that clients
+    /// use.
     fn visit(
         &self,
         space: RawSpace,
@@ -410,7 +409,7 @@ impl<V: ReadView> Reader<'_, V> {
             }
             shown_clock_ms = clock_ms.max(time_ms);
         }
-        // A value that is still seen has at least a second: 0 means "for ever".
+        // Report at least one second for a visible value, because 0 means that it never expires.
         let ttl_seconds = decoded.ttl_seconds(shown_clock_ms).unwrap_or(0).max(1);
         Ok(Visibility::Visible {
             value: decoded.value,
@@ -447,8 +446,8 @@ struct RawScan {
     key_only: bool,
 }
 
-/// The engine range of `[lower, upper)` within a region; an empty `upper` is unbounded.
-/// `None`: nothing is left.
+/// Returns the engine key range of `[lower, upper)` clipped to a region, or `None` if that is
+/// empty. An empty `upper` is unbounded.
 pub(crate) fn clip(
     region: &Region,
     space: RawSpace,
@@ -456,7 +455,7 @@ pub(crate) fn clip(
     upper: &[u8],
 ) -> Option<(Vec<u8>, Vec<u8>)> {
     let (first, last) = keys::data_range(&region.start_key, &region.end_key);
-    // An empty lower bound is the start of all keys, also where keys are encoded.
+    // An empty lower bound means the start of all keys, even in a key space with encoded keys.
     let lower = if lower.is_empty() {
         first.clone()
     } else {
@@ -475,15 +474,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_share_memory_and_stay_what_they_were() {
+    fn copies_share_memory_and_match_the_originals() {
         let mut copies = Copies::default();
         let originals: Vec<Vec<u8>> = (0..2000usize)
             .map(|number| vec![number as u8; (number * 37) % 1500])
             .chain([vec![7; COPIES_BYTES_MAX * 3]])
             .collect();
-        let made: Vec<Bytes> = originals.iter().map(|bytes| copies.copy(bytes)).collect();
-        assert_eq!(made, originals);
-        let next_to_each_other = made
+        let copied: Vec<Bytes> = originals.iter().map(|bytes| copies.copy(bytes)).collect();
+        assert_eq!(copied, originals);
+        let next_to_each_other = copied
             .windows(2)
             .filter(|pair| !pair[0].is_empty() && pair[0].as_ptr_range().end == pair[1].as_ptr())
             .count();

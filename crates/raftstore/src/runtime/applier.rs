@@ -1,14 +1,18 @@
 //! Applies entries, on the shard's own task or on an apply thread.
 //!
-//! Inline   The shard's task applies small batches itself: no thread is woken, and the shard has the result
-//!          at once. The task shares its thread with the network, so it must not compute for long, wait for
-//!          the disk, or be stalled by RocksDB. A batch goes to the apply thread if it is large, if an entry
-//!          reads, if the batch must be synced, or if the engine would stall the write.
-//! Thread   Takes batches in order, several at a time, and reports the progress to the shards.
+//! The shard's task applies small batches inline, which wakes no thread and gives the shard the
+//! result immediately. The task shares its thread with the network, so it must not compute for
+//! long, wait for the disk, or be stalled by RocksDB. A batch goes to the apply thread if it is
+//! large, if an entry requires a read, if the batch must be synced, or if the engine would stall
+//! the write.
 //!
-//! Invariant: the tasks of a region are applied in the order in which its shard hands them out. While the
-//! apply thread has a batch of a shard, the shard's next batches go there, too. Batches of other shards may
-//! be applied in between: they belong to other regions, and use no data of these.
+//! The apply thread takes batches in order, several at a time, and reports its progress to the
+//! shards.
+//!
+//! Invariant: a region's tasks are applied in the order in which its shard emits them. While the
+//! apply thread has one of a shard's batches, that shard's next batches also go to the thread.
+//! Batches from other shards may be applied in between, because they belong to other regions and
+//! share no data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +32,7 @@ use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::BatchTimes;
 
-/// A batch that is executed but not written.
+/// A batch that has been executed but not written.
 pub(super) struct Computed {
     begun: Duration,
     output: ApplyOutput,
@@ -36,13 +40,13 @@ pub(super) struct Computed {
 
 /// Work for an apply thread.
 pub(super) enum ThreadWork {
-    /// Apply these.
+    /// Apply these tasks.
     Tasks(Vec<ApplyTask>),
     /// Write this batch, then apply its remaining tasks.
     Write(Box<Computed>),
 }
 
-/// Work of a shard for an apply thread.
+/// Work that a shard sends to an apply thread.
 pub(super) struct ApplyMail {
     pub shard: usize,
     pub work: ThreadWork,
@@ -50,16 +54,16 @@ pub(super) struct ApplyMail {
 
 /// Result of [`Applier::apply_inline`].
 pub(super) enum Inline {
-    /// They are applied.
+    /// The tasks were applied inline.
     Applied(Vec<Applied>),
-    /// Not applied: work for the apply thread.
+    /// The apply thread must do the remaining work.
     Left(ThreadWork),
 }
 
 /// An apply shard with its engine, readers and metrics.
 pub(super) struct Applier<E: Engine> {
     pub shard: Mutex<ApplyShard>,
-    /// Limit of an inline batch in bytes.
+    /// Maximum size of an inline batch.
     pub inline_batch_bytes: usize,
     pub kv: E,
     pub readers: Arc<Readers<E>>,
@@ -68,9 +72,9 @@ pub(super) struct Applier<E: Engine> {
 }
 
 impl<E: Engine> Applier<E> {
-    /// Applies tasks if that does not block.
+    /// Applies tasks on the calling thread, unless that would block.
     pub fn apply_inline(&self, tasks: Vec<ApplyTask>) -> Inline {
-        // Locked: the apply thread or another raft shard applies.
+        // If the lock is held, the apply thread or another Raft shard is applying.
         let Some(mut shard) = self.shard.try_lock() else {
             return Inline::Left(ThreadWork::Tasks(tasks));
         };
@@ -124,7 +128,7 @@ impl<E: Engine> Applier<E> {
             let times = BatchTimes {
                 begun,
                 written,
-                answered: clock::monotonic(),
+                responded: clock::monotonic(),
             };
             let stages = &self.metrics.write_stages;
             stages.record_batch(&output.writes, &times);
@@ -153,14 +157,14 @@ impl<E: Engine> ApplyThread<E> {
                 ThreadWork::Write(computed) => {
                     let mut batches = vec![0; self.inboxes.len()];
                     batches[first.shard] = 1;
-                    self.work_off(ThreadWork::Write(computed), &batches);
+                    self.apply_all(ThreadWork::Write(computed), &batches);
                 }
             }
         }
     }
 
-    /// Applies tasks together with the next ones in the queue. Returns the first mail that is of another
-    /// kind.
+    /// Applies tasks together with the next tasks in the queue. Returns the first mail of a
+    /// different kind, if it dequeued one.
     fn gather(&self, shard: usize, mut tasks: Vec<ApplyTask>) -> Option<ApplyMail> {
         let mut batches = vec![0; self.inboxes.len()];
         batches[shard] = 1;
@@ -179,13 +183,13 @@ impl<E: Engine> ApplyThread<E> {
                 ThreadWork::Write(_) => other = Some(mail),
             }
         }
-        self.work_off(ThreadWork::Tasks(tasks), &batches);
+        self.apply_all(ThreadWork::Tasks(tasks), &batches);
         other
     }
 
-    /// Applies and writes batch by batch until no task remains. The shards get their credits back with the
-    /// last one.
-    fn work_off(&self, mut work: ThreadWork, batches: &[usize]) {
+    /// Applies and writes one batch after another until no task remains. The shards get their
+    /// credits back after the last batch.
+    fn apply_all(&self, mut work: ThreadWork, batches: &[usize]) {
         let none = vec![0; batches.len()];
         loop {
             let computed = match work {
@@ -196,7 +200,7 @@ impl<E: Engine> ApplyThread<E> {
             self.applier.write(&computed);
             let (applied, rest) = self.applier.finish(computed);
             let done = rest.is_empty();
-            self.tell(applied, if done { batches } else { &none });
+            self.report_progress(applied, if done { batches } else { &none });
             if done {
                 return;
             }
@@ -204,8 +208,9 @@ impl<E: Engine> ApplyThread<E> {
         }
     }
 
-    /// Sends the shards the progress of their regions, and the number of their batches that are done.
-    fn tell(&self, applied: Vec<Applied>, batches: &[usize]) {
+    /// Sends each shard the progress of its regions, and the number of its batches that are
+    /// complete.
+    fn report_progress(&self, applied: Vec<Applied>, batches: &[usize]) {
         let mut regions: Vec<Vec<_>> = batches.iter().map(|_| Vec::new()).collect();
         for applied in applied {
             regions[shard_of(applied.region_id, batches.len())].push(applied);

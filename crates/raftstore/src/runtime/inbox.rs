@@ -1,8 +1,8 @@
 //! The inbox of a shard.
 //!
-//! Counted     Requests, raft messages, and reads that need a clock entry. They are refused while the inbox
-//!             has the weight that `store.inbox-messages` allows.
-//! Uncounted   Answers of this store's own threads, which credits limit.
+//! Requests, Raft messages and reads that need a clock entry count towards the inbox's weight, and
+//! are refused while it is at the `store.inbox-messages` limit. Responses from this store's own
+//! threads are not counted, because credits already limit them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,30 +14,30 @@ use crate::error::Error;
 use crate::message::shard::ShardEvent;
 use crate::request::pending::{PendingRequest, ReadTask};
 
-/// Bytes that have the same weight as a request without data.
+/// Payload size that weighs as much as an empty request.
 const WEIGHT_BYTES: usize = 4 << 10;
 
-/// What arrives in a shard's inbox.
+/// An item in a shard's inbox.
 pub(super) enum ShardMail {
-    /// Raft messages of other stores, with their weight.
+    /// Raft messages from other stores, with their total weight.
     Messages(usize, Vec<RaftMessage>),
     /// A client's request. Its weight is [`request_weight`].
     Request(Box<PendingRequest>),
     /// A read that needs a clock entry. Its weight is 1.
     NeedsClockEntry(Box<ReadTask>),
-    /// Events of this store's own threads. Credits limit the answers, and the entries of an apply batch its
-    /// progress reports.
+    /// An event from one of this store's threads. Credits limit the number of responses, and the
+    /// entries in an apply batch limit the number of its progress reports.
     Event(ShardEvent),
-    /// Ends the shard's task.
+    /// Stops the shard's task.
     Stop,
 }
 
-/// Weight of a request in an inbox.
+/// Returns the weight of a request in an inbox.
 pub(super) fn request_weight(pending: &PendingRequest) -> usize {
     1 + pending.bytes / WEIGHT_BYTES
 }
 
-/// Weight of a raft message in an inbox.
+/// Returns the weight of a Raft message in an inbox.
 pub(super) fn message_weight(message: &RaftMessage) -> usize {
     let entries = message.message.iter().flat_map(|inner| &inner.entries);
     1 + entries.map(|entry| entry.data.len()).sum::<usize>() / WEIGHT_BYTES
@@ -55,7 +55,7 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// An empty inbox, and its receiving side.
+    /// Creates an empty inbox and its receiver.
     pub fn new(capacity: usize) -> (Self, MailReceiver<ShardMail>) {
         let (sender, receiver) = mailbox();
         let inbox = Inbox {
@@ -67,7 +67,8 @@ impl Inbox {
         (inbox, receiver)
     }
 
-    /// Sends counted mail; returns it if the inbox is full or the shard has ended.
+    /// Sends mail that counts towards the weight. Returns the mail if the inbox is full or the
+    /// shard has stopped.
     pub fn offer(&self, weight: usize, mail: ShardMail) -> Result<(), ShardMail> {
         if self.waiting.fetch_add(weight, Ordering::Relaxed) >= self.capacity {
             self.waiting.fetch_sub(weight, Ordering::Relaxed);
@@ -78,24 +79,25 @@ impl Inbox {
 
     /// Sends a `LogPersisted` event, and wakes the shard only if the event gives it work.
     pub fn log_event(&self, event: ShardEvent) {
-        // As in `event`.
+        // This fails only if the shard has stopped.
         let _ = self.sender.send_without_wake(ShardMail::Event(event));
-        // Read after the mail is sent. The shard first sets the flag and then looks for mail. So either this
-        // thread sees the flag, or the shard sees the mail.
+        // Read the flag after sending the mail. The shard sets the flag before it checks for mail,
+        // so either this thread sees the flag or the shard sees the mail.
         if self.waits_for_log.load(Ordering::SeqCst) {
             self.sender.wake();
         }
     }
 
-    /// Sends an event of this store. It is lost if the store is stopping.
+    /// Sends an internal event. It is lost if the store is stopping.
     pub fn event(&self, event: ShardEvent) {
-        // Refused if the shard has ended, which needs no event any more.
+        // This fails only if the shard has stopped, in which case it needs no more events.
         let _ = self.sender.send(ShardMail::Event(event));
     }
 }
 
-/// Hands a read that needs a clock entry to its shard, or refuses it if the inbox is full: such reads come
-/// from clients, whenever they read a value that has just expired.
+/// Passes a read that needs a clock entry to its shard, or refuses it if the inbox is full. These
+/// reads must be limited, because clients cause one whenever they read a value that has just
+/// expired.
 pub(super) fn request_clock_entry(inbox: &Inbox, task: ReadTask) {
     let mail = ShardMail::NeedsClockEntry(Box::new(task));
     if let Err(ShardMail::NeedsClockEntry(task)) = inbox.offer(1, mail) {
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_synced_log_wakes_the_shard_that_waits_for_it() {
+    fn log_sync_wakes_the_shard_only_if_it_is_waiting() {
         let (inbox, mails) = Inbox::new(2);
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());
@@ -148,8 +150,8 @@ mod tests {
         };
         assert!(sleep().is_pending());
         inbox.log_event(ShardEvent::LogPersisted { number: 1 });
-        assert_eq!(wakes.count(), 0, "nobody waits");
-        assert!(sleep().is_ready(), "it is there for who looks");
+        assert_eq!(wakes.count(), 0, "the shard is not waiting for the log");
+        assert!(sleep().is_ready(), "the next poll finds the event");
         let mut taken = Vec::new();
         mails.take(&mut taken);
         assert_eq!(taken.len(), 1);
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_ask_for_a_clock_are_bounded_by_the_inbox() {
+    fn clock_entry_requests_are_refused_when_the_inbox_is_full() {
         let (inbox, mails) = Inbox::new(2);
         let (results, responses) = channel::<Result<RegionResponse, Error>>();
         for _ in 0..3 {
@@ -175,6 +177,6 @@ mod tests {
         assert!(matches!(refused, Error::ServerIsBusy { .. }), "{refused}");
         assert!(responses.try_recv().is_err(), "the others wait");
         let waiting = inbox.waiting.load(Ordering::Relaxed);
-        assert_eq!(waiting, 2, "what was refused takes no room");
+        assert_eq!(waiting, 2, "the refused read adds no weight");
     }
 }

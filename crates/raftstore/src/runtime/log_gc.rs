@@ -1,13 +1,15 @@
-//! The thread of the log gc worker: gathers jobs, and makes the kv engine durable once for all of them.
+//! The log GC worker's thread. It batches jobs, and makes the data engine durable once for all of
+//! them.
 //!
-//! Jobs     If the engine is made durable by a sync, all jobs that have arrived meanwhile share it. If that
-//!          needs a flush, they wait until the engine has flushed by itself, because a flush every few
-//!          seconds would make many small tables under a small load. They wait no longer than
-//!          [`FlushLimits`] allow.
-//! Replay   If the logs grow beyond the same limit while no job waits, as with a follower that is away, the
-//!          engine is flushed as well: a start would have to replay all of it.
-//! Reclaim  Afterwards the logs' files give unused space back to the disk, in small steps, so that writers
-//!          are not held up for long.
+//! * If a sync makes the engine durable, all jobs that have arrived in the meantime share that
+//!   sync. If a flush is required, the jobs wait for the engine to flush on its own, because
+//!   flushing every few seconds would create many small tables under light load. [`FlushLimits`]
+//!   bounds this wait.
+//! * If the logs grow past the same limit while no job is waiting, for example because a follower
+//!   is down, the engine is also flushed. Otherwise a restart would have to replay all those
+//!   entries.
+//! * After a deletion, the Raft engine returns unused space to the disk. It does so in small steps,
+//!   so that writers are not blocked for long.
 
 use std::time::Duration;
 
@@ -17,28 +19,29 @@ use strata_storage::{Engine, EngineError, Engines};
 
 use super::clock;
 use super::inbox::Inbox;
-use super::threads::{answer_job, stop_process};
+use super::threads::{send_job_response, stop_process};
 use crate::message::job::{JobDone, RegionJob};
 use crate::worker::log_gc::LogGcWorker;
 use crate::worker::region::WorkerFault;
 
-/// While jobs wait: interval of checks whether the kv engine has flushed by itself.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// While no job waits: interval of checks how far the logs have grown.
+/// How often to check whether the data engine has flushed on its own, while jobs are waiting.
+const FLUSH_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How often to check the growth of the logs, while no job is waiting.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two steps of reclaiming.
+/// Delay between two steps of reclaiming space.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Limits after which jobs no longer wait for the engine to flush by itself.
+/// Limits after which jobs stop waiting for the engine to flush on its own.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FlushLimits {
-    /// Time since jobs were last done.
+    /// Maximum time since jobs last completed.
     pub interval: Duration,
-    /// Bytes by which the logs have grown since then.
+    /// Maximum growth of the logs since then, in bytes.
     pub log_bytes: u64,
 }
 
-/// Works until all shards have ended. Entries of jobs that still wait are deleted after a later compaction.
+/// Runs until all shards have stopped. The entries of any jobs still waiting are deleted after a
+/// later compaction.
 pub(super) fn run_log_gc_worker<E: Engine>(
     engines: &Engines<E>,
     jobs: &Receiver<RegionJob>,
@@ -52,7 +55,7 @@ pub(super) fn run_log_gc_worker<E: Engine>(
     loop {
         let wait = match (is_reclaiming, worker.has_work()) {
             (true, _) => RECLAIM_INTERVAL,
-            (false, true) => LOOK_INTERVAL,
+            (false, true) => FLUSH_CHECK_INTERVAL,
             (false, false) => IDLE_INTERVAL,
         };
         match jobs.recv_timeout(wait) {
@@ -61,11 +64,12 @@ pub(super) fn run_log_gc_worker<E: Engine>(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         jobs.try_iter().for_each(|job| worker.push(&job));
-        is_reclaiming |= pace.look();
+        is_reclaiming |= pace.check_log_size();
         match pace.round(&mut worker, limits) {
             Ok(done) => {
                 is_reclaiming |= !done.is_empty();
-                done.into_iter().for_each(|done| answer_job(inboxes, done));
+                done.into_iter()
+                    .for_each(|done| send_job_response(inboxes, done));
             }
             Err(fault) => stop_process(logger, &fault.to_string()),
         }
@@ -78,14 +82,14 @@ pub(super) fn run_log_gc_worker<E: Engine>(
     }
 }
 
-/// When the kv engine was last known to be durable, and the size of the logs then. A flush that the engine
-/// makes by itself is noticed only while a job waits.
+/// When the data engine was last known to be durable, and the size of the logs at that time. An
+/// automatic flush is noticed only while a job is waiting.
 struct FlushPace<'a, E> {
     engines: &'a Engines<E>,
     since: Duration,
-    /// Bytes of the logs then, or fewer if they have shrunk since.
+    /// Size of the logs at that time, or their smallest size since.
     held_bytes: u64,
-    /// Bytes of the logs at the last check.
+    /// Size of the logs at the last check.
     seen_bytes: u64,
 }
 
@@ -100,8 +104,9 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         }
     }
 
-    /// Checks the size of the logs. True if it has decreased, as after a region was destroyed.
-    fn look(&mut self) -> bool {
+    /// Checks the size of the logs. Returns whether it has decreased, for example because a region
+    /// was destroyed.
+    fn check_log_size(&mut self) -> bool {
         let held = self.engines.raft.held_bytes();
         let has_shrunk = held < self.seen_bytes;
         self.held_bytes = self.held_bytes.min(held);
@@ -109,7 +114,7 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         has_shrunk
     }
 
-    /// Does the jobs that need not wait, and flushes the engine if a limit is reached.
+    /// Completes the jobs that do not have to wait, and flushes the engine if a limit is reached.
     fn round(
         &mut self,
         worker: &mut LogGcWorker<E>,
@@ -119,7 +124,7 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         let mut done = worker.step_durable()?;
         let is_grown = self.seen_bytes >= self.held_bytes.saturating_add(limits.log_bytes);
         if !done.is_empty() {
-            // The remaining jobs arrived after the kv engine was made durable.
+            // The remaining jobs arrived after the data engine was made durable.
             *self = Self::new(self.engines);
         } else if worker.has_work() {
             let is_late = clock::monotonic() >= self.since + limits.interval;
@@ -135,7 +140,7 @@ impl<'a, E: Engine> FlushPace<'a, E> {
     }
 }
 
-/// Names region 0, as the flush is for all regions.
+/// Wraps a flush error. The region ID is 0, because the flush covers all regions.
 fn replay_fault(error: EngineError) -> WorkerFault {
     WorkerFault {
         region_id: 0,
@@ -162,13 +167,13 @@ mod tests {
 
     const MEMTABLE_BYTES: usize = 1 << 20;
     const LOG_FILE_BYTES: usize = 256 << 10;
-    /// Far beyond what any test takes.
+    /// Limits that no test reaches.
     const NEVER: FlushLimits = FlushLimits {
         interval: Duration::from_secs(3600),
         log_bytes: 1 << 40,
     };
 
-    /// A worker on engines of a folder, the kv engine without a log.
+    /// A worker with engines in a temporary directory. The data engine has no WAL.
     struct Running {
         dir: tempfile::TempDir,
         engines: Engines<DiskEngine>,
@@ -210,17 +215,19 @@ mod tests {
     }
 
     impl Running {
-        /// The worker completes a job for an unknown region at once, and measures the logs as it does.
+        /// Waits for a job on an unknown region. The worker completes it immediately, and measures
+        /// the logs while doing so.
         fn wait_until_logs_are_measured(&self) {
             let job = RegionJob::GcLog {
                 region_id: 99,
                 to_index: 1,
             };
             self.jobs.send(job).unwrap();
-            assert_eq!(self.answered(1, PATIENCE), 1);
+            assert_eq!(self.wait_for_responses(1, TIMEOUT), 1);
         }
 
-        /// Compacts the log of a region, as apply does, and asks for its entries to go.
+        /// Compacts a region's log, as the apply shard would, and requests the deletion of its
+        /// entries.
         fn compact(&self, region_id: u64) {
             let to_index = 1_000;
             let state = RaftApplyState {
@@ -239,7 +246,7 @@ mod tests {
             self.jobs.send(job).unwrap();
         }
 
-        /// Writes more than a memtable of data, so that RocksDB flushes it by itself.
+        /// Writes more than one memtable of data, so that RocksDB flushes on its own.
         fn fill_memtable(&self) {
             for key in 0..400 {
                 let mut batch = WriteBatch::new();
@@ -249,7 +256,7 @@ mod tests {
             }
         }
 
-        /// Writes entries that go when the region's log is compacted.
+        /// Writes entries that are deleted when the region's log is compacted.
         fn fill_log(&self, region_id: u64, mebibytes: u64) {
             for index in 0..8 * mebibytes {
                 let mut batch = WriteBatch::new();
@@ -260,8 +267,8 @@ mod tests {
             }
         }
 
-        /// Jobs that were answered within a time, or as many as are waited for.
-        fn answered(&self, wanted: usize, time: Duration) -> usize {
+        /// Waits up to `time` for `wanted` responses, and returns how many arrived.
+        fn wait_for_responses(&self, wanted: usize, time: Duration) -> usize {
             self.responses.take_within(wanted, time).len()
         }
 
@@ -277,7 +284,7 @@ mod tests {
             let began = Instant::now();
             while self.log_bytes() > 16 * LOG_FILE_BYTES as u64 {
                 let bytes = self.log_bytes();
-                assert!(began.elapsed() < PATIENCE, "{bytes} bytes are kept");
+                assert!(began.elapsed() < TIMEOUT, "{bytes} bytes are kept");
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
@@ -288,49 +295,50 @@ mod tests {
         }
     }
 
-    const PATIENCE: Duration = Duration::from_secs(60);
-    const A_WHILE: Duration = Duration::from_millis(600);
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    const SHORT_WAIT: Duration = Duration::from_millis(600);
 
     #[test]
-    fn jobs_wait_until_the_engine_has_flushed_by_itself() {
+    fn jobs_wait_until_the_engine_flushes_on_its_own() {
         let running = run(NEVER);
         running.compact(1);
         running.compact(2);
-        assert_eq!(running.answered(1, A_WHILE), 0);
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.fill_memtable();
-        assert_eq!(running.answered(2, PATIENCE), 2);
-        // What came later waits again, and does not hold up the end.
+        assert_eq!(running.wait_for_responses(2, TIMEOUT), 2);
+        // A later job waits again, and does not block shutdown.
         running.compact(3);
-        assert_eq!(running.answered(1, A_WHILE), 0);
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.stop();
     }
 
     #[test]
-    fn jobs_wait_no_longer_than_for_the_interval() {
+    fn jobs_wait_at_most_for_the_flush_interval() {
         let interval = Duration::from_millis(100);
         let running = run(FlushLimits { interval, ..NEVER });
         running.compact(1);
-        assert_eq!(running.answered(1, PATIENCE), 1);
+        assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
         running.stop();
     }
 
     #[test]
-    fn jobs_wait_no_longer_once_the_logs_have_grown_by_the_limit() {
+    fn jobs_stop_waiting_once_log_growth_reaches_the_limit() {
         let log_bytes = 4 << 20;
         let running = run(FlushLimits { log_bytes, ..NEVER });
         running.compact(1);
         running.fill_log(1, 3);
-        assert_eq!(running.answered(1, A_WHILE), 0);
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.fill_log(2, 5);
-        assert_eq!(running.answered(1, PATIENCE), 1);
+        assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
         let key = keys::raft_log(1, 0);
         assert_eq!(running.engines.raft.get(Cf::RaftLog, &key).unwrap(), None);
         running.stop();
     }
 
-    /// With a follower that is away no job comes: what a start would replay stays within the limit.
+    /// No job arrives while a follower is down, but the amount that a restart would replay must
+    /// stay within the limit.
     #[test]
-    fn the_engine_is_flushed_once_the_logs_have_grown_though_no_job_waits() {
+    fn log_growth_triggers_a_flush_even_without_jobs() {
         let log_bytes = 4 << 20;
         let running = run(FlushLimits { log_bytes, ..NEVER });
         let kv = running.engines.kv.clone();
@@ -343,15 +351,15 @@ mod tests {
         running.fill_log(1, 5);
         let began = Instant::now();
         while !is_flushed() {
-            assert!(began.elapsed() < PATIENCE, "nothing is flushed");
+            assert!(began.elapsed() < TIMEOUT, "nothing is flushed");
             std::thread::sleep(Duration::from_millis(20));
         }
         running.stop();
     }
 
-    /// Nobody waits for a region that is gone.
+    /// The job of a destroyed region does not wait for a flush.
     #[test]
-    fn job_of_a_destroyed_region_holds_no_other_up() {
+    fn job_of_a_destroyed_region_does_not_block_other_jobs() {
         let running = run(NEVER);
         let gone = RegionJob::GcLog {
             region_id: 7,
@@ -360,17 +368,17 @@ mod tests {
         running.jobs.send(gone).unwrap();
         running.compact(1);
         running.fill_memtable();
-        assert_eq!(running.answered(2, PATIENCE), 2);
+        assert_eq!(running.wait_for_responses(2, TIMEOUT), 2);
         running.stop();
     }
 
-    /// The log of a region that is destroyed goes with it, and no job comes.
+    /// A destroyed region's log is deleted without a log GC job.
     #[test]
-    fn files_of_a_destroyed_region_go_back_to_the_disk() {
+    fn log_files_of_a_destroyed_region_are_reclaimed() {
         let running = run(NEVER);
         running.fill_log(1, 20);
         running.wait_until_logs_are_measured();
-        // Lets the worker go idle, so that only the shrinking log makes it reclaim files.
+        // Let the worker go idle, so that only the shrinking log can trigger reclamation.
         std::thread::sleep(IDLE_INTERVAL);
         let (start, end) = keys::raft_log_range(1);
         let mut batch = WriteBatch::new();
@@ -381,14 +389,14 @@ mod tests {
         running.stop();
     }
 
-    /// Though nothing is written any more that would pay for it.
+    /// The space is reclaimed even though no further writes arrive to trigger it.
     #[test]
-    fn files_of_what_has_gone_go_back_to_the_disk() {
+    fn log_files_of_compacted_entries_are_reclaimed() {
         let running = run(NEVER);
         running.fill_log(1, 20);
         running.compact(1);
         running.fill_memtable();
-        assert_eq!(running.answered(1, PATIENCE), 1);
+        assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
         running.wait_for_few_files();
         running.stop();
     }

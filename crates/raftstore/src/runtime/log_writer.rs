@@ -1,9 +1,9 @@
-//! The log writer of a shard: a thread of its own, so that no tick waits for the disk.
+//! A shard's log writer. It has its own thread, so that no tick waits for the disk.
 //!
-//! [`log_write`](crate::worker::log_write) joins batches, and returns the messages that may be sent after
-//! the sync. A failed write ends the process, as no message of its batches may be sent. The shard gets an
-//! event for each write. If that gives it no work, as on followers with nothing to apply, it is not woken
-//! and handles the event with its next mail or tick.
+//! [`log_write`](crate::worker::log_write) merges batches, and returns the messages that may be
+//! sent after the sync. A failed write stops the process, because none of its messages may be sent.
+//! The shard receives an event for each write. If the event gives it no work, as on a follower with
+//! nothing to apply, the shard is not woken, and handles the event with its next mail or tick.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,11 +22,11 @@ use crate::worker::log_write::{gather_log, write_log};
 /// A batch for the log writer.
 pub(super) struct LogMail {
     pub batch: LogBatch,
-    /// When the shard handed it over.
+    /// When the shard submitted the batch.
     pub handed_over: Duration,
 }
 
-/// Writes batches until the shard has ended.
+/// Writes batches until the shard has stopped.
 pub(super) fn run_log_writer<E: Engine>(
     raft: &E,
     mails: &MailReceiver<LogMail>,
@@ -49,14 +49,14 @@ pub(super) fn run_log_writer<E: Engine>(
         let Some(gathered) = gather_log(&mut waiting) else {
             continue;
         };
-        let under_way = gathered
+        let in_progress = gathered
             .sync
-            .then(|| metrics.log_syncs_under_way.begin(begun));
+            .then(|| metrics.log_syncs_in_progress.begin(begun));
         let written = match write_log(raft, gathered) {
             Ok(written) => written,
             Err(error) => stop_process(logger, &error.to_string()),
         };
-        drop(under_way);
+        drop(in_progress);
         if written.synced {
             stages.record_log_write(begun, clock::monotonic());
         }

@@ -1,22 +1,25 @@
 //! Queues into the runtime's threads and tasks.
 //!
-//! Mail comes in bursts, so the receiver takes all of it at once. Without mail it sleeps immediately:
-//! spinning or yielding would take the processor from threads that have work.
+//! Mail arrives in bursts, so the receiver takes all of it at once. With no mail, the receiver
+//! sleeps immediately, because spinning or yielding would take CPU time from threads that have
+//! work.
 //!
-//! Send     From any thread. Wakes the receiver only if it sleeps.
-//! Receive  One receiver, a thread ([`MailReceiver::wait`]) or a task ([`MailReceiver::arrival`]).
-//! Close    After the last sender is dropped, the receiver gets the remaining mail and then the end. After
-//!          the receiver is dropped, waiting mail is dropped and senders get theirs back.
+//! * Any thread can send. A send wakes the receiver only if it is asleep.
+//! * There is one receiver, either a thread ([`MailReceiver::wait`]) or a task
+//!   ([`MailReceiver::arrival`]).
+//! * After the last sender is dropped, the receiver gets the remaining mail and then sees that the
+//!   mailbox is closed. After the receiver is dropped, queued mail is dropped and further sends
+//!   return their mail.
 //!
-//! The queues are unbounded. Callers limit them: by weight for mail from outside, by credits for all other
-//! mail.
+//! The queues are unbounded. Callers limit them, by weight for external mail and by credits for all
+//! other mail.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::{Condvar, Mutex};
 
-/// The sleeping receiver, if it sleeps.
+/// Whether the receiver is asleep, and how to wake it.
 #[derive(Debug)]
 enum Sleeper {
     Nobody,
@@ -35,12 +38,12 @@ struct State<T> {
 #[derive(Debug)]
 struct Shared<T> {
     state: Mutex<State<T>>,
-    /// A thread waits here.
+    /// A receiving thread waits on this condition variable.
     arrived: Condvar,
 }
 
 impl<T> Shared<T> {
-    /// Changes the state, and wakes the receiver if it sleeps.
+    /// Changes the state, and wakes the receiver if it is asleep.
     fn change<R>(&self, change: impl FnOnce(&mut State<T>) -> R) -> R {
         let mut state = self.state.lock();
         let result = change(&mut state);
@@ -55,7 +58,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// The sending end; clones send to the same receiver.
+/// The sending end. Clones send to the same receiver.
 #[derive(Debug)]
 pub(super) struct MailSender<T>(Arc<Shared<T>>);
 
@@ -63,7 +66,7 @@ pub(super) struct MailSender<T>(Arc<Shared<T>>);
 #[derive(Debug)]
 pub(super) struct MailReceiver<T>(Arc<Shared<T>>);
 
-/// An empty mailbox.
+/// Creates an empty mailbox.
 pub(super) fn mailbox<T>() -> (MailSender<T>, MailReceiver<T>) {
     let shared = Arc::new(Shared {
         state: Mutex::new(State {
@@ -78,7 +81,7 @@ pub(super) fn mailbox<T>() -> (MailSender<T>, MailReceiver<T>) {
 }
 
 impl<T> MailSender<T> {
-    /// Sends a mail; returns it if the receiver was dropped.
+    /// Sends a mail, or returns it if the receiver was dropped.
     pub fn send(&self, mail: T) -> Result<(), T> {
         self.0.change(|state| {
             if state.receiver_gone {
@@ -89,7 +92,8 @@ impl<T> MailSender<T> {
         })
     }
 
-    /// Sends a mail without waking the receiver: it waits for the next mail or for [`MailSender::wake`].
+    /// Sends a mail without waking the receiver, which sees it after the next mail or
+    /// [`MailSender::wake`].
     pub fn send_without_wake(&self, mail: T) -> Result<(), T> {
         let mut state = self.0.state.lock();
         if state.receiver_gone {
@@ -99,7 +103,7 @@ impl<T> MailSender<T> {
         Ok(())
     }
 
-    /// Wakes the receiver if it sleeps.
+    /// Wakes the receiver if it is asleep.
     pub fn wake(&self) {
         self.0.change(|_| ());
     }
@@ -120,7 +124,7 @@ impl<T> Drop for MailSender<T> {
 
 #[cfg(test)]
 impl<T> MailReceiver<T> {
-    /// What has come within a time, or as much as is waited for.
+    /// Waits up to `time` for `wanted` mails, and returns those that arrived.
     pub fn take_within(&self, wanted: usize, time: std::time::Duration) -> Vec<T> {
         let (began, mut mails) = (std::time::Instant::now(), Vec::new());
         while mails.len() < wanted && began.elapsed() < time {
@@ -132,13 +136,13 @@ impl<T> MailReceiver<T> {
 }
 
 impl<T> MailReceiver<T> {
-    /// Appends all that waits to `mails`; nothing if nothing does.
+    /// Appends all queued mail to `mails`, without blocking.
     pub fn take(&self, mails: &mut impl Extend<T>) {
         mails.extend(self.0.state.lock().mails.drain(..));
     }
 
-    /// Blocks until there is mail, then appends all of it to `mails`. False: there is none, and
-    /// all senders are gone.
+    /// Blocks until there is mail, then appends all of it to `mails`. Returns false if there is no
+    /// mail and all senders have been dropped.
     pub fn wait(&self, mails: &mut impl Extend<T>) -> bool {
         let mut state = self.0.state.lock();
         while state.mails.is_empty() {
@@ -152,7 +156,7 @@ impl<T> MailReceiver<T> {
         true
     }
 
-    /// Ready when there is mail, or all senders are gone.
+    /// Completes when there is mail, or when all senders have been dropped.
     pub async fn arrival(&self) {
         std::future::poll_fn(|context| self.poll_arrival(context)).await;
     }
@@ -160,7 +164,7 @@ impl<T> MailReceiver<T> {
     fn poll_arrival(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.0.state.lock();
         if !state.mails.is_empty() || state.senders == 0 {
-            // The receiver takes the mail next, so further mail need not wake it.
+            // The receiver is about to take the mail, so further mail does not need to wake it.
             state.waiting = Sleeper::Nobody;
             return Poll::Ready(());
         }
@@ -174,7 +178,8 @@ impl<T> MailReceiver<T> {
 
 impl<T> Drop for MailReceiver<T> {
     fn drop(&mut self) {
-        // Dropped without the lock: a dropped mail may answer its client, which may send again.
+        // Drop the mail outside the lock, because a dropped request responds to its client, which
+        // may send again.
         let left = self.0.change(|state| {
             state.receiver_gone = true;
             std::mem::take(&mut state.mails)
@@ -183,7 +188,7 @@ impl<T> Drop for MailReceiver<T> {
     }
 }
 
-/// A waker that counts, for tests.
+/// A waker that counts its wakeups, for tests.
 #[cfg(test)]
 #[derive(Default)]
 pub(super) struct Wakes(std::sync::atomic::AtomicUsize);
@@ -207,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_waits_is_taken_at_once_and_in_order() {
+    fn all_queued_mail_is_received_at_once_and_in_order() {
         let (sender, receiver) = mailbox();
         let other = sender.clone();
         for number in 0..3 {
@@ -218,11 +223,11 @@ mod tests {
         assert!(receiver.wait(&mut mails));
         assert_eq!(mails, [0, 10, 1, 11, 2, 12]);
         receiver.take(&mut mails);
-        assert_eq!(mails.len(), 6, "nothing waits");
+        assert_eq!(mails.len(), 6, "no mail is queued");
     }
 
     #[test]
-    fn the_last_mail_comes_before_the_end() {
+    fn remaining_mail_is_received_after_the_senders_are_dropped() {
         let (sender, receiver) = mailbox();
         let other = sender.clone();
         drop(sender);
@@ -235,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_sleeps_is_woken() {
+    fn send_wakes_a_sleeping_thread() {
         let (sender, receiver) = mailbox();
         let thread = std::thread::spawn(move || {
             let mut mails = Vec::new();
@@ -253,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_woken_once_for_what_comes_together() {
+    fn task_is_woken_once_for_a_burst_of_mail() {
         let (sender, receiver) = mailbox();
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());
@@ -269,12 +274,12 @@ mod tests {
         assert_eq!(mails, [1, 2]);
         assert!(receiver.poll_arrival(&mut context).is_pending());
         drop(sender);
-        assert_eq!(wakes.count(), 2, "the end is told, too");
+        assert_eq!(wakes.count(), 2, "closing wakes the task too");
         assert!(receiver.poll_arrival(&mut context).is_ready());
     }
 
     #[test]
-    fn mail_that_can_wait_comes_with_the_next() {
+    fn send_without_wake_queues_mail_without_waking_the_receiver() {
         let (sender, receiver) = mailbox();
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());
@@ -290,7 +295,7 @@ mod tests {
         sender.send_without_wake(2).unwrap();
         assert!(
             receiver.poll_arrival(&mut context).is_ready(),
-            "who asks again finds it"
+            "the next poll finds the mail"
         );
         sender.send(3).unwrap();
         receiver.take(&mut mails);
@@ -298,12 +303,12 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_receiver_that_goes_is_dropped() {
+    fn dropping_the_receiver_drops_queued_mail() {
         let (sender, receiver) = mailbox();
         let mail = Arc::new(());
         sender.send(mail.clone()).unwrap();
         drop(receiver);
         assert_eq!(Arc::strong_count(&mail), 1);
-        assert!(sender.send(mail).is_err(), "and nothing more is taken");
+        assert!(sender.send(mail).is_err(), "later sends fail");
     }
 }

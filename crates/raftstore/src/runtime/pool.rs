@@ -1,9 +1,10 @@
 //! A pool of threads for jobs that wait for the disk.
 //!
-//! Most such jobs hit the page cache and take less time than a context switch. So only one thread is being
-//! woken at a time, and it wakes the next if jobs remain once it runs. While the processors are busy, few
-//! threads take many jobs each; while threads wait for the disk, the whole pool is soon at work. Threads are
-//! started on demand, and the one that went idle last is woken first.
+//! Most such jobs hit the page cache and take less time than a context switch. The pool therefore
+//! wakes only one thread at a time, which wakes the next if jobs remain once it is running. While
+//! the CPUs are busy, a few threads each take many jobs. While threads wait for the disk, the whole
+//! pool is soon in use. Threads are started on demand, and the most recently idle thread is woken
+//! first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,11 +19,11 @@ use super::threads::PanicGuard;
 pub(super) struct PoolOptions {
     pub name: &'static str,
     pub threads_max: usize,
-    /// Most jobs that wait for a thread.
+    /// Maximum number of jobs that wait for a thread.
     pub queue_max: usize,
 }
 
-/// See the module. Dropping it stops it.
+/// A thread pool, which stops when it is dropped.
 pub(super) struct Pool<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
@@ -35,15 +36,15 @@ struct Shared<T> {
 struct State<T> {
     queue: VecDeque<T>,
     threads: Vec<JoinHandle<()>>,
-    /// What each idle thread waits on.
+    /// The condition variable of each idle thread.
     idle: Vec<Arc<Condvar>>,
-    /// A thread was woken or started, and has not looked at the queue yet.
+    /// Whether a thread was woken or started, and has not checked the queue yet.
     is_waking: bool,
     is_stopped: bool,
 }
 
 impl<T: Send + 'static> Pool<T> {
-    /// Starts the first thread, so that jobs run even if the system refuses further ones.
+    /// Starts the first thread, so that jobs can run even if the system refuses to create more.
     pub fn start(
         options: PoolOptions,
         logger: &Logger,
@@ -89,11 +90,11 @@ impl<T> Pool<T> {
         }
         let queue = std::mem::take(&mut state.queue);
         let threads = std::mem::take(&mut state.threads);
-        // A dropped job may respond to its client, which may push another one.
+        // Unlock first: a dropped job may respond to its client, which may push another job.
         drop(state);
         drop(queue);
         for thread in threads {
-            // A thread that panicked has ended the process.
+            // A panic in the thread would already have stopped the process.
             let _ = thread.join();
         }
     }
@@ -115,7 +116,7 @@ impl<T: Send + 'static> Shared<T> {
             drop(state);
             idle.notify_one();
         } else if state.threads.len() < self.options.threads_max {
-            // On failure the existing threads take the job.
+            // If this fails, the existing threads run the job.
             let _ = self.spawn(&mut state);
         }
     }
@@ -162,7 +163,7 @@ mod tests {
     const HANG: Duration = Duration::from_secs(60);
 
     #[test]
-    fn blocked_jobs_get_a_thread_each_up_to_the_limits() {
+    fn each_blocked_job_gets_a_thread_up_to_the_pool_limit() {
         let ((started, starts), (release, released)) = (unbounded(), unbounded());
         let options = PoolOptions {
             name: "test",
@@ -176,7 +177,7 @@ mod tests {
         })
         .unwrap();
         let eight_starts = || (0..8).map(|_| starts.recv_timeout(HANG).unwrap()).max();
-        // The first round starts threads, the others wake them.
+        // The first round starts the threads, and later rounds wake them.
         for _ in 0..20 {
             (0..8).for_each(|job| pool.push(job).unwrap());
             assert_eq!(eight_starts(), Some(7));

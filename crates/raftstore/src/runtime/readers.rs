@@ -1,4 +1,4 @@
-//! The threads that read from disk, so that the threads that run Raft do not.
+//! Threads that read from disk, so that the threads that run Raft never have to.
 //!
 //! Each kind of read has its own pool: long scans cannot starve gets, and clients cannot starve replication
 //! or apply.
@@ -21,28 +21,30 @@ use crate::message::shard::{ShardEvent, shard_of};
 use crate::request::gate::{ReadOutcome, serve_task};
 use crate::request::pending::{ReadBody, ReadClass, ReadTask};
 
-/// Most reads of one class that wait for a thread.
+/// Maximum number of reads of one class that wait for a thread.
 const READ_QUEUE_MAX: usize = 16 << 10;
-/// Threads for gets: about 30,000 reads a second from a disk that takes a millisecond.
+/// Number of threads for gets. Enough for about 30,000 reads a second at a disk latency of one
+/// millisecond.
 const POINT_THREADS: usize = 32;
 const PREFETCH_THREADS: usize = 16;
 const LOG_THREADS: usize = 4;
-/// The prefetch for a batch ends after this many bytes of values, or it would evict its own blocks.
+/// The prefetch for a batch stops after this many bytes of values, or it would evict its own
+/// blocks.
 const PREFETCH_BYTES_MAX: usize = 8 << 20;
 
 /// A key that apply will read.
 struct Prefetch {
     cf: Cf,
     key: Vec<u8>,
-    /// Bytes read for its batch so far.
+    /// Bytes read so far for the key's batch.
     bytes: Arc<AtomicUsize>,
     _done: WaitGroup,
 }
 
-/// A read, with its engine snapshot if one was taken already.
+/// A read, with its engine snapshot if one has already been taken.
 type Read<E> = (Option<<E as Engine>::Snapshot>, Box<ReadTask>);
 
-/// A client's work for a pool.
+/// Work that a pool performs for a client.
 enum Work<E: Engine> {
     Read(Read<E>),
     Job(ReadJob),
@@ -64,7 +66,8 @@ pub(super) struct Readers<E: Engine> {
 }
 
 impl<E: Engine> Readers<E> {
-    /// `read_threads` serve scans, and as many serve large batch gets.
+    /// Starts the pools. The pools for scans and for large batch gets each have up to
+    /// `read_threads` threads.
     pub fn start(
         engines: &Engines<E>,
         read_threads: usize,
@@ -86,7 +89,7 @@ impl<E: Engine> Readers<E> {
         };
         let (Engines { kv, raft }, shards) = (engines.clone(), inboxes.to_vec());
         let prefetch = move |job: Prefetch| {
-            // Apply reads the key again, and handles a failure.
+            // Ignore errors, because the apply shard reads the key again and handles them.
             if job.bytes.load(Relaxed) < PREFETCH_BYTES_MAX
                 && let Ok(Some(value)) = kv.get(job.cf, &job.key)
             {
@@ -105,16 +108,16 @@ impl<E: Engine> Readers<E> {
             batches: client_pool("read-batch", read_threads)?,
             scans: client_pool("read-scan", read_threads)?,
             prefetches: Pool::start(prefetches, logger, prefetch)?,
-            // The peers bound this queue: one fetch for each member of a region.
+            // The peers bound this queue, with one fetch per region member.
             logs: Pool::start(options("read-log", LOG_THREADS, usize::MAX), logger, fetch)?,
         })
     }
 
-    /// Queues a client's read, or refuses it if too many wait.
+    /// Queues a client's read, or refuses it if the queue is full.
     pub fn read(&self, snapshot: Option<E::Snapshot>, task: ReadTask) {
         let (class, read) = (task.body.class(), (snapshot, Box::new(task)));
         if matches!(read.1.body, ReadBody::Snapshot { .. }) {
-            // It reads nothing, so it needs neither a thread nor a clock entry from a shard.
+            // A snapshot request reads no data, so it needs neither a thread nor a clock entry.
             return serve(&self.kv, read, &[], &self.logger);
         }
         if let Err(Work::Read((_, task))) = self.pool(class).push(Work::Read(read)) {
@@ -122,7 +125,7 @@ impl<E: Engine> Readers<E> {
         }
     }
 
-    /// Queues a job, or refuses it if too many wait.
+    /// Queues a job, or refuses it if the queue is full.
     pub fn run(&self, class: ReadClass, job: ReadJob) -> Result<(), Error> {
         self.pool(class).push(Work::Job(job)).map_err(|_| BUSY)
     }
@@ -137,7 +140,7 @@ impl<E: Engine> Readers<E> {
 
     /// Reads log entries, and sends them to the region's shard.
     pub fn fetch_log(&self, fetch: LogFetch) {
-        self.logs.push(fetch).expect("the queue takes every fetch");
+        self.logs.push(fetch).expect("the fetch queue is unbounded");
     }
 
     /// Loads the values that `tasks` will read into the block cache, in parallel, and waits for them.
@@ -196,9 +199,9 @@ mod tests {
     use crate::request::pending::{Expiry, ReadBody};
     use crate::request::{Cancellation, ReadCommand, RegionResponse, Reply};
 
-    /// The lease, or the read index, held when the snapshot was taken, and may not hold any more.
+    /// The lease or read index was valid when the snapshot was taken, and may no longer be.
     #[test]
-    fn reader_looks_at_the_snapshot_that_came_with_the_read() {
+    fn reader_uses_the_snapshot_passed_with_the_read() {
         let kv = MemEngine::new(EngineKind::Kv);
         let put = |value: &[u8]| {
             let mut batch = WriteBatch::new();

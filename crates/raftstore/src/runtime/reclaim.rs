@@ -1,8 +1,9 @@
-//! The thread that frees the space of expired and deleted values, in a round every `expiry_interval`.
+//! The thread that frees the space of expired and deleted values. It runs one round every
+//! `expiry_interval`.
 //!
-//! A round finds garbage, advances the region clocks that hold it back, publishes the clocks, and compacts.
-//! A clock that it advances takes effect in the next round. The decisions are in
-//! [`expiry`](crate::store::expiry) and in the engine.
+//! A round finds garbage, advances the region clocks that prevent its removal, publishes the
+//! clocks, and compacts. An advanced clock takes effect in the next round. The decisions are made
+//! in [`expiry`](crate::store::expiry) and in the engine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
 
-/// Sampling may take this fraction of the interval, so that a start with many tables does not load the disk.
+/// Sampling may take the interval divided by this number, so that a store that starts with many
+/// tables does not overload the disk.
 const SURVEY_PART: u32 = 10;
 /// No compaction starts after this time in a round, so that clocks and samples stay current.
 const COMPACTION_TIME: Duration = Duration::from_secs(60);
@@ -68,7 +70,8 @@ impl<E: Engine> ReclaimThread<E> {
         Ok(())
     }
 
-    /// True for `time` after its first call, unless the store stops.
+    /// Returns a closure that returns true until `time` after its first call, or until the store
+    /// stops.
     fn proceed_for(&self, time: Duration) -> impl FnMut() -> bool {
         let mut end = None;
         move || {
@@ -77,7 +80,7 @@ impl<E: Engine> ReclaimThread<E> {
         }
     }
 
-    /// Waits. False as soon as the store stops.
+    /// Sleeps for `time` and returns true, or returns false as soon as the store stops.
     fn runs_after(&self, time: Duration) -> bool {
         self.stop.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
     }

@@ -1,10 +1,11 @@
-//! The thread of the region worker: runs its steps and logs its jobs.
+//! The region worker's thread, which steps the worker and logs its jobs.
 //!
-//! The log has a line when a snapshot is begun and one when it is done, whether it is made or installed. Its
-//! time is added to the metrics. An install that waits and tries again is logged once for each reason.
+//! The start and end of every snapshot generation and install are logged, and its duration is added
+//! to the metrics. An install that must be retried is logged once per reason.
 //!
-//! Snapshots are generated at no more than `snapshot_bytes_per_second` ([`SnapshotPace`]), because at full speed they
-//! would take a processor and much of the disk's bandwidth from writes. Other jobs run in the pauses.
+//! Snapshot generation is limited to `snapshot_bytes_per_second` ([`SnapshotPace`]), because at
+//! full speed it would take a CPU and much of the disk's bandwidth away from writes. Other jobs run
+//! during the pauses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,22 +16,22 @@ use strata_storage::snapshot::{SnapshotEngine, SnapshotError, total_bytes};
 
 use super::clock;
 use super::inbox::Inbox;
-use super::threads::{answer_job, stop_process};
+use super::threads::{send_job_response, stop_process};
 use crate::message::job::{JobDone, RegionJob};
 use crate::metrics::StoreMetrics;
 use crate::snapshot_transfer::RateLimit;
 use crate::worker::region::{RegionWorker, RunningJob};
 
-/// Most bytes of keys and values that the region worker reads in one step.
-const BUDGET_BYTES_MOST: u64 = 1 << 20;
-/// Fewest bytes per step, however low the limit per second is, as smaller steps are mostly overhead.
-const BUDGET_BYTES_LEAST: u64 = 16 << 10;
-/// Steps in which the bytes of a second are read, within these bounds.
-const PIECES_PER_SECOND: u64 = 10;
+/// Maximum size of the keys and values that the region worker reads in one step.
+const BUDGET_BYTES_MAX: u64 = 1 << 20;
+/// Minimum size of a step regardless of the rate limit, because smaller steps are mostly overhead.
+const BUDGET_BYTES_MIN: u64 = 16 << 10;
+/// Target number of steps per second, subject to the bounds on the step size.
+const STEPS_PER_SECOND: u64 = 10;
 /// How often an idle region worker checks for files to collect and installs to retry.
 const WORKER_WAIT: Duration = Duration::from_millis(200);
 
-/// Rate limit for making snapshots.
+/// Rate limit for generating snapshots.
 pub(super) struct SnapshotPace {
     rate: RateLimit,
     /// Bytes to read in one step.
@@ -40,11 +41,11 @@ pub(super) struct SnapshotPace {
 }
 
 impl SnapshotPace {
-    /// 0 bytes a second: no limit.
+    /// Creates a rate limit. A rate of 0 means no limit.
     pub(super) fn new(bytes_per_second: u64) -> Self {
         let budget = match bytes_per_second {
-            0 => BUDGET_BYTES_MOST,
-            rate => (rate / PIECES_PER_SECOND).clamp(BUDGET_BYTES_LEAST, BUDGET_BYTES_MOST),
+            0 => BUDGET_BYTES_MAX,
+            rate => (rate / STEPS_PER_SECOND).clamp(BUDGET_BYTES_MIN, BUDGET_BYTES_MAX),
         };
         SnapshotPace {
             rate: RateLimit::new(bytes_per_second),
@@ -53,20 +54,21 @@ impl SnapshotPace {
         }
     }
 
-    /// The last step has read `bytes` for a snapshot: delays the next one if necessary.
+    /// Records that the last step read `bytes` for a snapshot, and delays the next step if
+    /// necessary.
     fn on_read(&mut self, now: Duration, bytes: u64) {
         if bytes > 0 {
             self.not_before = now.saturating_add(self.rate.take(now, bytes));
         }
     }
 
-    /// How long to wait before the next step.
+    /// Returns how long to wait before the next step.
     fn wait(&self, now: Duration) -> Duration {
         self.not_before.saturating_sub(now)
     }
 }
 
-/// Works until all shards have ended. The next start repeats an interrupted install or clear.
+/// Runs until all shards have stopped. An interrupted install or clear is repeated after a restart.
 pub(super) fn run_region_worker<E: SnapshotEngine>(
     mut worker: RegionWorker<E>,
     mut pace: SnapshotPace,
@@ -75,7 +77,7 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
     metrics: &StoreMetrics,
     logger: &Logger,
 ) {
-    let mut record = Record {
+    let mut job_log = JobLog {
         metrics,
         logger,
         started: BTreeMap::new(),
@@ -96,43 +98,45 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        // Jobs that have arrived during a flush share the next one.
+        // Jobs that arrived during a flush share the next flush.
         jobs.try_iter().for_each(|job| worker.push(job));
         let now = clock::monotonic();
         let budget_bytes = pace.budget_bytes * usize::from(pace.wait(now).is_zero());
         match worker.step(now, budget_bytes) {
             Ok(done) => {
                 pace.on_read(clock::monotonic(), worker.take_read_bytes());
-                record.note(clock::monotonic(), &worker, done.as_ref());
-                done.into_iter().for_each(|done| answer_job(inboxes, done));
+                job_log.note(clock::monotonic(), &worker, done.as_ref());
+                done.into_iter()
+                    .for_each(|done| send_job_response(inboxes, done));
             }
             Err(fault) => stop_process(logger, &fault.to_string()),
         }
     }
 }
 
-/// Log lines and metrics of the running jobs.
-struct Record<'a> {
+/// Logs the running jobs and records their metrics.
+struct JobLog<'a> {
     metrics: &'a StoreMetrics,
     logger: &'a Logger,
-    /// When each job started, until its response.
+    /// The start time of each job that has not responded yet.
     started: BTreeMap<RunningJob, Duration>,
-    /// Until when the metrics include the time of generating, and of installing.
+    /// The time up to which generation and installation, respectively, have been added to the
+    /// metrics.
     counted_until: [Duration; 2],
-    /// The last reason for waiting that was logged.
+    /// The most recently logged reason for retrying an install.
     logged_wait: Option<(u64, SnapshotError)>,
 }
 
-impl Record<'_> {
-    /// Logs what the last step of the worker has started, ended or delayed.
+impl JobLog<'_> {
+    /// Logs the jobs that the worker's last step started, finished or delayed.
     fn note<E: SnapshotEngine>(
         &mut self,
         now: Duration,
         worker: &RegionWorker<E>,
         done: Option<&JobDone>,
     ) {
-        if worker.waits_because() != self.logged_wait.as_ref() {
-            self.logged_wait = worker.waits_because().cloned();
+        if worker.retry_reason() != self.logged_wait.as_ref() {
+            self.logged_wait = worker.retry_reason().cloned();
             if let Some((region_id, error)) = &self.logged_wait {
                 warn!(self.logger, "cannot install a snapshot; retrying";
                     "region" => region_id, "reason" => %error);
@@ -169,7 +173,8 @@ impl Record<'_> {
         }
     }
 
-    /// Returns the duration of a job in seconds. The metrics count the time of concurrent jobs once.
+    /// Records the end of a job and returns its duration in seconds. The metrics count the time of
+    /// concurrent jobs only once.
     fn end(&mut self, now: Duration, region_id: u64, install: bool) -> String {
         let of_kind = self
             .started
@@ -212,12 +217,12 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
     const REGION: u64 = 7;
-    /// Keys and values of that region.
+    /// Total size of the region's keys and values.
     const REGION_BYTES: u64 = 64 << 10;
-    const PATIENCE: Duration = Duration::from_secs(60);
-    const A_WHILE: Duration = Duration::from_millis(600);
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    const SHORT_WAIT: Duration = Duration::from_millis(600);
 
-    /// The thread, on an engine that holds one region.
+    /// A running worker thread, on an engine that holds one region.
     struct Running {
         jobs: Sender<RegionJob>,
         responses: MailReceiver<ShardMail>,
@@ -267,7 +272,7 @@ mod tests {
     }
 
     impl Running {
-        fn make(&self) {
+        fn generate(&self) {
             let job = RegionJob::Generate { region_id: REGION };
             self.jobs.send(job).unwrap();
         }
@@ -290,9 +295,10 @@ mod tests {
             self.jobs.send(RegionJob::Clear { region }).unwrap();
         }
 
-        /// Jobs that were answered within a time, or as many as are waited for.
-        fn answered(&self, wanted: usize, time: Duration) -> usize {
-            let is_news = |mail: &ShardMail| {
+        /// Waits up to `time` for `wanted` responses, and returns how many arrived. Ignores
+        /// progress reports.
+        fn wait_for_responses(&self, wanted: usize, time: Duration) -> usize {
+            let is_progress = |mail: &ShardMail| {
                 let ShardMail::Event(event) = mail else {
                     return false;
                 };
@@ -302,7 +308,7 @@ mod tests {
             while responses < wanted && began.elapsed() < time {
                 let left = time.saturating_sub(began.elapsed());
                 let mails = self.responses.take_within(1, left);
-                responses += mails.iter().filter(|mail| !is_news(mail)).count();
+                responses += mails.iter().filter(|mail| !is_progress(mail)).count();
             }
             responses
         }
@@ -315,75 +321,87 @@ mod tests {
 
     /// At this rate the region's snapshot would take minutes.
     #[test]
-    fn snapshot_is_made_at_the_rate_and_holds_up_neither_checks_nor_the_end() {
+    fn rate_limited_snapshot_does_not_block_checks_or_shutdown() {
         let running = run(REGION_BYTES / 256);
-        running.make();
-        assert_eq!(running.answered(1, A_WHILE), 0);
+        running.generate();
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.check();
-        assert_eq!(running.answered(1, PATIENCE), 1, "the check alone");
-        assert_eq!(running.answered(1, A_WHILE), 0, "the rate holds behind it");
+        assert_eq!(
+            running.wait_for_responses(1, TIMEOUT),
+            1,
+            "only the check finishes"
+        );
+        assert_eq!(
+            running.wait_for_responses(1, SHORT_WAIT),
+            0,
+            "the rate limit still applies"
+        );
         running.stop();
     }
 
     #[test]
     fn clear_neither_waits_for_a_snapshot_nor_lifts_its_rate_limit() {
         let running = run(REGION_BYTES / 256);
-        running.make();
-        assert_eq!(running.answered(1, A_WHILE), 0);
+        running.generate();
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.clear();
-        assert_eq!(running.answered(1, PATIENCE), 1, "the clear alone");
-        assert_eq!(running.answered(1, A_WHILE), 0);
+        assert_eq!(
+            running.wait_for_responses(1, TIMEOUT),
+            1,
+            "only the clear finishes"
+        );
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.stop();
     }
 
     #[test]
-    fn snapshot_without_a_rate_is_made_at_once() {
+    fn snapshot_without_a_rate_limit_is_generated_immediately() {
         let running = run(0);
-        running.make();
-        assert_eq!(running.answered(1, PATIENCE), 1);
+        running.generate();
+        assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
         running.stop();
     }
 
-    /// Pieces of so many bytes that are read in a second, each in a millisecond.
-    fn pieces(mut pace: SnapshotPace, bytes: u64) -> u64 {
+    /// Returns how many steps of `bytes` bytes run in one second, if each step takes a millisecond.
+    fn steps(mut pace: SnapshotPace, bytes: u64) -> u64 {
         let (begin, end) = (Duration::from_secs(9), Duration::from_secs(10));
-        let (mut now, mut pieces) = (begin, 0);
+        let (mut now, mut steps) = (begin, 0);
         while now < end {
             now += Duration::from_millis(1);
             pace.on_read(now, bytes);
-            pieces += 1;
+            steps += 1;
             now += pace.wait(now);
         }
-        pieces
+        steps
     }
 
     #[test]
-    fn pieces_wait_by_what_was_read() {
-        // A second, and the burst of an idle bucket.
-        let made = pieces(SnapshotPace::new(100 * MIB), MIB);
-        assert!((100..=112).contains(&made), "{made}");
-        let smaller = pieces(SnapshotPace::new(100 * MIB), MIB / 4);
+    fn steps_are_delayed_in_proportion_to_the_bytes_read() {
+        // One second's worth, plus the burst of an idle bucket.
+        let step_count = steps(SnapshotPace::new(100 * MIB), MIB);
+        assert!((100..=112).contains(&step_count), "{step_count}");
+        let smaller = steps(SnapshotPace::new(100 * MIB), MIB / 4);
         assert!((400..=448).contains(&smaller), "{smaller}");
-        assert_eq!(pieces(SnapshotPace::new(0), MIB), 1000, "no limit");
-        // Installs, clears, and the parts of a region without keys.
+        assert_eq!(steps(SnapshotPace::new(0), MIB), 1000, "no limit");
+        // Installs, clears and empty parts of a region read no bytes.
         assert_eq!(
-            pieces(SnapshotPace::new(100 * MIB), 0),
+            steps(SnapshotPace::new(100 * MIB), 0),
             1000,
             "nothing was read"
         );
     }
 
     #[test]
-    fn pieces_are_small_where_little_is_allowed() {
+    fn low_rate_limit_reduces_the_step_size() {
         let budget = |rate| SnapshotPace::new(rate).budget_bytes as u64;
         assert_eq!(budget(0), MIB);
         assert_eq!(budget(u64::MAX), MIB);
         assert_eq!(budget(MIB), MIB / 10);
-        assert_eq!(budget(1), BUDGET_BYTES_LEAST);
+        assert_eq!(budget(1), BUDGET_BYTES_MIN);
     }
 
     #[test]
-    fn what_is_done_meanwhile_does_not_end_the_wait() {
+    fn step_that_reads_nothing_does_not_shorten_the_delay() {
         let mut pace = SnapshotPace::new(MIB);
         let now = Duration::from_secs(9);
         pace.on_read(now, MIB);

@@ -1,4 +1,4 @@
-//! A store with its threads: start, requests from outside, stop.
+//! A store with its threads: startup, external requests and shutdown.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -53,22 +53,22 @@ pub(super) struct Running<E: SnapshotEngine> {
     readers: Arc<Readers<E>>,
     snapshots: SnapshotManager<E::Files>,
     /// Taken when the threads start.
-    ways: Mutex<Option<Ways>>,
+    senders: Mutex<Option<Senders>>,
     metrics: Arc<StoreMetrics>,
     held_logs: Arc<HeldLogs>,
     logger: Logger,
-    /// Ends the reclaim thread when it is dropped.
+    /// Dropping this sender stops the reclaim thread.
     reclaim_stop: Mutex<Option<Sender<()>>>,
-    /// Joined last, when the compaction that it may wait for is cancelled.
+    /// Joined last, after any compaction that it is waiting for has been cancelled.
     reclaim_thread: Mutex<Option<JoinHandle<()>>>,
-    /// Closes when the tasks of all shards have ended.
+    /// Closes when the tasks of all shards have finished.
     shards_ended: Receiver<()>,
-    /// Threads in the order of their start.
+    /// The threads, in the order in which they were started.
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// The receiving ends of all channels, until the threads take them.
-struct Ends {
+struct Receivers {
     mails: Vec<MailReceiver<ShardMail>>,
     works: Vec<(Sender<ApplyMail>, Receiver<ApplyMail>)>,
     requests: Receiver<StoreRequest>,
@@ -76,9 +76,9 @@ struct Ends {
     log_gc: Receiver<RegionJob>,
 }
 
-/// The shards' senders to the threads beside them.
+/// The channels that the shards use to send to the other threads.
 #[derive(Clone)]
-struct Ways {
+struct Senders {
     store: Sender<StoreRequest>,
     region_jobs: Sender<RegionJob>,
     log_gc: Sender<RegionJob>,
@@ -127,7 +127,7 @@ impl<E: SnapshotEngine> Running<E> {
         let (region_jobs_in, region_jobs) = unbounded();
         let (log_gc_in, log_gc) = unbounded();
         let (ended, shards_ended) = bounded(0);
-        let ways = Ways {
+        let senders = Senders {
             store,
             region_jobs: region_jobs_in,
             log_gc: log_gc_in,
@@ -142,7 +142,7 @@ impl<E: SnapshotEngine> Running<E> {
             inboxes,
             readers: Arc::new(readers),
             snapshots,
-            ways: Mutex::new(Some(ways)),
+            senders: Mutex::new(Some(senders)),
             metrics,
             held_logs,
             logger,
@@ -151,14 +151,14 @@ impl<E: SnapshotEngine> Running<E> {
             shards_ended,
             threads: Mutex::default(),
         };
-        let ends = Ends {
+        let receivers = Receivers {
             mails,
             works,
             requests,
             region_jobs,
             log_gc,
         };
-        let started = running.start_threads(shards, apply_shards, fsm, ends, &dependencies);
+        let started = running.start_threads(shards, apply_shards, fsm, receivers, &dependencies);
         if let Err(error) = started {
             running.stop();
             return Err(error.into());
@@ -171,17 +171,21 @@ impl<E: SnapshotEngine> Running<E> {
         shards: Vec<Shard<E>>,
         apply_shards: Vec<ApplyShard>,
         fsm: StoreFsm<E>,
-        ends: Ends,
+        receivers: Receivers,
         dependencies: &Dependencies,
     ) -> std::io::Result<()> {
-        let ways = self.ways.lock().take().expect("threads are started once");
+        let senders = self
+            .senders
+            .lock()
+            .take()
+            .expect("threads are started once");
         let appliers: Vec<_> = apply_shards
             .into_iter()
             .map(|shard| self.applier(shard))
             .collect();
-        for (index, (shard, mails)) in shards.into_iter().zip(ends.mails).enumerate() {
+        for (index, (shard, mails)) in shards.into_iter().zip(receivers.mails).enumerate() {
             let (log, batches) = mailbox();
-            let lanes = appliers.iter().zip(&ends.works);
+            let lanes = appliers.iter().zip(&receivers.works);
             let task = ShardTask {
                 index,
                 shard,
@@ -196,19 +200,20 @@ impl<E: SnapshotEngine> Running<E> {
                     .map(|(applier, (thread, _))| lane(applier, thread))
                     .collect(),
                 readers: self.readers.clone(),
-                store: ways.store.clone(),
-                region_jobs: ways.region_jobs.clone(),
-                log_gc: ways.log_gc.clone(),
+                store: senders.store.clone(),
+                region_jobs: senders.region_jobs.clone(),
+                log_gc: senders.log_gc.clone(),
                 transport: dependencies.transport.clone(),
                 reports: dependencies.reports.clone(),
                 metrics: self.metrics.clone(),
                 _guard: self.guard(format!("raft-{index}")),
-                _ended: ways.ended.clone(),
+                _ended: senders.ended.clone(),
             };
             dependencies.runtime.spawn(task.run());
             self.start_log_writer(index, batches, dependencies.transport.clone())?;
         }
-        for (index, (applier, (_, works))) in appliers.into_iter().zip(ends.works).enumerate() {
+        for (index, (applier, (_, works))) in appliers.into_iter().zip(receivers.works).enumerate()
+        {
             let thread = ApplyThread {
                 index,
                 applier,
@@ -217,15 +222,15 @@ impl<E: SnapshotEngine> Running<E> {
             };
             self.spawn(format!("apply-{index}"), move || thread.run())?;
         }
-        self.start_store_fsm(fsm, ends.requests)?;
-        self.start_workers(ends.region_jobs, ends.log_gc)?;
+        self.start_store_fsm(fsm, receivers.requests)?;
+        self.start_workers(receivers.region_jobs, receivers.log_gc)?;
         self.start_reclaim()
     }
 
     fn applier(&self, shard: ApplyShard) -> Arc<Applier<E>> {
         Arc::new(Applier {
             shard: Mutex::new(shard),
-            // Writes take more bytes in a batch than in an entry.
+            // A write takes more bytes in a batch than in an entry.
             inline_batch_bytes: self.options.inline_apply_bytes.saturating_mul(2),
             kv: self.engines.kv.clone(),
             readers: self.readers.clone(),
@@ -234,7 +239,7 @@ impl<E: SnapshotEngine> Running<E> {
         })
     }
 
-    /// They end when the last shard has.
+    /// Starts the region worker and the log GC worker. They stop after the last shard has stopped.
     fn start_workers(
         &self,
         region_jobs: Receiver<RegionJob>,
@@ -264,7 +269,7 @@ impl<E: SnapshotEngine> Running<E> {
         })
     }
 
-    /// Ends when the last shard has.
+    /// Starts the store FSM's thread, which stops after the last shard has stopped.
     fn start_store_fsm(
         &self,
         mut fsm: StoreFsm<E>,
@@ -322,7 +327,7 @@ impl<E: SnapshotEngine> Running<E> {
         Ok(())
     }
 
-    /// A guard for the thread or task with this name.
+    /// Returns a panic guard for the named thread or task.
     fn guard(&self, name: String) -> PanicGuard {
         PanicGuard {
             logger: self.logger.clone(),
@@ -334,7 +339,7 @@ impl<E: SnapshotEngine> Running<E> {
     pub fn shutdown(&self) {
         self.stop();
         info!(self.logger, "the store has stopped");
-        // The raft engine first: applied entries must be in the log.
+        // Sync the Raft engine first, because applied entries must be in the log.
         for engine in [&self.engines.raft, &self.engines.kv] {
             if let Err(failure) = engine.make_durable() {
                 error!(self.logger, "cannot sync an engine at shutdown"; "error" => %failure);
@@ -342,24 +347,24 @@ impl<E: SnapshotEngine> Running<E> {
             engine.end_background_work();
         }
         if let Some(thread) = self.reclaim_thread.lock().take() {
-            // A thread that panicked has ended the process.
+            // A panic in the thread would already have stopped the process.
             let _ = thread.join();
         }
     }
 
-    /// Ends all tasks and threads. Shards end first; log writers and apply shards follow when no
-    /// shard can send to them any more.
+    /// Stops all tasks and threads. Shards stop first. Log writers and apply shards follow once no
+    /// shard can send to them.
     fn stop(&self) {
         for inbox in &self.inboxes {
-            // Refused where the shard has ended already.
+            // This fails if the shard has already stopped.
             let _ = inbox.sender.send(ShardMail::Stop);
         }
         drop(self.reclaim_stop.lock().take());
         self.readers.stop();
-        // Nothing is ever sent: it closes when the last task is gone.
+        // Nothing is ever sent on this channel. It closes when the last task has finished.
         let _ = self.shards_ended.recv();
         for thread in self.threads.lock().drain(..) {
-            // A thread that panicked has ended the process.
+            // A panic in the thread would already have stopped the process.
             let _ = thread.join();
         }
     }
@@ -507,7 +512,7 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
-        // One engine at a time, as the first one changes the free space.
+        // Compact one engine at a time, because compacting the first changes the free space.
         let engines = &self.engines;
         Ok(engines.kv.compact_deleted(free_bytes)? || engines.raft.compact_deleted(free_bytes)?)
     }

@@ -1,18 +1,18 @@
-//! A raft shard as a task of the network's runtime.
+//! Runs a Raft shard as a task on the network runtime.
 //!
-//! Wake     By mail or by the next tick.
-//! Gather   The task first yields to all others that are ready, and to the network's poll. So requests that
-//!          arrive together are proposed together.
-//! Step     Hands the mail to the shard, then a tick if one is due.
-//! Flush    Carries out the shard's actions. Small batches are applied here (see `applier`) and their
-//!          results handed in at once, after which the shard is flushed again.
+//! 1. Mail or the next tick wakes the task.
+//! 2. The task first yields to all other ready tasks and to the network poll, so that requests that
+//!    arrive together are proposed together.
+//! 3. It passes the mail to the shard, followed by a tick if one is due.
+//! 4. It flushes the shard and executes its actions. Small batches are applied inline (see
+//!    `applier`), their results are passed back immediately, and the shard is flushed again.
 //!
-//! Why a task and no thread: a write passes a shard twice on the leader and once on each follower, each time
-//! from the network and back to it. Every switch to another thread needs a wake-up, and with three nodes on
-//! two processors these cost as much as the work itself. So nothing here may block for long: log writes,
-//! clients' reads, reads of old log entries and large apply batches have threads of their own. The only reads
-//! here are of single terms, of newly committed entries that the cache has evicted, and of the few records of
-//! a peer that is created.
+//! A shard is a task rather than a thread because a write passes through it twice on the leader and
+//! once on each follower, each time coming from the network and returning to it. Every switch to
+//! another thread needs a wakeup, and with three nodes on two CPUs, wakeups cost as much as the
+//! work itself. So nothing in this task may block for long: log writes, client reads, reads of old
+//! log entries and large apply batches run on other threads. The task reads only individual terms,
+//! newly committed entries that the cache has evicted, and the few records of a new peer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,18 +40,19 @@ use crate::metrics::StoreMetrics;
 use crate::shard::Shard;
 use crate::time::Ticker;
 
-/// Most mails that a shard handles before it flushes.
+/// Maximum number of mails that a shard handles before it flushes.
 const DRAIN_MAILS: usize = 1024;
 
-/// An apply shard: for batches applied here, and its thread for all others.
+/// A Raft shard's access to an apply shard: directly for inline batches, and through its thread for
+/// all others.
 pub(super) struct ApplyLane<E: Engine> {
     pub applier: Arc<Applier<E>>,
     pub thread: Sender<ApplyMail>,
-    /// Batches of this raft shard that the thread has not answered.
+    /// Number of this Raft shard's batches that the thread has not completed.
     pub on_thread: usize,
 }
 
-/// The task of a raft shard.
+/// The task that runs a Raft shard.
 pub(super) struct ShardTask<E: Engine> {
     pub index: usize,
     pub shard: Shard<E>,
@@ -60,7 +61,7 @@ pub(super) struct ShardTask<E: Engine> {
     pub waits_for_log: Arc<AtomicBool>,
     pub clock: Clock,
     pub tick_interval: Duration,
-    /// Entries in bytes up to which a batch is applied here.
+    /// Maximum size of the entries in a batch that is applied inline.
     pub inline_apply_bytes: usize,
     pub log: MailSender<LogMail>,
     pub apply: Vec<ApplyLane<E>>,
@@ -73,7 +74,7 @@ pub(super) struct ShardTask<E: Engine> {
     pub metrics: Arc<StoreMetrics>,
     /// Ends the process if a step panics.
     pub _guard: PanicGuard,
-    /// Dropped with the task, which signals its end.
+    /// Dropped with the task, to signal that the task has finished.
     pub _ended: Sender<()>,
 }
 
@@ -91,7 +92,7 @@ impl<E: Engine> ShardTask<E> {
                     () = tick.as_mut() => {}
                 }
             }
-            // A due tick does not wait for other tasks.
+            // Yield to other tasks first, unless a tick is due.
             if !ticker.wait(clock::monotonic()).is_zero() {
                 yield_now().await;
             }
@@ -106,7 +107,7 @@ impl<E: Engine> ShardTask<E> {
         }
     }
 
-    /// Handles mail and a due tick, then flushes. False: the task must end.
+    /// Handles mail and any due tick, then flushes. Returns false if the task must stop.
     fn step(&mut self, ticker: &mut Ticker, mails: &mut VecDeque<ShardMail>) -> bool {
         let count = mails.len().min(DRAIN_MAILS);
         for mail in mails.drain(..count) {
@@ -127,16 +128,17 @@ impl<E: Engine> ShardTask<E> {
         true
     }
 
-    /// Flushes the shard and carries out its actions. True: a batch was applied here, so there may be more
-    /// to flush.
+    /// Flushes the shard and executes its actions. Returns true if a batch was applied inline, in
+    /// which case there may be more to flush.
     fn flush(&mut self) -> bool {
         let mut applied_inline = false;
-        // Messages and log batches first: others wait for them.
+        // Send messages and log batches before applying, because other stores and threads are
+        // waiting for them.
         let mut to_apply = Vec::new();
         for action in self.shard.flush(self.clock.now()) {
             match action {
                 ShardAction::Apply { apply_shard, tasks } => to_apply.push((apply_shard, tasks)),
-                action => self.carry_out(action),
+                action => self.execute_action(action),
             }
         }
         for (apply_shard, tasks) in to_apply {
@@ -145,7 +147,8 @@ impl<E: Engine> ShardTask<E> {
         applied_inline
     }
 
-    /// Applies tasks here or hands them to the thread. True: here.
+    /// Applies tasks inline or passes them to the apply thread. Returns whether they were applied
+    /// inline.
     fn apply(&mut self, apply_shard: usize, tasks: Vec<ApplyTask>) -> bool {
         let lane = &mut self.apply[apply_shard];
         let small = || tasks.iter().map(ApplyTask::bytes).sum::<usize>() <= self.inline_apply_bytes;
@@ -167,7 +170,7 @@ impl<E: Engine> ShardTask<E> {
             Inline::Left(work) => {
                 lane.on_thread += 1;
                 let shard = self.index;
-                // A closed channel means that the store is stopping, as in `carry_out`.
+                // A closed channel means that the store is stopping, as in `execute_action`.
                 drop(lane.thread.send(ApplyMail { shard, work }));
                 false
             }
@@ -204,7 +207,7 @@ impl<E: Engine> ShardTask<E> {
                     let on_thread = &mut self.apply[*apply_shard].on_thread;
                     let left = on_thread.checked_sub(*batches);
                     *on_thread = left.unwrap_or_else(|| {
-                        panic!("{batches} batches came back of {on_thread} with the thread")
+                        panic!("the apply thread completed {batches} batches, but had {on_thread}")
                     });
                 }
                 self.shard.handle(self.clock.now(), event);
@@ -214,18 +217,18 @@ impl<E: Engine> ShardTask<E> {
         true
     }
 
-    /// Subtracts mail that was taken from the weight of the inbox.
+    /// Subtracts dequeued mail from the weight of the inbox.
     fn release(&self, weight: usize) {
         let waiting = self.waiting.fetch_sub(weight, Ordering::Relaxed);
         assert!(
             weight <= waiting,
-            "mail of weight {weight} leaves an inbox that counts {waiting}"
+            "dequeued mail of weight {weight}, but the inbox weighs {waiting}"
         );
     }
 
-    fn carry_out(&self, action: ShardAction) {
-        // A closed channel means that the store is stopping. Lost actions are as after a crash, and dropped
-        // replies answer their clients.
+    fn execute_action(&self, action: ShardAction) {
+        // A closed channel means that the store is stopping. Losing an action is then equivalent to
+        // a crash, and dropped replies still respond to their clients.
         match action {
             ShardAction::Send {
                 to_store_id,

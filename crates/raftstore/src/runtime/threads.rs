@@ -1,4 +1,4 @@
-//! What the threads beside the shards share: how they respond to a shard, and how they end the process.
+//! Helpers for the store's background threads: responding to a shard, and stopping the process.
 
 use std::sync::Mutex;
 
@@ -8,23 +8,25 @@ use super::inbox::Inbox;
 use crate::message::job::JobDone;
 use crate::message::shard::{ShardEvent, shard_of};
 
-/// Bytes at which a log writer or an apply shard stops gathering batches.
+/// Size at which an apply thread stops merging batches.
 pub(super) const GATHER_BYTES: usize = 8 << 20;
 
-/// Ends the process (rule `failed-write-ends-the-process`) and logs the reason. The logger must
-/// write a critical line before it returns.
+/// Logs the reason and aborts the process (rule `failed-write-ends-the-process`). The logger must
+/// write critical messages synchronously.
 pub fn stop_process(logger: &Logger, why: &str) -> ! {
-    // Later failures are consequences of the first, whose line must be complete before the abort.
+    // Later failures are consequences of the first, whose message must be fully written before the
+    // abort.
     static FIRST: Mutex<()> = Mutex::new(());
     let _first = FIRST.lock();
     crit!(logger, "fatal store error, exiting"; "reason" => why);
     std::process::abort()
 }
 
-/// Ends the process when the thread or task that holds it panics: an invariant was broken.
+/// Stops the process if the thread or task that holds it panics, because a panic means that an
+/// invariant was broken.
 pub(super) struct PanicGuard {
     pub logger: Logger,
-    /// The thread's, or the task's.
+    /// The name of the thread or task.
     pub name: String,
 }
 
@@ -36,8 +38,8 @@ impl Drop for PanicGuard {
     }
 }
 
-/// Sends the answer of a worker to the region's shard.
-pub(super) fn answer_job(inboxes: &[Inbox], done: JobDone) {
+/// Sends a worker's response to the region's shard.
+pub(super) fn send_job_response(inboxes: &[Inbox], done: JobDone) {
     let shard = shard_of(done.region_id(), inboxes.len());
     inboxes[shard].event(ShardEvent::JobDone(done));
 }

@@ -1,14 +1,16 @@
 //! Turns the effects of a flush into actions, and tracks the log and apply batches in flight.
 //!
-//! Messages    Those that need no sync leave at once. A store that is not admitted sends none.
-//! Log         The records of all peers form one batch. It leaves when one of them must be synced, else
-//!             with a tick, and only if the log writer has a credit left. The [`LogQueue`] tracks the
-//!             batches in flight.
-//! Apply       Tasks wait in the [`ApplyQueue`] of their apply shard and leave as one batch per credit.
-//! Snapshots   Sent with their files, or reported as failed if the store is not admitted.
+//! * Messages that need no sync are sent immediately. A store that is not admitted sends none.
+//! * The log records of all peers form one batch. It is emitted when one of its records must be
+//!   synced, or otherwise on a tick, and only if a log writer credit is available. The [`LogQueue`]
+//!   tracks the batches in flight.
+//! * Apply tasks wait in their apply shard's [`ApplyQueue`], and are emitted as one batch per
+//!   credit.
+//! * Snapshots are sent with their files, or reported as failed if the store is not admitted.
 //!
-//! Credits limit the number of batches in flight, so that a slow log writer or apply shard gets larger
-//! batches instead of more. Memory is limited per region, not for all regions of a store together.
+//! Credits limit the number of batches in flight, so that a slow log writer or apply shard receives
+//! larger batches instead of more batches. Memory is limited per region, not across all regions of
+//! a store.
 
 use std::collections::VecDeque;
 
@@ -20,12 +22,13 @@ use crate::message::shard::{ShardAction, apply_shard_of};
 use crate::shard::Shard;
 use crate::time::Now;
 
-/// Log batches that are written and not answered.
+/// Log batches that the log writer has not completed yet.
 #[derive(Debug, Default)]
 pub(crate) struct LogQueue {
-    /// Number of the last batch that was handed to the log writer.
+    /// Sequence number of the last batch that was passed to the log writer.
     last_number: u64,
-    /// Number of each batch in flight, with its Readys: region and number of the Ready.
+    /// The sequence number of each batch in flight, with the region ID and number of each of its
+    /// Readys.
     pub(crate) in_flight: VecDeque<(u64, Vec<(u64, u64)>)>,
 }
 
@@ -44,9 +47,9 @@ impl LogQueue {
 /// Tasks for one apply shard.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
-    /// Batches that are not answered.
+    /// Number of batches that the apply shard has not completed yet.
     pub(crate) in_flight: usize,
-    /// Tasks of the next batch.
+    /// The tasks for the next batch.
     waiting: Vec<ApplyTask>,
 }
 
@@ -89,7 +92,8 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Hands one batch with the records of all peers to the log writer, if a write is due and a credit left.
+    /// Passes one batch with the records of all peers to the log writer, if a write is due and a
+    /// credit is available.
     pub(crate) fn emit_log(&mut self, actions: &mut Vec<ShardAction>) {
         if !self.out.log_sync || self.log.in_flight.len() >= self.options.log_credits {
             return;
@@ -120,7 +124,7 @@ impl<E: Engine> Shard<E> {
         }));
     }
 
-    /// Hands one batch of tasks to each apply shard that has a credit left.
+    /// Passes one batch of tasks to each apply shard for which a credit is available.
     pub(crate) fn emit_apply(&mut self, actions: &mut Vec<ShardAction>) {
         let queues = self.apply.len();
         for task in self.out.apply.drain(..) {

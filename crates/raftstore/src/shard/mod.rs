@@ -1,23 +1,23 @@
-//! A raft shard: owns the peers of its regions and steps them.
+//! A Raft shard, which owns the peers of its regions and steps them.
 //!
-//! Handle   [`Shard::handle`] takes one event and steps the peer that it is for. The driver hands in all
-//!          waiting events before it flushes.
-//! Flush    [`Shard::flush`] has each touched peer propose its queued writes and processes its Readys. It
-//!          returns [`ShardAction`]s, which the driver carries out in order: first the messages that need
-//!          no sync, then one log batch with the records of all peers.
-//! Answer   Log writer and apply shards answer with events. Messages that need a synced log, such as votes
-//!          and append responses, are sent by the log writer after its sync.
+//! 1. [`Shard::handle`] takes one event and steps the peer that it is for. The driver passes in all
+//!    waiting events before it flushes.
+//! 2. [`Shard::flush`] lets each touched peer propose its queued writes, and processes its Readys.
+//!    It returns [`ShardAction`]s, which the driver executes in order: first the messages that need
+//!    no sync, then one log batch with the records of all peers.
+//! 3. The log writer and the apply shards respond with events. Messages that require a synced log,
+//!    such as votes and append responses, are sent by the log writer after its sync.
 //!
-//! Invariants
+//! Invariants:
 //! * Each peer is owned by exactly one shard.
-//! * Ticks and heartbeats never wait for a write. When the log writer or an apply shard has as many
-//!   batches in flight as allowed (`emit`), work queues here and messages still leave. Log entries for
-//!   lagging followers and for deferred apply are read elsewhere.
-//! * A message that depends on this store's log leaves after the log batch is synced.
-//! * A peer's view is published before any message of the same flush leaves.
+//! * Ticks and heartbeats never wait for a write. When the log writer or an apply shard has the
+//!   maximum number of batches in flight (`emit`), work queues up in the shard, but messages are
+//!   still sent. Other threads read the log entries for lagging followers and deferred apply.
+//! * A message that depends on this store's log is sent only after the log batch is synced.
+//! * A peer's view is published before any message of the same flush is sent.
 //!
-//! Elsewhere: effects that gather until a flush (`peer::context`), how they become actions (`emit`), how a
-//! peer handles an event (`peer`), threads (`runtime`).
+//! See also: `peer::context` (effects that accumulate until a flush), `emit` (how they become
+//! actions), `peer` (how a peer handles an event) and `runtime` (threads).
 
 pub(crate) mod emit;
 
@@ -45,7 +45,7 @@ use crate::shard::emit::{ApplyQueue, LogQueue};
 use crate::throttle::Throttle;
 use crate::time::Now;
 
-/// Owns the peers of the regions that belong to it.
+/// Owns the peers of the regions assigned to it.
 pub struct Shard<E: Engine> {
     pub(crate) index: usize,
     pub(crate) store_id: u64,
@@ -56,15 +56,15 @@ pub struct Shard<E: Engine> {
     pub(crate) admitted: bool,
     disk_nearly_full: Option<DiskShortage>,
     pub(crate) throttle: Throttle,
-    /// Boxed, so that a look-up walks over densely packed keys.
+    /// Boxed, so that the keys that a lookup traverses are densely packed.
     pub(crate) peers: BTreeMap<u64, Box<Peer<E>>>,
-    /// Peers that are being destroyed, by region; none of these is in `peers`.
+    /// Peers that are being destroyed, by region ID. None of them is in `peers`.
     pub(crate) destroying: BTreeMap<u64, Destroying>,
-    /// Messages for unknown regions that the store FSM has not answered yet.
-    pub(crate) unknown_out: usize,
-    /// Regions whose peers an event has touched since the last flush, each once.
+    /// Number of messages for unknown regions that the store FSM has not handled yet.
+    pub(crate) unknown_in_flight: usize,
+    /// The regions whose peers have handled an event since the last flush, without duplicates.
     dirty: Vec<u64>,
-    /// Ticks so far.
+    /// Number of ticks so far.
     ticks: u64,
     pub(crate) out: Outbox,
     pub(crate) log: LogQueue,
@@ -72,7 +72,7 @@ pub struct Shard<E: Engine> {
 }
 
 impl<E: Engine> Shard<E> {
-    /// A shard without peers. `index` is its place among the store's shards.
+    /// Creates a shard with no peers. `index` is its position among the store's shards.
     pub fn new(
         index: usize,
         store_id: u64,
@@ -87,7 +87,8 @@ impl<E: Engine> Shard<E> {
         Shard {
             index,
             store_id,
-            // Planted: a store that may have lost its log takes no part (bootstrap).
+            // Planted fault: a store that may have lost its log participates without being
+            // admitted.
             admitted: options.admitted || planted!(WipedStoreVotes),
             disk_nearly_full: None,
             throttle: Throttle::default(),
@@ -97,7 +98,7 @@ impl<E: Engine> Shard<E> {
             held_logs,
             peers: BTreeMap::new(),
             destroying: BTreeMap::new(),
-            unknown_out: 0,
+            unknown_in_flight: 0,
             dirty: Vec::new(),
             ticks: 0,
             out: Outbox::default(),
@@ -109,13 +110,13 @@ impl<E: Engine> Shard<E> {
     /// Adds a peer. If a crash interrupted the install of a snapshot, the install is resumed.
     ///
     /// # Panics
-    /// If the region belongs to another shard or has a peer here.
+    /// If the region belongs to another shard, or already has a peer in this shard.
     pub fn add_peer(&mut self, mut peer: Peer<E>) {
         let owner = shard_of(peer.region_id(), self.options.raft_shards);
         assert_eq!(
             owner,
             self.index,
-            "region {}: its peer comes to shard {}, shard {owner} owns it",
+            "region {}: its peer was added to shard {}, but belongs to shard {owner}",
             peer.region_id(),
             self.index
         );
@@ -126,10 +127,10 @@ impl<E: Engine> Shard<E> {
         self.dirty.push(peer.region_id());
         let region_id = peer.region_id();
         let before = self.peers.insert(region_id, Box::new(peer));
-        assert!(before.is_none(), "region {region_id}: has a peer here");
+        assert!(before.is_none(), "region {region_id}: already has a peer");
     }
 
-    /// The peers, in the order of their regions.
+    /// Returns the peers in region ID order.
     pub fn peers(&self) -> impl Iterator<Item = &Peer<E>> {
         self.peers.values().map(Box::as_ref)
     }
@@ -223,7 +224,7 @@ impl<E: Engine> Shard<E> {
             }
             peer.touched = false;
         }
-        // Reuses its memory; no peer was touched meanwhile.
+        // Reuse the allocation. No peer was touched in the meantime.
         self.dirty = dirty;
         self.begin_destroys(now);
         let mut actions = Vec::new();
@@ -249,9 +250,9 @@ impl<E: Engine> Shard<E> {
         actions
     }
 
-    /// True if a flush is due or a [`ShardEvent::LogPersisted`] would unblock work. If false, that event
-    /// only moves the persisted index and may come together with the next one. Each event may change the
-    /// answer.
+    /// Returns whether a flush is due or a [`ShardEvent::LogPersisted`] would unblock work. If not,
+    /// that event only advances the persisted index, and can be delivered together with the next
+    /// event. The result may change after every event.
     pub fn waits_for_log(&self) -> bool {
         let mut readys = self.log.in_flight.iter().flat_map(|(_, readys)| readys);
         self.out.log_sync
@@ -263,7 +264,7 @@ impl<E: Engine> Shard<E> {
             })
     }
 
-    /// Wakes a peer and returns it with the context of a step.
+    /// Wakes a peer, and returns it with the context for a step.
     fn peer_of(&mut self, now: Now, region_id: u64) -> Option<(&mut Peer<E>, StepContext<'_>)> {
         let peers = self.peers.len();
         let peer = self.peers.get_mut(&region_id)?;
@@ -283,7 +284,8 @@ impl<E: Engine> Shard<E> {
         Some((peer, context))
     }
 
-    /// Runs `action` on a peer and marks the peer as touched. Returns false if the region has no peer here.
+    /// Runs `action` on a peer and marks the peer as touched. Returns false if the region has no
+    /// peer in this shard.
     pub(crate) fn step(
         &mut self,
         now: Now,
@@ -294,7 +296,8 @@ impl<E: Engine> Shard<E> {
         self.step_with(now, region_id, (), action).is_ok()
     }
 
-    /// As `step`, with a value for `action`; returns the value if the region has no peer here.
+    /// Like `step`, but passes a value to `action`. Returns the value if the region has no peer in
+    /// this shard.
     fn step_with<T>(
         &mut self,
         now: Now,
@@ -372,7 +375,7 @@ impl<E: Engine> Shard<E> {
             if self.options.hibernate && peer.hibernation.covers(self.ticks, now.monotonic) {
                 continue;
             }
-            // Counts the ticks that it has slept through, without the present one.
+            // Count the ticks that the peer skipped, excluding the current tick.
             peer.wake(self.ticks - 1);
             let due = peer.on_tick(&mut context, self.admitted);
             peer.hibernation = Hibernation::awake(self.ticks);
@@ -384,7 +387,7 @@ impl<E: Engine> Shard<E> {
                 peer.maybe_hibernate(context.options, self.ticks);
             }
         }
-        // Without other writes, commit indices are written once a tick.
+        // If there are no other writes, commit indexes are written once per tick.
         self.out.log_sync |= !self.out.log.is_empty() && self.log.in_flight.is_empty();
     }
 
@@ -396,7 +399,7 @@ impl<E: Engine> Shard<E> {
             .front()
             .is_some_and(|(front, _)| *front <= number)
         {
-            let (_, readys) = self.log.in_flight.pop_front().expect("looked at above");
+            let (_, readys) = self.log.in_flight.pop_front().expect("checked above");
             for (region_id, ready) in readys {
                 let of_peer = self.step(now, region_id, |peer, context| {
                     peer.on_persisted(context, ready)

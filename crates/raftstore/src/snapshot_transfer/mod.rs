@@ -1,32 +1,34 @@
-//! Sends a snapshot's files to another store, over one stream of its own.
+//! Sends a snapshot's files to another store over a dedicated stream.
 //!
 //! ```text
 //! leader's store                        follower's store
-//! SnapshotSender   -- offer ---------->  SnapshotReceiver: is it wanted? is there room?
-//!                  <------- progress --  what is synced of each file (rule `same-snapshot`)
-//!                  -- chunk ---------->  checked, appended; synced now and then
-//!                  <---------- taken --  bytes held; the sender's window moves on
-//!                  -- end ------------>  all synced, read back, named
-//!                  <----------- done --  and the raft message goes to the shard
+//! SnapshotSender   -- offer ---------->  SnapshotReceiver checks need and capacity
+//!                  <------- progress --  synced length of each file (rule `same-snapshot`)
+//!                  -- chunk ---------->  verified and appended; synced periodically
+//!                  <---------- taken --  bytes received; the sender's window advances
+//!                  -- end ------------>  files are synced, verified and renamed
+//!                  <----------- done --  the Raft message goes to the shard
 //! ```
-//! Offer     The raft message, whose data is the snapshot's description. If the receiver already has the
-//!           whole snapshot, the stream is done at once.
-//! Chunks    At most [`WINDOW_CHUNKS`] are in flight, which limits the memory of both sides.
-//! Refusal   The receiver may refuse any frame. It first syncs the received bytes, then the stream ends. The
-//!           kind of the refusal tells whether another stream is worth a try. A snapshot that is already
-//!           applied there is answered as done, as the leader may have missed that.
-//! Repeat    After a broken or refused stream, [`SendRetry`] allows another one, which resumes, until there
-//!           was no progress for too long.
 //!
-//! Both sides are stepped: they take a frame and the time, and return a frame. They block only for the disk.
-//! The host must keep the frames of a stream in order. A lost or repeated frame ends the stream with a typed
-//! refusal.
+//! * The offer is the Raft message, whose data is the snapshot's metadata. If the receiver already
+//!   has the whole snapshot, the stream finishes immediately.
+//! * At most [`WINDOW_CHUNKS`] chunks are in flight, which limits memory use on both sides.
+//! * The receiver may refuse any frame. It syncs the bytes that it has received, and then the
+//!   stream ends. The kind of refusal indicates whether a retry can succeed. If the receiver has
+//!   already applied the snapshot's entries, it responds with done, because the leader may not know
+//!   that.
+//! * After a stream breaks or is refused, [`SendRetry`] allows a new stream that resumes the
+//!   transfer, until there has been no progress for too long.
 //!
-//! Invariants
-//! * The raft message is returned only when the snapshot is complete and synced.
-//! * All input from the other side is checked, and none of it causes a panic.
+//! Both sides are stepped: they take a frame and the time, and return a frame. They block only on
+//! the disk. The host must keep a stream's frames in order. A lost or duplicated frame ends the
+//! stream with a typed refusal.
 //!
-//! Elsewhere: files (`strata_storage::snapshot`), sockets and threads (server).
+//! Invariants:
+//! * The Raft message is returned only once the snapshot is complete and synced.
+//! * All input from the other side is validated, and none of it can cause a panic.
+//!
+//! See also: `strata_storage::snapshot` (files) and the server (sockets and threads).
 
 mod rate;
 mod receiver;
@@ -48,21 +50,21 @@ pub use retry::SendRetry;
 pub use sender::{NextFrame, SendFault, SnapshotSender};
 pub use slots::{ReceiveSlots, SlotRefused};
 
-/// Most chunks in flight, in chunks of the largest size.
+/// Maximum amount of data in flight, measured in full-size chunks.
 pub const WINDOW_CHUNKS: u64 = 8;
 
 /// Settings of a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransferOptions {
-    /// Most bytes of a chunk, between 1 and [`CHUNK_BYTES`].
+    /// Maximum size of a chunk, between 1 and [`CHUNK_BYTES`].
     pub chunk_bytes: usize,
-    /// A side that hears nothing from the other for this time ends the stream.
+    /// A side that receives nothing for this long ends the stream.
     pub stall_time: Duration,
-    /// Pause before the first repeat. It doubles up to `retry_pause_max`, and is reset by progress.
+    /// Delay before the first retry. It doubles up to `retry_pause_max`, and progress resets it.
     pub retry_pause_min: Duration,
-    /// Longest pause before a repeat.
+    /// Maximum delay before a retry.
     pub retry_pause_max: Duration,
-    /// A snapshot without progress for this time is given up.
+    /// A transfer is abandoned after this long without progress.
     pub send_timeout: Duration,
 }
 

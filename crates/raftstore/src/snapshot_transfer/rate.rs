@@ -1,26 +1,26 @@
-//! Rate limit for snapshots: a token bucket for all sends of a store.
+//! Rate limit for snapshots: one token bucket for all of a store's outgoing transfers.
 //!
-//! A sender takes the tokens for its bytes before it sends them, even if the bucket has fewer, and waits
-//! until they would have been added. The next sender waits after it. So senders share the rate in the order
-//! of their requests, whatever the size of their chunks.
+//! A sender takes the tokens for its bytes before sending them, even if the bucket has too few, and
+//! waits until the deficit has been refilled. The next sender waits after it. Senders therefore
+//! share the rate in the order of their requests, regardless of their chunk sizes.
 
 use std::time::Duration;
 
-/// An idle bucket gathers the tokens of this time.
+/// An idle bucket accumulates tokens for at most this long.
 const BURST_TIME: Duration = Duration::from_millis(100);
 
 /// A token bucket.
 #[derive(Debug)]
 pub struct RateLimit {
-    /// 0: no limit.
+    /// The rate, or 0 for no limit.
     bytes_per_second: u64,
-    /// When the tokens taken so far will have been added. At most [`BURST_TIME`] before the present time
-    /// when more are taken.
+    /// When the tokens taken so far will have been refilled. Before more are taken, this is
+    /// advanced to at most [`BURST_TIME`] in the past.
     paid_until: Duration,
 }
 
 impl RateLimit {
-    /// A bucket that is full at first. 0 bytes a second: no limit.
+    /// Creates a full bucket. A rate of 0 means no limit.
     #[must_use]
     pub fn new(bytes_per_second: u64) -> Self {
         RateLimit {
@@ -29,7 +29,7 @@ impl RateLimit {
         }
     }
 
-    /// Takes tokens for `bytes`; returns how long to wait before these may be sent.
+    /// Takes tokens for `bytes`, and returns how long to wait before sending them.
     pub fn take(&mut self, now: Duration, bytes: u64) -> Duration {
         if self.bytes_per_second == 0 {
             return Duration::ZERO;
@@ -49,7 +49,7 @@ mod tests {
     const MB: u64 = 1_000_000;
 
     #[test]
-    fn a_second_of_sending_takes_the_rate_and_one_burst() {
+    fn one_second_allows_the_rate_plus_one_burst() {
         let mut limit = RateLimit::new(100 * MB);
         let (mut now, mut sent) = (Duration::from_secs(9), 0);
         while now < Duration::from_secs(10) {
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn two_sends_share_the_rate() {
+    fn two_senders_share_the_rate() {
         let mut limit = RateLimit::new(100 * MB);
         let mut free_at = [Duration::from_secs(9); 2];
         let mut sent = [0; 2];
@@ -70,7 +70,7 @@ mod tests {
             if now >= Duration::from_secs(10) {
                 break;
             }
-            // The second one has smaller chunks, and gets less.
+            // The second sender has smaller chunks, so it gets a smaller share.
             let bytes = MB / (1 + next as u64);
             free_at[next] += limit.take(now, bytes);
             sent[next] += bytes;
@@ -81,18 +81,18 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_hour_gathers_one_burst() {
+    fn idle_bucket_accumulates_at_most_one_burst() {
         let mut limit = RateLimit::new(100 * MB);
         let now = Duration::from_secs(3600);
         assert_eq!(limit.take(now, 10 * MB), Duration::ZERO);
         assert_eq!(limit.take(now, MB), Duration::from_millis(10));
-        // A clock that stands still, or bytes beyond all bounds, break nothing.
+        // Huge requests on a stopped clock do not overflow.
         assert!(limit.take(now, u64::MAX) > Duration::from_secs(1));
         let _ = limit.take(now, u64::MAX);
     }
 
     #[test]
-    fn no_limit_never_waits() {
+    fn unlimited_rate_never_delays_a_sender() {
         let mut limit = RateLimit::new(0);
         assert_eq!(limit.take(Duration::ZERO, u64::MAX), Duration::ZERO);
     }

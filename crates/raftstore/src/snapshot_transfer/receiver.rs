@@ -1,11 +1,12 @@
 //! The receiving side of one stream.
 //!
-//! Waiting    For the offer. It must be a snapshot from that store to this one, have a valid description,
-//!            and pass the host's check.
-//! Receiving  Each chunk is checked and appended. All files are synced from time to time.
-//! Over       The snapshot is complete, or a frame was refused.
+//! 1. `Waiting`: the receiver waits for the offer, which must be a snapshot from the sending store
+//!    to this store, have valid metadata, and pass the host's check.
+//! 2. `Receiving`: each chunk is verified and appended. All files are synced periodically.
+//! 3. `Over`: the snapshot is complete, or a frame was refused.
 //!
-//! Invariant: once a stream is over, its received bytes are synced, and the next stream may use the files.
+//! Invariant: once a stream has ended, its received bytes are synced, and the next stream may use
+//! the files.
 
 use std::time::Duration;
 
@@ -22,23 +23,23 @@ use strata_storage::snapshot::{
 
 use super::{TransferOptions, refusal};
 
-/// Result of a frame.
+/// The result of handling a frame.
 #[derive(Debug)]
 pub enum Received {
-    /// Send the reply; more frames are to come.
+    /// Send the reply, and wait for more frames.
     Reply(SnapshotReply),
-    /// The snapshot is complete and synced. Deliver the message to the region's shard,
-    /// then send the reply; the stream is over.
+    /// The snapshot is complete and synced. Deliver the message to the region's shard, then send
+    /// the reply and close the stream.
     Complete {
-        /// Message of the offer, whose data is the snapshot's description.
+        /// The offer's Raft message, whose data is the snapshot's metadata.
         message: Box<RaftMessage>,
         /// Reply for the sender.
         reply: SnapshotReply,
     },
-    /// Send the reply; the stream is over. A fatal error must end the process. For a snapshot that is no
-    /// longer needed the reply says that it is done.
+    /// Send the reply and close the stream. A fatal error must stop the process. If the snapshot is
+    /// no longer needed, the reply says that it is done.
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         error: SnapshotError,
         /// Reply for the sender.
         reply: SnapshotReply,
@@ -58,41 +59,41 @@ enum Phase<F: FileStore> {
 pub struct SnapshotReceiver<F: FileStore> {
     manager: SnapshotManager<F>,
     from_store_id: u64,
-    own_store_id: u64,
+    local_store_id: u64,
     stall_time: Duration,
     phase: Phase<F>,
-    heard: Duration,
+    last_activity: Duration,
 }
 
 impl<F: FileStore> SnapshotReceiver<F> {
-    /// A receiver for a new stream from a store, opened at `now`.
+    /// Creates a receiver for a stream from another store, opened at `now`.
     #[must_use]
     pub fn new(
         manager: SnapshotManager<F>,
         from_store_id: u64,
-        own_store_id: u64,
+        local_store_id: u64,
         options: &TransferOptions,
         now: Duration,
     ) -> Self {
         SnapshotReceiver {
             manager,
             from_store_id,
-            own_store_id,
+            local_store_id,
             stall_time: options.stall_time,
             phase: Phase::Waiting,
-            heard: now,
+            last_activity: now,
         }
     }
 
-    /// Handles one frame. `check` is called once, with the description and the message of the offer: it
-    /// tells whether this store needs the snapshot.
+    /// Handles one frame. `check` is called once, with the offer's metadata and message, and
+    /// decides whether this store needs the snapshot.
     pub fn handle(
         &mut self,
         now: Duration,
         frame: SnapshotFrame,
         check: impl FnOnce(&SnapshotMeta, &RaftMessage) -> Result<(), SnapshotError>,
     ) -> Received {
-        self.heard = self.heard.max(now);
+        self.last_activity = self.last_activity.max(now);
         let done = match (frame.frame, &mut self.phase) {
             (Some(Frame::Offer(offer)), Phase::Waiting) => {
                 self.on_offer(offer.message.unwrap_or_default(), check)
@@ -114,9 +115,9 @@ impl<F: FileStore> SnapshotReceiver<F> {
         done.unwrap_or_else(|error| self.refuse(error))
     }
 
-    /// Ends a stream whose sender has been silent for too long; `None` if it has not.
+    /// Ends the stream if the sender has been silent for too long, and otherwise returns `None`.
     pub fn check_stall(&mut self, now: Duration) -> Option<Received> {
-        let silent = now.saturating_sub(self.heard);
+        let silent = now.saturating_sub(self.last_activity);
         if matches!(self.phase, Phase::Over) || silent < self.stall_time {
             return None;
         }
@@ -124,17 +125,18 @@ impl<F: FileStore> SnapshotReceiver<F> {
         Some(self.refuse(SnapshotError::Stalled { silent_ms }))
     }
 
-    /// When [`SnapshotReceiver::check_stall`] refuses if nothing is heard until then.
+    /// Returns when [`SnapshotReceiver::check_stall`] will end the stream, unless a frame arrives
+    /// first.
     #[must_use]
     pub fn stalls_at(&self) -> Duration {
-        self.heard + self.stall_time
+        self.last_activity + self.stall_time
     }
 
-    /// The stream broke or is given up: syncs the received bytes, so that the next stream resumes after
-    /// them, and releases the files.
+    /// Closes a broken or abandoned stream. Syncs the received bytes, so that the next stream
+    /// resumes after them, and releases the files.
     ///
     /// # Errors
-    /// `SyncFailed`, which is fatal. After any other error the next stream resumes at an earlier place.
+    /// `SyncFailed` is fatal. After any other error, the next stream resumes at an earlier offset.
     pub fn close(&mut self) -> Result<(), SnapshotError> {
         match std::mem::replace(&mut self.phase, Phase::Over) {
             Phase::Receiving { mut receiver, .. } => receiver.sync(),
@@ -142,7 +144,7 @@ impl<F: FileStore> SnapshotReceiver<F> {
         }
     }
 
-    /// Received bytes and total bytes of the snapshot; `None` before the offer is accepted.
+    /// Returns the received and total size of the snapshot, or `None` unless it is being received.
     #[must_use]
     pub fn progress(&self) -> Option<(u64, u64)> {
         match &self.phase {
@@ -159,7 +161,7 @@ impl<F: FileStore> SnapshotReceiver<F> {
         message: RaftMessage,
         check: impl FnOnce(&SnapshotMeta, &RaftMessage) -> Result<(), SnapshotError>,
     ) -> Result<Received, SnapshotError> {
-        let meta = self.description(&message)?;
+        let meta = self.validate_offer(&message)?;
         match check(&meta, &message) {
             Err(error @ SnapshotError::Stale { .. }) => return Ok(self.not_needed(error, meta.id)),
             checked => checked?,
@@ -175,13 +177,13 @@ impl<F: FileStore> SnapshotReceiver<F> {
         }
     }
 
-    /// Checks an offer and returns the description in it.
-    fn description(&self, message: &RaftMessage) -> Result<SnapshotMeta, SnapshotError> {
+    /// Validates an offer and returns its metadata.
+    fn validate_offer(&self, message: &RaftMessage) -> Result<SnapshotMeta, SnapshotError> {
         let on = |peer: &Option<Peer>, store| peer.is_some_and(|peer| peer.store_id == store);
         let elsewhere = SnapshotError::Misaddressed {
             region_id: message.region_id,
             from: self.from_store_id,
-            to: self.own_store_id,
+            to: self.local_store_id,
         };
         let raft = message
             .message
@@ -189,7 +191,7 @@ impl<F: FileStore> SnapshotReceiver<F> {
             .filter(|raft| raft.msg_type() == MessageType::MsgSnapshot);
         let snapshot = raft.and_then(|raft| raft.snapshot.as_ref());
         let fits =
-            on(&message.from_peer, self.from_store_id) && on(&message.to_peer, self.own_store_id);
+            on(&message.from_peer, self.from_store_id) && on(&message.to_peer, self.local_store_id);
         let Some(snapshot) = snapshot.filter(|_| fits) else {
             return Err(elsewhere);
         };
@@ -229,9 +231,9 @@ impl<F: FileStore> SnapshotReceiver<F> {
         }
     }
 
-    /// The entries of the snapshot are applied here already, which its leader does not know. It is told that
-    /// the snapshot is done, and then probes for the next entry. After a failure it would repeat the same
-    /// offer for ever.
+    /// Handles a snapshot whose entries this store has already applied, which the leader does not
+    /// know. Responding with done makes the leader probe for the next entry. After a failure, it
+    /// would repeat the same offer forever.
     fn not_needed(&mut self, error: SnapshotError, id: u64) -> Received {
         self.phase = Phase::Over;
         Received::Refused {
@@ -241,7 +243,7 @@ impl<F: FileStore> SnapshotReceiver<F> {
     }
 
     fn refuse(&mut self, error: SnapshotError) -> Received {
-        // A failed sync is fatal, so it replaces the reason for which the stream ends.
+        // A failed sync is fatal, so it takes precedence over the original error.
         let error = match self.close() {
             Err(failed) if failed.is_fatal() => failed,
             Ok(()) | Err(_) => error,

@@ -1,14 +1,14 @@
-//! The refusal that the sender of a snapshot gets, by the error of the receiver.
+//! Converts a receiver's error into the refusal that the snapshot's sender receives.
 
 use strata_proto::stratapb::{
     SnapshotRefusal, SnapshotRefusalKind, SnapshotReply, snapshot_reply::Reply,
 };
 use strata_storage::snapshot::SnapshotError;
 
-/// Bytes of the longest reason that is sent.
+/// Maximum length of the reason, in bytes.
 const REASON_BYTES_MAX: usize = 512;
 
-/// The last reply of a stream that `error` ends.
+/// Returns the final reply for a stream that ends with `error`.
 #[must_use]
 pub fn refusal(error: &SnapshotError) -> SnapshotReply {
     let mut reason = error.to_string().replace('\n', " ");
@@ -66,14 +66,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_reason_is_cut_between_characters() {
+    fn long_reason_is_truncated_at_a_character_boundary() {
         let error = SnapshotError::File {
             path: "ä".repeat(REASON_BYTES_MAX),
             action: "open",
             detail: "x\ny".to_owned(),
         };
         let Some(Reply::Refused(refused)) = refusal(&error).reply else {
-            panic!("a refusal was made");
+            panic!("expected a refusal");
         };
         assert_eq!(refused.kind(), SnapshotRefusalKind::Failed);
         assert_eq!(refused.reason, "ä".repeat(REASON_BYTES_MAX / 2));

@@ -1,9 +1,9 @@
-//! Decides whether and when a snapshot is sent again after its stream has failed.
+//! Decides whether and when to resend a snapshot after its stream has failed.
 //!
-//! After a temporary fault (a broken connection, a full receiver, a damaged frame) another stream follows
-//! after a pause, as long as the snapshot makes progress. It is given up at once if the receiver does not
-//! need it or this store cannot read it. The Raft core then gets the failure, and sends a newer snapshot if
-//! the follower still needs one.
+//! After a transient error (a broken connection, a busy receiver or a corrupt frame), a new stream
+//! is opened after a delay, as long as the transfer makes progress. The transfer is abandoned
+//! immediately if the receiver does not need the snapshot or this store cannot read it. The failure
+//! is then reported to the Raft core, which sends a newer snapshot if the follower still needs one.
 
 use std::time::Duration;
 
@@ -12,21 +12,21 @@ use strata_proto::stratapb::SnapshotRefusalKind;
 use super::TransferOptions;
 use super::sender::SendFault;
 
-/// Decides about the streams of one snapshot to one peer.
+/// The retry state for sending one snapshot to one peer.
 #[derive(Debug)]
 pub struct SendRetry {
     pause_min: Duration,
     pause_max: Duration,
     timeout: Duration,
     pause: Duration,
-    /// When the last progress was made, or the first stream began.
+    /// When the transfer last made progress, or when the first stream started.
     progressed_at: Duration,
-    /// Most bytes that the receiver has reported to hold.
+    /// The largest number of bytes that the receiver has acknowledged.
     held_bytes: u64,
 }
 
 impl SendRetry {
-    /// Begins at `now`, with the first stream.
+    /// Creates the retry state for a transfer whose first stream starts at `now`.
     #[must_use]
     pub fn new(options: &TransferOptions, now: Duration) -> Self {
         SendRetry {
@@ -39,7 +39,7 @@ impl SendRetry {
         }
     }
 
-    /// Notes how many bytes the receiver holds. A transfer that makes progress is never given up.
+    /// Records how many bytes the receiver has. A transfer that makes progress is never abandoned.
     pub fn on_held(&mut self, now: Duration, held_bytes: u64) {
         if held_bytes > self.held_bytes {
             self.held_bytes = held_bytes;
@@ -48,14 +48,15 @@ impl SendRetry {
         }
     }
 
-    /// The snapshot has waited behind others for `time`, which does not count as a lack of progress.
+    /// Records that the snapshot was queued after others for `time`, which does not count towards
+    /// the timeout.
     pub fn on_waited(&mut self, time: Duration) {
         self.progressed_at += time;
     }
 
-    /// The pause before the next stream; `None` gives the snapshot up.
+    /// Returns the delay before the next stream, or `None` to abandon the transfer.
     pub fn on_fault(&mut self, now: Duration, fault: &SendFault) -> Option<Duration> {
-        let passes = match fault {
+        let is_transient = match fault {
             SendFault::Refused { kind, .. } => match kind {
                 SnapshotRefusalKind::Busy
                 | SnapshotRefusalKind::DamagedFrame
@@ -69,7 +70,7 @@ impl SendRetry {
             SendFault::Files(_) | SendFault::Gone | SendFault::Outdated { .. } => false,
         };
         let pause = self.pause;
-        if !passes || now + pause >= self.progressed_at + self.timeout {
+        if !is_transient || now + pause >= self.progressed_at + self.timeout {
             return None;
         }
         self.pause = (pause * 2).min(self.pause_max);
@@ -104,33 +105,36 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_end() {
+    fn retry_delay_doubles_up_to_the_maximum_until_the_timeout() {
         let mut retry = SendRetry::new(&options(), SECOND);
         let mut now = SECOND;
         let mut pauses = Vec::new();
         while let Some(pause) = retry.on_fault(now, &broken()) {
             pauses.push(pause.as_secs());
             now += pause;
-            assert!(now < SECOND * 21, "tried at {now:?}, given up at 21 s");
+            assert!(
+                now < SECOND * 21,
+                "retried at {now:?}, after the timeout at 21 s"
+            );
         }
         assert_eq!(pauses, [1, 2, 4, 4, 4, 4]);
     }
 
     #[test]
-    fn a_stream_that_gets_on_begins_the_pauses_again() {
+    fn progress_resets_the_retry_delay() {
         let mut retry = SendRetry::new(&options(), Duration::ZERO);
         for second in 1..100 {
             let now = SECOND * second;
             retry.on_held(now, u64::from(second));
             assert_eq!(retry.on_fault(now, &broken()), Some(SECOND));
         }
-        // Bytes that were there before are nothing new.
+        // Acknowledging the same bytes again is not progress.
         retry.on_held(SECOND * 200, 99);
         assert_eq!(retry.on_fault(SECOND * 200, &broken()), None);
     }
 
     #[test]
-    fn waiting_for_others_is_not_held_against_a_receiver() {
+    fn time_spent_queued_does_not_count_towards_the_timeout() {
         let mut retry = SendRetry::new(&options(), Duration::ZERO);
         retry.on_waited(SECOND * 30);
         assert_eq!(retry.on_fault(SECOND * 40, &broken()), Some(SECOND));
@@ -138,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_pass_is_tried_again() {
+    fn only_transient_errors_are_retried() {
         for (kind, again) in [
             (SnapshotRefusalKind::Busy, true),
             (SnapshotRefusalKind::DamagedFrame, true),

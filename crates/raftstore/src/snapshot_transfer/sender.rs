@@ -1,11 +1,14 @@
 //! The sending side of one stream.
 //!
-//! Offered   The offer is sent. The answer tells how much of each file the receiver has synced.
-//! Sending   The remaining bytes of each file, in order, at most a window ahead of the receiver's answers.
-//! Ended     Everything is sent. The receiver syncs the files, reads them back and compares their checksums.
-//! Done      The receiver has confirmed the whole snapshot.
+//! 1. `Offered`: the offer has been sent. The response says how much of each file the receiver has
+//!    synced.
+//! 2. `Sending`: the remaining bytes of each file are sent in order, at most one window ahead of
+//!    the receiver's acknowledgements.
+//! 3. `Ended`: everything has been sent. The receiver syncs the files, reads them back and verifies
+//!    their checksums.
+//! 4. `Done`: the receiver has confirmed the whole snapshot.
 //!
-//! Each stream has a sender of its own.
+//! Each stream has its own sender.
 
 use std::time::Duration;
 
@@ -18,44 +21,44 @@ use strata_storage::snapshot::{CHUNK_BYTES, FileStore, SnapshotError, SnapshotRe
 
 use super::{TransferOptions, WINDOW_CHUNKS};
 
-/// Slowest rate in bytes per second at which a receiver reads its files back, at the offer. As much time is
-/// allowed for its last sync at the end.
+/// The slowest assumed rate, in bytes per second, at which a receiver reads back its files after an
+/// offer. The same time is allowed for its final sync.
 const READ_BACK_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// Longest refusal reason that is kept, in characters.
+/// Maximum length of a refusal's reason, in characters. Longer reasons are truncated.
 const REASON_CHARS_MAX: usize = 500;
 
-/// Why a stream ended without the snapshot being complete.
+/// The reason why a stream ended before the snapshot was complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendFault {
-    /// The receiver ended it.
+    /// The receiver ended the stream.
     #[error("refused ({}): {reason}", kind.as_str_name())]
     Refused {
-        /// Kind of the refusal, which tells whether to try again.
+        /// The kind of refusal, which determines whether to retry.
         kind: SnapshotRefusalKind,
         /// The reason in one line, for the log.
         reason: String,
     },
-    /// The receiver's answer does not fit the state of the stream.
+    /// The receiver's response is invalid in the stream's current state.
     #[error("unexpected response from the receiver: {0}")]
     Unexpected(String),
-    /// The receiver has not answered for too long.
+    /// The receiver has not responded for too long.
     #[error("no response from the receiver for {silent_ms} ms")]
     Stalled {
-        /// Milliseconds since its last answer.
+        /// Milliseconds since its last response.
         silent_ms: u64,
     },
     /// The connection broke or could not be opened. Reported by the host.
     #[error("{0}")]
     Broken(String),
-    /// This store's files of the snapshot cannot be read, or are damaged.
+    /// This store's snapshot files are unreadable or corrupt.
     #[error(transparent)]
     Files(#[from] SnapshotError),
     /// This store no longer has the files of the snapshot.
     #[error("its files no longer exist")]
     Gone,
-    /// This store no longer leads the region in the message's term, so the snapshot is of no use. Reported
-    /// by the host.
+    /// This store no longer leads the region in the message's term, so the snapshot is useless.
+    /// Reported by the host.
     #[error("this store no longer leads the region in term {term}")]
     Outdated {
         /// Term of the message.
@@ -65,7 +68,7 @@ pub enum SendFault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The offer is to be sent.
+    /// The offer has not been sent yet.
     New,
     Offered,
     Sending,
@@ -73,7 +76,7 @@ enum Phase {
     Done,
 }
 
-/// The next frame to send. The chunk in it counts as sent, but is not read from its file yet.
+/// The next frame to send. Its chunk counts as sent, but has not been read from the file yet.
 #[derive(Debug)]
 pub struct NextFrame<F: FileStore>(Source<F>);
 
@@ -90,10 +93,10 @@ enum Source<F: FileStore> {
 }
 
 impl<F: FileStore> NextFrame<F> {
-    /// Returns the frame. Blocks for the disk to read a chunk.
+    /// Returns the frame. Blocks on the disk to read a chunk.
     ///
     /// # Errors
-    /// `Files`. The stream must end.
+    /// `Files` if the chunk cannot be read. The stream must end.
     pub fn into_frame(self) -> Result<SnapshotFrame, SendFault> {
         let (snapshot, file, offset, bytes) = match self.0 {
             Source::Ready(frame) => return Ok(*frame),
@@ -119,19 +122,19 @@ pub struct SnapshotSender<F: FileStore> {
     chunk_bytes: usize,
     stall_time: Duration,
     phase: Phase,
-    /// Bytes of each file that were sent, or that the receiver had before.
+    /// For each file, the bytes that have been sent or that the receiver already had.
     sent: Vec<u64>,
-    /// Bytes of all files that the receiver holds.
-    /// Invariant: at most the sum of `sent`; never decreases.
+    /// Total bytes that the receiver has acknowledged. Never decreases, and never exceeds the sum
+    /// of `sent`.
     held_bytes: u64,
-    /// When the receiver last answered, or last had nothing to answer.
-    heard: Duration,
+    /// When the receiver last responded, or when it last had nothing to respond to.
+    last_activity: Duration,
     chunks_sent: u64,
 }
 
 impl<F: FileStore> SnapshotSender<F> {
-    /// A sender for a new stream that was opened at `now`. `message` carries the
-    /// description of `snapshot`.
+    /// Creates a sender for a stream that was opened at `now`. `message` carries the metadata of
+    /// `snapshot`.
     #[must_use]
     pub fn new(
         snapshot: SnapshotRef<F>,
@@ -147,17 +150,17 @@ impl<F: FileStore> SnapshotSender<F> {
             stall_time: options.stall_time,
             phase: Phase::New,
             held_bytes: 0,
-            heard: now,
+            last_activity: now,
             chunks_sent: 0,
         }
     }
 
-    /// Handles one answer of the receiver.
+    /// Handles one response from the receiver.
     ///
     /// # Errors
-    /// `Refused`, `Unexpected`. The stream must end.
+    /// `Refused` or `Unexpected`. The stream must end.
     pub fn handle(&mut self, now: Duration, reply: SnapshotReply) -> Result<(), SendFault> {
-        self.heard = self.heard.max(now);
+        self.last_activity = self.last_activity.max(now);
         match (reply.reply, self.phase) {
             (Some(Reply::Refused(refusal)), _) => Err(refused(refusal)),
             (Some(Reply::Progress(progress)), Phase::Offered) => self.on_progress(&progress),
@@ -178,16 +181,17 @@ impl<F: FileStore> SnapshotSender<F> {
         }
     }
 
-    /// The next frame, if one may be sent now. Blocks for the disk to read a chunk.
+    /// Returns the next frame, if one may be sent now. Blocks on the disk to read a chunk.
     ///
     /// # Errors
-    /// `Files`.
+    /// `Files` if the chunk cannot be read.
     pub fn next_frame(&mut self) -> Result<Option<SnapshotFrame>, SendFault> {
         self.next_to_send().map(NextFrame::into_frame).transpose()
     }
 
-    /// As [`SnapshotSender::next_frame`], but the caller reads the chunk with [`NextFrame::into_frame`], and
-    /// may read several at a time. The frames must be sent in the order of the calls.
+    /// Like [`SnapshotSender::next_frame`], but the caller reads the chunk with
+    /// [`NextFrame::into_frame`], and may read several concurrently. The frames must be sent in the
+    /// order in which they were returned.
     #[must_use]
     pub fn next_to_send(&mut self) -> Option<NextFrame<F>> {
         let frame = match self.phase {
@@ -198,7 +202,7 @@ impl<F: FileStore> SnapshotSender<F> {
                 })
             }
             Phase::Sending => match self.next_file() {
-                Some(_) if !self.has_room() => return None,
+                Some(_) if !self.window_has_space() => return None,
                 Some(file) => {
                     let (offset, bytes) = (self.sent[file as usize], self.next_chunk_bytes(file));
                     self.sent[file as usize] += bytes;
@@ -223,27 +227,27 @@ impl<F: FileStore> SnapshotSender<F> {
         Some(NextFrame(Source::Ready(Box::new(frame))))
     }
 
-    /// The host has waited until `now` for the rate limit or its own disk, which does not count as silence
-    /// of the receiver.
-    pub fn forgive(&mut self, now: Duration) {
-        self.heard = self.heard.max(now);
+    /// Restarts the stall timer at `now`. The host calls this after waiting for the rate limit or
+    /// its own disk, which must not count as the receiver's silence.
+    pub fn reset_stall_timer(&mut self, now: Duration) {
+        self.last_activity = self.last_activity.max(now);
     }
 
-    /// Returns an error if the receiver has been silent for too long while an answer is due.
+    /// Returns an error if a response is due and the receiver has been silent for too long.
     ///
     /// # Errors
-    /// `Stalled`.
+    /// `Stalled` in that case.
     pub fn check_stall(&self, now: Duration) -> Result<(), SendFault> {
         if self.phase == Phase::Done || now < self.stalls_at() {
             return Ok(());
         }
-        let silent = now.saturating_sub(self.heard);
+        let silent = now.saturating_sub(self.last_activity);
         Err(SendFault::Stalled {
             silent_ms: silent.as_millis() as u64,
         })
     }
 
-    /// When [`SnapshotSender::check_stall`] returns an error, unless the receiver answers before.
+    /// Returns when [`SnapshotSender::check_stall`] will fail, unless the receiver responds first.
     #[must_use]
     pub fn stalls_at(&self) -> Duration {
         let read_back = match self.phase {
@@ -252,28 +256,28 @@ impl<F: FileStore> SnapshotSender<F> {
             }
             Phase::New | Phase::Sending | Phase::Done => 0,
         };
-        self.heard + self.stall_time + Duration::from_secs(read_back)
+        self.last_activity + self.stall_time + Duration::from_secs(read_back)
     }
 
-    /// True once the receiver has the whole snapshot.
+    /// Returns whether the receiver has the whole snapshot.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.phase == Phase::Done
     }
 
-    /// Bytes of all files that the receiver has reported to hold.
+    /// Returns the total number of bytes that the receiver has acknowledged.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
         self.held_bytes
     }
 
-    /// Number of chunks sent over this stream.
+    /// Returns the number of chunks sent over this stream.
     #[must_use]
     pub fn chunks_sent(&self) -> u64 {
         self.chunks_sent
     }
 
-    /// Handles the answer to the offer. A receiver cannot hold more bytes than the files have.
+    /// Handles the response to the offer. A receiver cannot have more bytes than the files contain.
     fn on_progress(&mut self, progress: &SnapshotProgress) -> Result<(), SendFault> {
         self.check_id(progress.id)?;
         let files = &self.snapshot.meta().files;
@@ -320,7 +324,7 @@ impl<F: FileStore> SnapshotSender<F> {
         )))
     }
 
-    /// The first file that is not sent whole.
+    /// Returns the first file that has not been fully sent.
     fn next_file(&self) -> Option<u32> {
         (0..self.sent.len() as u32).find(|file| self.sent[*file as usize] < self.length(*file))
     }
@@ -333,23 +337,23 @@ impl<F: FileStore> SnapshotSender<F> {
         self.sent.iter().sum()
     }
 
-    /// Bytes of the next chunk of a file that is not sent whole.
+    /// Returns the size of the next chunk of a file that has not been fully sent.
     fn next_chunk_bytes(&self, file: u32) -> u64 {
         let left = self.length(file) - self.sent[file as usize];
         left.min(self.chunk_bytes as u64)
     }
 
-    fn has_room(&self) -> bool {
+    fn window_has_space(&self) -> bool {
         self.sent_bytes() - self.held_bytes < WINDOW_CHUNKS * self.chunk_bytes as u64
     }
 }
 
-/// Makes the receiver's reason fit into one line of the log.
+/// Converts a refusal into an error, shortening its reason to fit on one log line.
 fn refused(refusal: SnapshotRefusal) -> SendFault {
-    let words = refusal.reason.replace(char::is_control, " ");
+    let reason = refusal.reason.replace(char::is_control, " ");
     SendFault::Refused {
         kind: refusal.kind(),
-        reason: words.chars().take(REASON_CHARS_MAX).collect(),
+        reason: reason.chars().take(REASON_CHARS_MAX).collect(),
     }
 }
 

@@ -1,19 +1,20 @@
-//! Limits the number of snapshots that are received at one time, to one stream per region.
+//! Limits the number of snapshots that are received concurrently, and allows one stream per region.
 //!
-//! After a sender's connection broke, its next stream may arrive before the receiver notices that the last
-//! one is dead. And a former leader may still be sending. So a later offer from the same store, or one of a
-//! higher term, ends the earlier stream. The offer itself is refused as busy until that stream has released
-//! its files, and the sender tries again after a short pause.
+//! After a sender's connection breaks, its next stream may arrive before the receiver notices that
+//! the previous one is dead. A former leader may also still be sending. A later offer from the same
+//! store, or an offer with a higher term, therefore ends the earlier stream. The new offer is
+//! refused as busy until that stream has released its files, and the sender retries after a short
+//! delay.
 
 use std::collections::BTreeMap;
 
 use strata_storage::snapshot::SnapshotError;
 
-/// The streams that receive a snapshot now.
+/// The streams that are currently receiving a snapshot.
 #[derive(Debug)]
 pub struct ReceiveSlots {
     slots_max: usize,
-    /// By region.
+    /// The slots in use, by region ID.
     taken: BTreeMap<u64, Slot>,
     next: u64,
 }
@@ -25,17 +26,17 @@ struct Slot {
     term: u64,
 }
 
-/// An offer that got no slot.
+/// The reason why an offer was not given a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRefused {
     /// `Busy` or `TooMany`.
     pub error: SnapshotError,
-    /// Number of the slot whose stream the host must end now.
+    /// The number of a slot whose stream the host must now end, if any.
     pub end: Option<u64>,
 }
 
 impl ReceiveSlots {
-    /// `slots_max` snapshots may be received at one time.
+    /// Creates slots for up to `slots_max` concurrent snapshots.
     #[must_use]
     pub fn new(slots_max: usize) -> Self {
         ReceiveSlots {
@@ -45,7 +46,7 @@ impl ReceiveSlots {
         }
     }
 
-    /// Takes a slot for a region's snapshot, sent by a store in a term; returns the
+    /// Acquires a slot for a region's snapshot from the given store and term, and returns the
     /// slot's number.
     ///
     /// # Errors
@@ -57,10 +58,10 @@ impl ReceiveSlots {
         term: u64,
     ) -> Result<u64, SlotRefused> {
         if let Some(slot) = self.taken.get(&region_id) {
-            let gives_way = slot.from_store_id == from_store_id || slot.term < term;
+            let is_superseded = slot.from_store_id == from_store_id || slot.term < term;
             return Err(SlotRefused {
                 error: SnapshotError::Busy { region_id },
-                end: gives_way.then_some(slot.number),
+                end: is_superseded.then_some(slot.number),
             });
         }
         if self.taken.len() >= self.slots_max {
@@ -84,12 +85,12 @@ impl ReceiveSlots {
         Ok(number)
     }
 
-    /// Gives a slot back; nothing happens if it was given back before.
+    /// Releases a slot. Does nothing if it was already released.
     pub fn leave(&mut self, number: u64) {
         self.taken.retain(|_, slot| slot.number != number);
     }
 
-    /// Snapshots that are received now.
+    /// Returns the number of snapshots that are being received.
     #[must_use]
     pub fn in_use(&self) -> usize {
         self.taken.len()
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_at_once_are_refused_as_busy() {
+    fn too_many_concurrent_snapshots_are_refused_as_busy() {
         let mut slots = ReceiveSlots::new(2);
         let first = slots.enter(7, 1, 6).unwrap();
         slots.enter(8, 1, 6).unwrap();
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_stream_gives_way_to_its_own_store_and_to_a_higher_term() {
+    fn offer_from_the_same_store_or_a_higher_term_ends_the_old_stream() {
         let mut slots = ReceiveSlots::new(2);
         let number = slots.enter(7, 1, 6).unwrap();
         for (store, term, end) in [

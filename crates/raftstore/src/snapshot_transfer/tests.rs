@@ -1,4 +1,5 @@
-//! Both sides against each other: broken, lossy and lying streams, restarts, refusals.
+//! Runs the sender against the receiver, with broken, lossy and corrupt streams, restarts and
+//! refusals.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -67,7 +68,7 @@ fn manager(files: &MemFiles) -> SnapshotManager<MemFiles> {
     SnapshotManager::open(files.clone(), 1 << 30).unwrap()
 }
 
-/// A leader's snapshot at an index, with `count` values of `bytes` bytes in each of two
+/// Returns a leader's snapshot at `index`, with `count` values of `bytes` bytes in each of two
 /// column families.
 fn snapshot_of(index: u64, count: usize, bytes: usize) -> SnapshotRef<MemFiles> {
     let kv = MemEngine::new_pair().kv;
@@ -103,7 +104,7 @@ fn snapshot_of(index: u64, count: usize, bytes: usize) -> SnapshotRef<MemFiles> 
     }
 }
 
-/// Two files of 20 chunks and a bit each.
+/// Returns a snapshot of two files, each slightly larger than 20 chunks.
 fn snapshot() -> SnapshotRef<MemFiles> {
     snapshot_of(17, 20, CHUNK)
 }
@@ -156,7 +157,7 @@ fn reply(reply: Reply) -> SnapshotReply {
     SnapshotReply { reply: Some(reply) }
 }
 
-/// What one stream came to.
+/// The outcome of one stream.
 #[derive(Debug)]
 enum End {
     Delivered(Box<RaftMessage>),
@@ -164,8 +165,8 @@ enum End {
     Broken,
 }
 
-/// Runs a stream frame by frame until it ends, or until `on_frame` breaks it. Every chunk
-/// is answered before the next is asked for.
+/// Runs a stream frame by frame until it ends, or until `on_frame` breaks it. Each chunk is
+/// acknowledged before the next is sent.
 fn run(
     sender: &mut SnapshotSender<MemFiles>,
     receiver: &mut SnapshotReceiver<MemFiles>,
@@ -188,14 +189,14 @@ fn run(
             }
         }
     }
-    panic!("the sender waits for something that does not come: {sender:?}");
+    panic!("the sender is stuck waiting for a response: {sender:?}");
 }
 
-fn go_on(_: &mut SnapshotFrame) -> ControlFlow<()> {
+fn keep_running(_: &mut SnapshotFrame) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
-/// Breaks the stream in front of chunk number `count`.
+/// Breaks the stream after `count` chunks.
 fn break_at(count: u64) -> impl FnMut(&mut SnapshotFrame) -> ControlFlow<()> {
     let mut seen = 0;
     move |frame| {
@@ -207,10 +208,10 @@ fn break_at(count: u64) -> impl FnMut(&mut SnapshotFrame) -> ControlFlow<()> {
     }
 }
 
-/// Runs a last stream, expects it to complete, and returns the chunks that it carried.
+/// Runs a stream that must complete, and returns the number of chunks that it carried.
 fn completes(snapshot: &SnapshotRef<MemFiles>, manager: &SnapshotManager<MemFiles>) -> u64 {
     let mut sender = new_sender(snapshot);
-    let end = run(&mut sender, &mut new_receiver(manager), go_on);
+    let end = run(&mut sender, &mut new_receiver(manager), keep_running);
     let End::Delivered(message) = end else {
         panic!("{end:?}");
     };
@@ -219,7 +220,7 @@ fn completes(snapshot: &SnapshotRef<MemFiles>, manager: &SnapshotManager<MemFile
     sender.chunks_sent()
 }
 
-/// The follower holds the leader's snapshot, byte for byte.
+/// Asserts that the follower has an exact copy of the leader's snapshot.
 fn assert_same(snapshot: &SnapshotRef<MemFiles>, manager: &SnapshotManager<MemFiles>) {
     let meta = snapshot.meta();
     let found = manager
@@ -236,33 +237,34 @@ fn nothing_is_complete(manager: &SnapshotManager<MemFiles>) {
 }
 
 #[test]
-fn a_snapshot_travels_and_is_delivered_once() {
+fn snapshot_is_delivered_and_its_files_are_sent_only_once() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     assert_eq!(completes(&snapshot, &manager), chunks_of(snapshot.meta()));
-    // Offered again: it is there, so no chunk travels, and the message is delivered anew.
+    // On a second offer, the receiver already has the files, so no chunk is sent and the message is
+    // delivered again.
     assert_eq!(completes(&snapshot, &manager), 0);
 }
 
 #[test]
-fn a_snapshot_without_files_travels() {
+fn snapshot_without_files_is_delivered() {
     let (snapshot, manager) = (snapshot_of(17, 0, 0), manager(&MemFiles::new()));
     assert!(snapshot.meta().files.is_empty());
     assert_eq!(completes(&snapshot, &manager), 0);
 }
 
 #[test]
-fn a_sender_is_never_more_than_its_window_ahead() {
+fn sender_never_exceeds_its_window() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let (mut sender, mut receiver) = (new_sender(&snapshot), new_receiver(&manager));
-    let mut on_the_way = std::collections::VecDeque::new();
+    let mut in_flight = std::collections::VecDeque::new();
     let mut most = 0;
     loop {
         while let Some(frame) = sender.next_frame().unwrap() {
-            on_the_way.push_back(frame);
+            in_flight.push_back(frame);
         }
         assert!(sender.next_to_send().is_none(), "the window is used up");
-        most = most.max(on_the_way.len() as u64);
-        let frame = on_the_way.pop_front().unwrap();
+        most = most.max(in_flight.len() as u64);
+        let frame = in_flight.pop_front().unwrap();
         match receiver.handle(Duration::ZERO, frame, wanted) {
             Received::Reply(reply) => sender.handle(Duration::ZERO, reply).unwrap(),
             Received::Complete { reply, .. } => {
@@ -273,7 +275,7 @@ fn a_sender_is_never_more_than_its_window_ahead() {
         }
     }
     assert!(sender.is_done());
-    // The shorter chunk at a file's end lets one more in, and so does the end.
+    // A file's short last chunk and the end frame can each add one frame to the window.
     assert!(
         (WINDOW_CHUNKS..=WINDOW_CHUNKS + 2).contains(&most),
         "{most}"
@@ -281,14 +283,14 @@ fn a_sender_is_never_more_than_its_window_ahead() {
     assert_eq!(sender.chunks_sent(), chunks_of(snapshot.meta()));
 }
 
-fn gives_up(fault: &SendFault) -> bool {
+fn is_abandoned(fault: &SendFault) -> bool {
     let mut retry = SendRetry::new(&options(), Duration::ZERO);
     retry.on_fault(Duration::ZERO, fault).is_none()
 }
 
-/// What was received can be read by an engine again: the keys are those of the leader.
+/// An engine can install the received files, and then contains the leader's keys.
 #[test]
-fn the_received_files_hold_the_leaders_keys() {
+fn received_files_contain_the_leaders_keys() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     completes(&snapshot, &manager);
     let engines = MemEngine::new_pair();

@@ -1,9 +1,9 @@
-//! A whole store as one stepped machine: what the simulator drives in a single thread.
+//! A whole store as one stepped state machine, which the simulator drives on a single thread.
 //!
-//! The same gate, shards, apply shards and store FSM run here as on the runtime's threads.
-//! Every queue between them is made of [`StoreEffect`]s: the driver carries each out, or
-//! holds it back, or loses it with a crash, and hands in the [`StoreEvent`] that answers.
-//! What each asks for is in [`events`](crate::store::events).
+//! It runs the same gate, shards, apply shards and store FSM as the threaded runtime. Every queue
+//! between them is replaced by [`StoreEffect`]s. The driver executes each effect, delays it, or
+//! loses it in a crash, and passes in the [`StoreEvent`] that responds to it.
+//! [`events`](crate::store::events) describes each effect.
 
 use std::sync::Arc;
 
@@ -32,14 +32,14 @@ use crate::time::Now;
 use crate::worker::log_gc::LogGcWorker;
 use crate::worker::region::RegionWorker;
 
-/// Bytes up to which a batch grows that is applied at once.
+/// Maximum size of a batch that is applied inline.
 const INLINE_BATCH_BYTES: usize = 128 << 10;
 
-/// The workers of a store. The driver hands each its jobs and steps it.
+/// The workers of a store. The driver passes jobs to them and steps them.
 pub struct Workers<E: SnapshotEngine> {
-    /// Takes all jobs but `GcLog`.
+    /// Handles all jobs except `GcLog`.
     pub region: RegionWorker<E>,
-    /// Takes `GcLog`.
+    /// Handles `GcLog` jobs.
     pub log_gc: LogGcWorker<E>,
 }
 
@@ -51,8 +51,8 @@ pub struct StoreCore<E: SnapshotEngine> {
     gate: Gate<E>,
     shards: Vec<Shard<E>>,
     apply_shards: Vec<ApplyShard>,
-    /// Apply shards whose work had no room in its batch.
-    owes_rest: Vec<bool>,
+    /// For each apply shard, whether it has tasks left over that did not fit in its last batch.
+    has_remaining_tasks: Vec<bool>,
     metrics: Arc<StoreMetrics>,
     held_logs: Arc<HeldLogs>,
 }
@@ -61,7 +61,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
     /// Loads a store from its engines and its snapshot files.
     ///
     /// # Errors
-    /// See [`LoadError`]; the store must not start.
+    /// See [`LoadError`]. The store must not start.
     pub fn load(
         store_id: u64,
         options: &StoreOptions,
@@ -91,34 +91,35 @@ impl<E: SnapshotEngine> StoreCore<E> {
             fsm,
             gate,
             shards,
-            owes_rest: vec![false; apply_shards.len()],
+            has_remaining_tasks: vec![false; apply_shards.len()],
             apply_shards,
             metrics,
             held_logs,
         })
     }
 
-    /// The regions and what their peers publish.
+    /// Returns the store's regions and their peers' views.
     pub fn local_regions(&self) -> &Arc<LocalRegionsCell> {
         self.gate.local_regions()
     }
 
-    /// Counters.
+    /// Returns the store's metrics.
     pub fn metrics(&self) -> &Arc<StoreMetrics> {
         &self.metrics
     }
 
-    /// What the regions hold of their logs for snapshots: to be told how much space is free.
+    /// Returns the tracker of logs that are retained for snapshots. The driver reports the free
+    /// disk space to it.
     pub fn held_logs(&self) -> &HeldLogs {
         &self.held_logs
     }
 
-    /// The engines.
+    /// Returns the engines.
     pub fn engines(&self) -> &Engines<E> {
         &self.engines
     }
 
-    /// Workers for this life of the store, without jobs.
+    /// Creates idle workers for this run of the store.
     pub fn workers(&self, options: &StoreOptions) -> Workers<E> {
         let (kv, snapshots) = (self.engines.kv.clone(), self.snapshots.clone());
         Workers {
@@ -127,11 +128,11 @@ impl<E: SnapshotEngine> StoreCore<E> {
         }
     }
 
-    /// Whether a snapshot that is offered for a peer of this store can be of use; see
+    /// Checks whether a peer on this store can use an offered snapshot. See
     /// [`StoreApi::check_snapshot`](crate::StoreApi::check_snapshot).
     ///
     /// # Errors
-    /// As there.
+    /// Same as `StoreApi::check_snapshot`.
     pub fn check_snapshot(
         &self,
         meta: &SnapshotMeta,
@@ -140,22 +141,23 @@ impl<E: SnapshotEngine> StoreCore<E> {
         check_offer(&self.local_regions().load(), meta, to_peer)
     }
 
-    /// The snapshot files.
+    /// Returns the snapshot manager.
     pub fn snapshots(&self) -> &SnapshotManager<E::Files> {
         &self.snapshots
     }
 
-    /// The raft shards, for inspection.
+    /// Returns the Raft shards, for inspection.
     pub fn shards(&self) -> &[Shard<E>] {
         &self.shards
     }
 
-    /// Takes one event and returns its effects.
+    /// Handles one event and returns its effects.
     pub fn handle(&mut self, now: Now, event: StoreEvent) -> Vec<StoreEffect> {
         self.handle_all(now, [event])
     }
 
-    /// Takes several events that came in together, as one drain of the inboxes.
+    /// Handles several events with a single flush, as if they had been drained from the inboxes
+    /// together.
     pub fn handle_all(
         &mut self,
         now: Now,
@@ -169,7 +171,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
         effects
     }
 
-    /// Takes a request whose sender may give it up by dropping the token.
+    /// Handles a request that its sender can cancel by dropping the token.
     pub fn execute(
         &mut self,
         now: Now,
@@ -264,8 +266,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
         }
     }
 
-    /// Takes a request without a flush, so that several can come in together: whoever calls
-    /// this steps the store soon.
+    /// Handles a request without flushing, so that several requests can be batched. The caller must
+    /// step the store soon afterwards.
     pub fn admit(
         &mut self,
         now: Now,
@@ -321,13 +323,14 @@ impl<E: SnapshotEngine> StoreCore<E> {
             tasks,
         } = work;
         assert!(
-            !self.owes_rest[apply_shard],
+            !self.has_remaining_tasks[apply_shard],
             "apply shard {apply_shard}: work of shard {shard} came before the rest of other work"
         );
         self.apply_tasks(now, (shard, apply_shard), tasks, quick, effects);
     }
 
-    /// `quick`: for as many bytes, and no longer than a shard's own task may take.
+    /// Executes tasks into a batch. If `quick` is set, applies only what a shard's task may apply
+    /// inline, up to that many bytes.
     fn apply_tasks(
         &mut self,
         now: Now,
@@ -343,7 +346,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
         };
         effects.push(match applied {
             Ok(output) => {
-                self.owes_rest[apply_shard] = !output.rest.is_empty();
+                self.has_remaining_tasks[apply_shard] = !output.rest.is_empty();
                 StoreEffect::WriteData(DataWrite {
                     shard,
                     apply_shard,
@@ -362,11 +365,11 @@ impl<E: SnapshotEngine> StoreCore<E> {
             begun,
             output,
         } = write;
-        // No time passes between here and the replies.
+        // No time passes between the write and the replies.
         let times = BatchTimes {
             begun,
             written: now.monotonic,
-            answered: now.monotonic,
+            responded: now.monotonic,
         };
         self.metrics
             .write_stages
@@ -389,15 +392,15 @@ impl<E: SnapshotEngine> StoreCore<E> {
     }
 
     fn flush(&mut self, now: Now, effects: &mut Vec<StoreEffect>) {
-        // The store FSM answers at once; what follows from that joins this step.
-        let mut answered = true;
-        while std::mem::take(&mut answered) {
+        // The store FSM responds immediately, and the resulting actions are part of this step.
+        let mut has_responses = true;
+        while std::mem::take(&mut has_responses) {
             for shard in 0..self.shards.len() {
                 for action in self.shards[shard].flush(now) {
                     if let ShardAction::Store(request) = action {
                         for response in self.fsm.handle(now, request) {
                             self.shards[response.shard].handle(now, response.event);
-                            answered = true;
+                            has_responses = true;
                         }
                     } else {
                         effects.extend(to_effect(shard, action));
@@ -436,7 +439,7 @@ fn to_effect(shard: usize, action: ShardAction) -> Option<StoreEffect> {
             to_store_id,
             message,
         },
-        // Answered within the core.
+        // Store FSM requests are handled inside the core.
         ShardAction::Store(_) => return None,
     })
 }

@@ -1,19 +1,19 @@
-//! What happens to a stepped store, and what it asks its driver to do.
+//! The events that a stepped store handles, and the effects that it requests from its driver.
 //!
-//! | effect | what the driver does | answer |
+//! | effect | what the driver does | response |
 //! |---|---|---|
-//! | `Send` | takes the messages to a store, or loses them | none |
-//! | `WriteLog` | writes to the raft engine, in order per shard, then sends what the batch says is to be sent after its sync | `LogPersisted` |
-//! | `Apply` | nothing yet; in order per shard and apply shard | `Apply` with the same work |
-//! | `WriteData` | writes to the kv engine, in order per apply shard | `DataWritten`; after it `WriteData` of the rest, where it has one, before other work |
-//! | `Read` | nothing yet | `Serve` with the same task |
-//! | `FetchLog` | runs it on the raft engine, in any order | `LogFetched`, always |
+//! | `Send` | delivers the messages to a store, or drops them | none |
+//! | `WriteLog` | writes to the Raft engine, in order per shard, then sends the batch's `after_sync` messages | `LogPersisted` |
+//! | `Apply` | queues the work, in order per shard and apply shard | `Apply` with the same work |
+//! | `WriteData` | writes to the data engine, in order per apply shard | `DataWritten`; any remaining tasks yield another `WriteData`, which precedes other work |
+//! | `Read` | queues the read | `Serve` with the same task |
+//! | `FetchLog` | runs the fetch on the Raft engine, in any order | `LogFetched`, always |
 //! | `Reply` | delivers the result | none |
-//! | `Job` | lets the worker of its kind get to it, jobs in order | `JobDone` |
-//! | `SendSnapshot` | takes files and message to a store, or loses them | `SnapshotSent`, always |
-//! | `Report` | takes the reports to the scheduler, or loses them | none |
-//! | `ProposeSplit` | asks the region's leader for a split, with ids that nobody has; or does nothing | none |
-//! | `Fatal` | ends the process | none |
+//! | `Job` | passes the job to the appropriate worker, in order | `JobDone` |
+//! | `SendSnapshot` | delivers the files and message to a store, or drops them | `SnapshotSent`, always |
+//! | `Report` | delivers the reports to the scheduler, or drops them | none |
+//! | `ProposeSplit` | requests a split with new IDs from the region's leader, or does nothing | none |
+//! | `Fatal` | stops the process | none |
 
 use std::time::Duration;
 
@@ -29,79 +29,82 @@ use crate::region::split::SplitProposal;
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply, Request};
 
-/// Everything that can happen to a store.
+/// An input event for a store.
 #[derive(Debug)]
 pub enum StoreEvent {
-    /// A raft message from another store.
+    /// A Raft message from another store.
     Message(RaftMessage),
-    /// A request from a client, which lets it run whatever becomes of the client.
+    /// A client request that cannot be cancelled.
     Request {
         /// The request.
         request: Request,
-        /// Takes the result.
+        /// Receives the result.
         reply: Reply,
     },
     /// A tick interval has passed.
     Tick,
-    /// Answer to [`StoreEffect::WriteLog`]: written, and synced where it asked for it.
+    /// Response to [`StoreEffect::WriteLog`]: the batch has been written, and synced if it required
+    /// that.
     LogPersisted {
-        /// The raft shard.
+        /// The Raft shard.
         shard: usize,
-        /// Number of the batch.
+        /// Sequence number of the batch.
         number: u64,
     },
-    /// Answer to [`StoreEffect::Apply`]: the apply shard gets to it.
+    /// Response to [`StoreEffect::Apply`]: the apply shard now executes the work.
     Apply(ApplyWork),
-    /// As [`StoreEvent::Apply`], by the shard's own task: up to where it takes long. The driver tries
-    /// [`DataWrite::write_at_once`] first.
+    /// Like [`StoreEvent::Apply`], but applies inline as the shard's task would, stopping before
+    /// any slow entry. The driver tries [`DataWrite::write_at_once`] first.
     ApplyQuick(ApplyWork),
-    /// Answer to [`StoreEffect::WriteData`]: written.
+    /// Response to [`StoreEffect::WriteData`]: the batch has been written.
     DataWritten(DataWrite),
-    /// Answer to [`StoreEffect::Read`]: a reader gets to it.
+    /// Response to [`StoreEffect::Read`]: a reader now serves the read.
     Serve(ReadTask),
-    /// Values of a region have expired by the wall clock: its leader proposes a clock entry.
+    /// Values in a region have expired by the wall clock, so its leader should propose a clock
+    /// entry.
     AdvanceClock {
         /// The region.
         region_id: u64,
     },
     /// Response to [`StoreEffect::FetchLog`].
     LogFetched(Box<FetchedLog>),
-    /// Messages to a store did not arrive.
+    /// Messages to a store could not be delivered.
     Unreachable {
         /// The store.
         store_id: u64,
     },
-    /// The store is admitted to its cluster, or barred.
+    /// The store has been admitted to its cluster (true) or barred from it (false).
     Admitted(bool),
-    /// The disk is nearly full, or has room again.
+    /// The disk has become nearly full, or has enough space again (`None`).
     DiskNearlyFull(Option<DiskShortage>),
-    /// Bytes of writes per second that each shard may propose; `None`: no limit.
+    /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
+    /// limit.
     WriteRate(Option<u64>),
-    /// Report every region that is led here.
+    /// Requests a report for every region that this store leads.
     ReportAll,
-    /// Answer to [`StoreEffect::Job`].
+    /// Response to [`StoreEffect::Job`].
     JobDone(JobDone),
-    /// What was handed to [`StoreEffect::SendSnapshot`] is on its way still: now and then.
+    /// Periodic progress of a snapshot in flight, after [`StoreEffect::SendSnapshot`].
     SnapshotProgress {
         /// The region.
         region_id: u64,
-        /// The peer to which it is sent.
+        /// The receiving peer.
         to_peer_id: u64,
-        /// Bytes of it that the peer's store has; `None`: it waits for its turn behind others.
+        /// Bytes that the peer's store has received, or `None` while the snapshot is queued.
         held_bytes: Option<u64>,
     },
-    /// Answer to [`StoreEffect::SendSnapshot`].
+    /// Response to [`StoreEffect::SendSnapshot`].
     SnapshotSent {
         /// The region.
         region_id: u64,
-        /// The peer to which it was sent.
+        /// The receiving peer.
         to_peer_id: u64,
-        /// True: the peer's store has all of it.
+        /// Whether the peer's store has the whole snapshot.
         ok: bool,
     },
 }
 
-/// Everything that a store asks its driver to do, in the order given.
+/// An effect that a store requests from its driver. Effects must be executed in order.
 #[derive(Debug)]
 pub enum StoreEffect {
     /// Send messages to a store.
@@ -111,90 +114,90 @@ pub enum StoreEffect {
         /// The messages, in order.
         messages: Vec<RaftMessage>,
     },
-    /// Write a batch to the raft engine; when that is synced, send its
-    /// [`LogBatch::after_sync`].
+    /// Write a batch to the Raft engine. Once it is synced, send its [`LogBatch::after_sync`]
+    /// messages.
     WriteLog {
-        /// The raft shard that asks.
+        /// The Raft shard that requested the write.
         shard: usize,
         /// The batch.
         batch: LogBatch,
     },
-    /// Let an apply shard get to some work.
+    /// Schedule work on an apply shard.
     Apply(ApplyWork),
-    /// Write a batch to the kv engine.
+    /// Write a batch to the data engine.
     WriteData(DataWrite),
-    /// Let a reader get to a read.
+    /// Schedule a read on a reader.
     Read(ReadTask),
-    /// Read log entries from the raft engine.
+    /// Read log entries from the Raft engine.
     FetchLog(LogFetch),
     /// Deliver a result.
     Reply {
-        /// Takes the result.
+        /// Receives the result.
         reply: Reply,
         /// The result.
         result: Result<RegionResponse, Error>,
     },
-    /// Hand reports to the scheduler.
+    /// Send reports to the scheduler.
     Report(Vec<RegionHeartbeatRequest>),
-    /// Have a region split that has grown too large.
+    /// Request a split of a region that has grown too large.
     ProposeSplit(SplitProposal),
-    /// Hand a job to the worker of its kind.
+    /// Pass a job to the appropriate worker.
     Job(RegionJob),
     /// Send a snapshot to a store, with its files.
     SendSnapshot {
         /// The store.
         to_store_id: u64,
-        /// The raft message, whose snapshot describes the files.
+        /// The Raft message, whose snapshot metadata describes the files.
         message: Box<RaftMessage>,
     },
-    /// End the process: the line to log.
+    /// Log this message and stop the process.
     Fatal(String),
 }
 
-/// Entries on their way from a raft shard to an apply shard.
+/// Tasks that a Raft shard sends to an apply shard.
 #[derive(Debug)]
 pub struct ApplyWork {
-    /// The raft shard that asks.
+    /// The Raft shard that sent the tasks.
     pub shard: usize,
     /// The apply shard.
     pub apply_shard: usize,
-    /// What to apply.
+    /// The tasks to apply.
     pub tasks: Vec<ApplyTask>,
 }
 
-/// A batch for the kv engine, with what may leave once it is written.
+/// A batch for the data engine, with the effects that follow once it is written.
 #[derive(Debug)]
 pub struct DataWrite {
-    /// The raft shard whose work it is.
+    /// The Raft shard that sent the tasks.
     pub shard: usize,
-    /// The apply shard that made it.
+    /// The apply shard that built the batch.
     pub apply_shard: usize,
-    /// When its execution began.
+    /// When execution of the batch started.
     pub(crate) begun: Duration,
     pub(crate) output: ApplyOutput,
 }
 
 impl DataWrite {
-    /// What to write.
+    /// Returns the batch to write.
     pub fn batch(&self) -> &WriteBatch {
         &self.output.batch
     }
 
-    /// True if the work had no room in this batch: another one of it follows, which goes
-    /// before other work of the apply shard.
+    /// Returns whether some tasks did not fit in this batch. If so, another batch follows, before
+    /// any other work on the apply shard.
     pub fn has_rest(&self) -> bool {
         !self.output.rest.is_empty()
     }
 
-    /// Writes it if nothing has to be waited for; see [`ApplyOutput::write_at_once`].
+    /// Writes the batch unless that would block. See [`ApplyOutput::write_at_once`].
     ///
     /// # Errors
-    /// As there.
+    /// Same as `ApplyOutput::write_at_once`.
     pub fn write_at_once(&self, kv: &impl Engine) -> Result<bool, EngineError> {
         self.output.write_at_once(kv)
     }
 
-    /// Whether the batch has to be synced.
+    /// Returns whether the batch must be synced.
     pub fn durability(&self) -> Durability {
         self.output.durability
     }

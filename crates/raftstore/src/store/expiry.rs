@@ -1,16 +1,16 @@
-//! Region clocks for the kv engine, which removes expired raw values in the background.
+//! Publishes region clocks to the data engine, which removes expired raw values in the background.
 //!
-//! Collect   Takes the clocks that the peers have published, which are those of applied entries. If the
-//!           engine flushes by itself, takes those in its tables.
-//! Sync      The kv engine is made durable, unless the clocks were read from tables. So no clock
-//!           can go back after a crash.
-//! Publish   The engine gets a function from engine key to clock. It uses it once all older snapshots are
-//!           closed.
-//! Advance   The clock of an idle region stands still. If that keeps expired values on disk, its leader
-//!           proposes a clock entry.
+//! 1. The clocks that the peers have published for their applied entries are collected. If the
+//!    engine becomes durable by flushing, the clocks in its tables are used instead.
+//! 2. The data engine is made durable, unless the clocks were read from its tables, so that no
+//!    clock can go backwards after a crash.
+//! 3. The engine receives a function from engine key to clock, and starts using it once all older
+//!    snapshots are closed.
+//! 4. An idle region's clock does not advance. If that keeps expired values on disk, the region's
+//!    leader proposes a clock entry.
 //!
-//! Invariant: a key has no clock, and is kept, if no region of this store covers it, or if its region is
-//! installing a snapshot.
+//! Invariant: a key has no clock, and is therefore kept, if no region on this store covers it or if
+//! its region is installing a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,18 +19,19 @@ use strata_storage::{Cf, Engine, Error, ExpiredRange, keys, read_durable_apply_s
 
 use crate::local_regions::{LocalRegions, SYSTEM_REGION_ID, range_version};
 
-/// Keeps the kv engine's region clocks current.
+/// Keeps the data engine's region clocks up to date.
 #[derive(Debug, Default)]
 pub struct ClockPublisher {
     published: Option<Arc<RegionClocks>>,
 }
 
 impl ClockPublisher {
-    /// Publishes the clocks if one has moved. The engine is flushed for that only if a compaction of
-    /// `expired` waits for it. Returns the regions that are led here and need a clock entry.
+    /// Publishes the clocks if any has changed. This flushes the engine only if the compaction of a
+    /// range in `expired` requires it. Returns the regions that this store leads and that need a
+    /// clock entry.
     ///
     /// # Errors
-    /// Errors of the engine, `CorruptRecord`.
+    /// An engine error, or `CorruptRecord`.
     pub fn publish(
         &mut self,
         kv: &impl Engine,
@@ -41,7 +42,7 @@ impl ClockPublisher {
         let durable = RegionClocks::collect_durable(local_regions.clone(), kv)?;
         let (mut behind, mut needs_flush) = (BTreeSet::new(), false);
         for expired in expired {
-            // A table may end beyond all data keys, with the end of a range tombstone.
+            // A table that ends with a range tombstone may extend beyond all data keys.
             let bound = |key| keys::parse_data_key(key).unwrap_or_default();
             for entry in
                 local_regions.between(bound(&expired.range.start), bound(&expired.range.end))
@@ -72,7 +73,7 @@ impl ClockPublisher {
     }
 }
 
-/// The clocks of all regions of a store at one moment.
+/// The clocks of all regions on a store at one point in time.
 #[derive(Debug)]
 pub struct RegionClocks {
     local_regions: Arc<LocalRegions>,
@@ -80,15 +81,15 @@ pub struct RegionClocks {
 }
 
 impl RegionClocks {
-    /// Takes the clocks that the peers have published.
+    /// Collects the clocks that the peers have published.
     pub fn collect(local_regions: Arc<LocalRegions>) -> Self {
         let by_region = local_regions
             .iter()
             .filter(|entry| entry.region.id != SYSTEM_REGION_ID && !entry.view.is_installing())
             .filter_map(|entry| {
                 let clock_ms = entry.view.numbers().clock_ms;
-                // Read after the clock: if the region was split meanwhile, another region with a clock of
-                // its own has a part of the range.
+                // Check the version after reading the clock. If the region was split in the
+                // meantime, part of the range belongs to another region with its own clock.
                 let is_whole = entry.view.range_version() == range_version(&entry.region);
                 is_whole.then_some((entry.region.id, clock_ms))
             })
@@ -99,12 +100,12 @@ impl RegionClocks {
         }
     }
 
-    /// As [`RegionClocks::collect`], but if the kv engine flushes by itself, no clock is later than the
-    /// flushed one. A flush for the clocks would make small tables, and values in memory are not compacted
-    /// anyway.
+    /// Like [`RegionClocks::collect`], but if the data engine becomes durable by flushing, caps
+    /// each clock at its flushed value. Flushing just for the clocks would create small tables, and
+    /// values in memory are not compacted anyway.
     ///
     /// # Errors
-    /// Errors of the engine, `CorruptRecord`.
+    /// An engine error, or `CorruptRecord`.
     pub fn collect_durable(
         local_regions: Arc<LocalRegions>,
         kv: &impl Engine,
@@ -116,7 +117,7 @@ impl RegionClocks {
         }
     }
 
-    /// Limits each clock to that of the region's flushed apply state.
+    /// Caps each clock at the value in the region's flushed apply state.
     fn into_flushed(mut self, kv: &impl Engine) -> Result<Self, Error> {
         let mut flushed = BTreeMap::new();
         for (region_id, clock_ms) in self.by_region {
@@ -128,12 +129,13 @@ impl RegionClocks {
         Ok(self)
     }
 
-    /// True if a clock has moved since `older`.
+    /// Returns whether any clock has changed since `older`.
     pub fn differ_from(&self, older: &RegionClocks) -> bool {
         self.by_region != older.by_region
     }
 
-    /// The clock of the region that covers an engine key of a raw column family; `None`: keep the key.
+    /// Returns the clock of the region that covers an engine key in a raw column family, or `None`
+    /// if the key must be kept.
     pub fn clock_of(&self, cf: Cf, engine_key: &[u8]) -> Option<u64> {
         if !matches!(cf, Cf::Raw | Cf::Raw2) {
             return None;
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_are_no_further_than_what_was_flushed() {
+    fn clocks_are_capped_at_their_flushed_values() {
         let kv = MemEngine::new(EngineKind::Kv);
         let write = |region_id, region_clock_ms, durability| {
             let state = RaftApplyState {
@@ -165,11 +167,11 @@ mod tests {
             write_apply_state(&mut batch, region_id, &state);
             kv.write(&batch, durability).unwrap();
         };
-        // Flushed behind what was published, and ahead of it.
+        // Region 2's flushed clock is behind its published clock, and region 3's is ahead.
         write(2, 100, Durability::Unsynced);
         write(3, 300, Durability::Synced);
         write(2, 150, Durability::Unsynced);
-        // Not flushed at all.
+        // Region 4 has not been flushed at all.
         write(4, 100, Durability::Unsynced);
         let clocks = RegionClocks {
             local_regions: Arc::default(),

@@ -1,16 +1,18 @@
-//! The store FSM: which regions live here, and the start of their peers.
+//! The store FSM, which tracks the store's regions and starts their peers.
 //!
-//! Start   Interrupted destroys are finished. Then every region's record is read from the kv engine, by
-//!         ascending region id. Its replica is opened over both engines, which checks that nothing is
-//!         missing (rule `start-check`). A store whose state breaks a rule does not start.
-//! Assign  Each region's peer goes to a raft shard, its apply state to an apply shard, its entry into the
-//!         directory.
+//! At startup, it first finishes any interrupted peer destructions. It then reads every region's
+//! record from the data engine, in region ID order, and opens the replica on both engines, which
+//! checks that nothing is missing (rule `start-check`). A store with inconsistent state does not
+//! start.
 //!
-//! Invariants
-//! * No two regions of the directory overlap.
-//! * A region is in the directory if and only if a shard owns its peer.
+//! Each region's peer is assigned to a Raft shard, its apply state goes to an apply shard, and its
+//! entry is added to `LocalRegions`.
 //!
-//! Elsewhere: what the bootstrap writes into an empty store (`strata_storage`).
+//! Invariants:
+//! * No two regions in `LocalRegions` overlap.
+//! * A region is in `LocalRegions` if and only if a shard owns its peer.
+//!
+//! See `strata_storage` for what bootstrapping writes to an empty store.
 
 pub(crate) mod core;
 pub(crate) mod events;
@@ -46,24 +48,24 @@ use crate::shard::Shard;
 use crate::system::SystemStateMachine;
 use crate::time::Now;
 
-/// A store cannot start from what is on disk.
+/// The reason why a store cannot start from its state on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// An engine failed, a record is damaged, or a region's start check failed.
+    /// An engine failed, a record is corrupt, or a region's startup check failed.
     #[error(transparent)]
     Storage(#[from] strata_storage::Error),
     /// An interrupted install cannot be repeated.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A region's Raft state contradicts itself.
+    /// A region's Raft state is inconsistent.
     #[error("region {region_id}: {error}")]
     Raft {
         /// The region.
         region_id: u64,
-        /// What does not fit.
+        /// The inconsistency.
         error: strata_raft::Error,
     },
-    /// A region's record names no peer on this store.
+    /// A region's record lists no peer on this store.
     #[error("region {region_id} has no peer on store {store_id}")]
     NoPeerHere {
         /// The region.
@@ -74,9 +76,9 @@ pub enum LoadError {
     /// Two regions cover the same keys.
     #[error("regions {first} and {second} overlap")]
     Overlap {
-        /// The region with the lower start.
+        /// The region with the lower start key.
         first: u64,
-        /// The other one.
+        /// The region with the higher start key.
         second: u64,
     },
     /// A region is in a state that this version does not know.
@@ -84,12 +86,12 @@ pub enum LoadError {
     UnknownState {
         /// The region.
         region_id: u64,
-        /// Number of the state.
+        /// The numeric value of the state.
         state: i32,
     },
 }
 
-/// Knows the regions of a store and creates their peers.
+/// Tracks the regions of a store and creates their peers.
 pub struct StoreFsm<E: SnapshotEngine> {
     store_id: u64,
     raft_shards: usize,
@@ -98,7 +100,7 @@ pub struct StoreFsm<E: SnapshotEngine> {
     creations: Creations,
 }
 
-/// The parts of a store after its start.
+/// The components of a store after loading.
 pub struct LoadedStore<E: Engine> {
     /// The raft shards with their peers.
     pub shards: Vec<Shard<E>>,
@@ -106,12 +108,12 @@ pub struct LoadedStore<E: Engine> {
     pub apply_shards: Vec<ApplyShard>,
     /// The regions.
     pub local_regions: Arc<LocalRegionsCell>,
-    /// Limits of logs that are kept for recovering followers.
+    /// Limits on the logs that are retained for recovering followers.
     pub held_logs: Arc<HeldLogs>,
 }
 
 impl<E: SnapshotEngine> StoreFsm<E> {
-    /// The FSM of a store, whose snapshot files `snapshots` holds.
+    /// Creates the FSM for a store. `snapshots` manages the store's snapshot files.
     pub fn new(store_id: u64, snapshots: SnapshotManager<E::Files>) -> Self {
         StoreFsm {
             store_id,
@@ -127,7 +129,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
     }
 
-    /// Handles a request and returns its answers.
+    /// Handles a request and returns its responses.
     pub fn handle(&mut self, now: Now, request: StoreRequest) -> Vec<StoreResponse> {
         match request {
             StoreRequest::Reserve { region, message } => {
@@ -137,7 +139,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                     None => self
                         .reservations
                         .reserve(&self.local_regions.load(), &message),
-                    // The leader sends it again once they are gone.
+                    // The leader resends the snapshot, which can succeed once the waiting peers
+                    // have been withdrawn.
                     Some(other) => Err(SnapshotError::Overlapping { region_id, other }),
                 };
                 let withdraw = |region_id| {
@@ -162,7 +165,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 responses
             }
             StoreRequest::Withdrawn { region_id } => {
-                // The peer may have reserved a range for a snapshot that is not installed.
+                // The peer may have reserved a range for a snapshot that was never installed.
                 self.reservations.release(region_id);
                 self.creations.on_destroyed(region_id);
                 self.retry_held(now)
@@ -195,7 +198,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
     }
 
-    /// Decides held messages again, as ranges may have become free.
+    /// Re-evaluates the held messages, because ranges may have become free.
     fn retry_held(&mut self, now: Now) -> Vec<StoreResponse> {
         let (local_regions, reserved) = (self.local_regions.load(), self.reservations.regions());
         let covered = Covered {
@@ -207,7 +210,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         responses
     }
 
-    /// Puts all parts of a split region into the directory in one change, and has the new peers created.
+    /// Adds all parts of a split region to `LocalRegions` in one change, and returns the events
+    /// that create the new peers.
     fn split(
         &mut self,
         region: Arc<Region>,
@@ -216,7 +220,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     ) -> Vec<StoreResponse> {
         let local_regions = self.local_regions.load();
         let old = local_regions.get(region.id);
-        let old = old.unwrap_or_else(|| panic!("region {}: split, and not here", region.id));
+        let old = old.unwrap_or_else(|| panic!("region {}: split, but not found", region.id));
         let split_off = created.iter().map(|(region, _)| (**region).clone());
         let mut entries = vec![LocalRegion {
             region: region.clone(),
@@ -258,7 +262,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         responses
     }
 
-    /// Publishes the peers that wait for their first snapshot, if they have changed.
+    /// Publishes the set of peers that are waiting for their first snapshot, if it has changed.
     fn publish_creating(&self, local_regions: &LocalRegions) {
         let creating = self.creations.creating();
         if local_regions.creating != creating {
@@ -267,8 +271,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
     }
 
-    /// Updates a region in the directory, or adds that of a created peer. Does nothing if it is unchanged.
-    /// Returns whether ranges may have changed.
+    /// Updates a region in `LocalRegions`, or adds the region of a newly created peer. Does nothing
+    /// if the region is unchanged. Returns whether any range may have changed.
     fn set_region(&mut self, region: Arc<Region>, peer: PeerRecord) -> bool {
         let local_regions = self.local_regions.load();
         let old = local_regions.get(region.id);
@@ -297,7 +301,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             "region {}: its new range overlaps that of another region",
             region.id
         );
-        // A start looks for the peer by its store.
+        // Startup finds the peer by its store ID.
         let own = find_peer_on(&region, self.store_id).map(|own| own.id);
         assert_eq!(
             own,
@@ -321,7 +325,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     /// Loads every region and assigns the peers to shards.
     ///
     /// # Errors
-    /// See [`LoadError`]; the process must not go on.
+    /// See [`LoadError`]. The process must stop.
     pub fn load(
         &mut self,
         options: &StoreOptions,
@@ -388,8 +392,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             region_id,
             store_id: self.store_id,
         })?;
-        // Rule `install-repeated`: if a crash came between the two batches of an install, the second is
-        // written now, before the log is read.
+        // Rule `install-repeated`: after a crash between the two batches of an install, write the
+        // second batch now, before the log is read.
         let recovered = recover_install(engines, region_id)?;
         if let Some(batch) = recovered.as_ref().and_then(|found| found.raft.as_ref()) {
             engines
@@ -420,17 +424,19 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     }
 }
 
-/// Reads tombstones from disk when they are needed: there is one for every peer that was ever destroyed.
+/// Returns a function that reads tombstones from disk on demand, because there is one for every
+/// peer that was ever destroyed.
 fn tombstones_in<E: Engine>(kv: E) -> TombstoneOf {
     Box::new(move |region_id| {
-        let state = read_region_state(&kv, region_id)
-            .unwrap_or_else(|error| panic!("region {region_id}: no tombstone: {error}"));
+        let state = read_region_state(&kv, region_id).unwrap_or_else(|error| {
+            panic!("region {region_id}: cannot read its tombstone: {error}")
+        });
         let gone = state.filter(|state| state.state() == PeerState::Tombstone);
         gone.and_then(|state| state.region)
     })
 }
 
-/// The regions of live peers, and those of tombstones.
+/// Returns the regions of live peers, and the regions of tombstones.
 fn regions_on_disk<E: Engine>(
     engines: &Engines<E>,
 ) -> Result<(Vec<Region>, Vec<Region>), LoadError> {

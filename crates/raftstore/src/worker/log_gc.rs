@@ -1,16 +1,17 @@
-//! The log gc worker: deletes compacted entries from the raft engine (rule `truncate-before-delete`).
+//! The log GC worker, which deletes compacted entries from the Raft engine (rule
+//! `truncate-before-delete`).
 //!
-//! For all queued regions together, it reads the truncated indexes from the kv engine, makes the kv engine
-//! durable, and deletes the entries afterwards. If a crash took a truncated index from the kv engine after
-//! the deletion, a start would miss the entries. If the kv engine reports how far it has flushed by itself,
-//! entries up to there are deleted without another flush.
+//! For all queued regions together, it reads the truncated indexes from the data engine, makes the
+//! data engine durable, and only then deletes the entries. If a crash lost a truncated index after
+//! the deletion, the entries would be missing at startup. If the data engine reports how far it has
+//! flushed on its own, entries up to that point are deleted without another flush.
 //!
-//! An entry is deleted only if it is truncated both for the kv engine and for the region's shard. Apply
-//! writes a truncated index before the shard learns of it, and until then the shard may still read the
-//! entries.
+//! An entry is deleted only if both the data engine and the region's shard consider it truncated.
+//! The apply shard writes a truncated index before the Raft shard learns of it, and until then the
+//! Raft shard may still read the entries.
 //!
-//! The deletion itself is not synced. Entries that a crash brings back are in front of the truncated index,
-//! where they are ignored, and the next compaction deletes them again.
+//! The deletion itself is not synced. Any entries that reappear after a crash are at or below the
+//! truncated index, so they are ignored, and the next compaction deletes them again.
 
 use std::collections::VecDeque;
 
@@ -24,18 +25,18 @@ use strata_storage::{
 use crate::message::job::{JobDone, RegionJob};
 use crate::worker::region::WorkerFault;
 
-/// Most regions that share one sync or flush of the kv engine.
+/// Maximum number of regions that share one sync or flush of the data engine.
 const GATHERED_JOBS: usize = 4096;
 
 /// Deletes compacted entries.
 pub struct LogGcWorker<E: Engine> {
     engines: Engines<E>,
-    /// Jobs: region, and its truncated index as its shard knows it.
+    /// Queued jobs: the region ID, and the truncated index according to the region's shard.
     queue: VecDeque<(u64, u64)>,
 }
 
 impl<E: Engine> LogGcWorker<E> {
-    /// A worker without jobs.
+    /// Creates an idle worker.
     pub fn new(engines: Engines<E>) -> Self {
         LogGcWorker {
             engines,
@@ -46,7 +47,7 @@ impl<E: Engine> LogGcWorker<E> {
     /// Queues a job.
     ///
     /// # Panics
-    /// On anything but a `GcLog`.
+    /// If the job is not a `GcLog`.
     pub fn push(&mut self, job: &RegionJob) {
         let RegionJob::GcLog {
             region_id,
@@ -58,16 +59,16 @@ impl<E: Engine> LogGcWorker<E> {
         self.queue.push_back((*region_id, *to_index));
     }
 
-    /// True if a job is queued.
+    /// Returns whether a job is queued.
     pub fn has_work(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// Deletes the compacted entries of queued regions whose truncated index is durable already, up to the
-    /// first region of which that is not known.
+    /// Deletes the compacted entries of queued regions whose truncated index is already durable.
+    /// Stops at the first region for which that is not known.
     ///
     /// # Errors
-    /// The process must end.
+    /// An engine failed, and the process must stop.
     pub fn step_durable(&mut self) -> Result<Vec<JobDone>, WorkerFault> {
         let kv = &self.engines.kv;
         let mut batch = WriteBatch::new();
@@ -90,10 +91,10 @@ impl<E: Engine> LogGcWorker<E> {
         Ok(done)
     }
 
-    /// Makes the kv engine durable and deletes the compacted entries of the queued regions.
+    /// Makes the data engine durable, and deletes the compacted entries of the queued regions.
     ///
     /// # Errors
-    /// The process must end.
+    /// An engine failed, and the process must stop.
     pub fn step(&mut self) -> Result<Vec<JobDone>, WorkerFault> {
         let count = self.queue.len().min(GATHERED_JOBS);
         let regions: Vec<(u64, u64)> = self.queue.drain(..count).collect();
@@ -105,18 +106,19 @@ impl<E: Engine> LogGcWorker<E> {
         for (region_id, to_index) in regions {
             let state = read_apply_state(&self.engines.kv, region_id)
                 .map_err(|error| fault(region_id, error))?;
-            // Without a state the region was destroyed, and its log with it.
+            // A region with no apply state was destroyed, along with its log.
             let mut index = state.map_or(0, |state| state.truncated_index.min(to_index));
-            // Planted: deleted entries are truncated for the kv engine and for the shard.
+            // Planted fault: deletes entries that the data engine does not consider truncated.
             if planted!(CompactAboveApplied) {
                 index = to_index;
             }
             Self::delete(region_id, index, &mut batch);
             done.push(JobDone::LogDeleted { region_id, index });
         }
-        // In this order, because each engine recovers on its own.
+        // The order matters, because each engine recovers independently.
         let Engines { kv, raft } = &self.engines;
-        // Planted: where the log begins is durable before the entries go (rule `truncate-before-delete`).
+        // Planted fault: deletes entries before the truncated index is durable (rule
+        // `truncate-before-delete`).
         let durable = match planted!(LogDeletedBeforeDurable) {
             true => Ok(()),
             false => kv.make_durable(),
@@ -136,14 +138,15 @@ impl<E: Engine> LogGcWorker<E> {
     }
 }
 
-/// The index up to which a region's entries may be deleted now; `None` if the kv engine has not made its
-/// truncated index durable yet.
+/// Returns the index up to which a region's entries may be deleted now, or `None` if its truncated
+/// index is not durable in the data engine yet.
 fn durable_index<E: Engine>(
     kv: &E,
     region_id: u64,
     to_index: u64,
 ) -> Result<Option<u64>, WorkerFault> {
-    // Planted: where the log begins is durable before the entries go (rule `truncate-before-delete`).
+    // Planted fault: deletes entries before the truncated index is durable (rule
+    // `truncate-before-delete`).
     if planted!(LogDeletedBeforeDurable) {
         return Ok(Some(to_index));
     }
@@ -151,7 +154,8 @@ fn durable_index<E: Engine>(
     if let Some(state) = of(read_durable_apply_state(kv, region_id))? {
         return Ok((state.truncated_index >= to_index).then_some(to_index));
     }
-    // Without a state the region was destroyed, and its log with it: those behind need not wait.
+    // A region with no apply state was destroyed, along with its log, so later jobs need not wait
+    // for it.
     let is_destroyed = kv.is_durable_by_flush() && of(read_apply_state(kv, region_id))?.is_none();
     Ok(is_destroyed.then_some(0))
 }

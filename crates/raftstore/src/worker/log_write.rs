@@ -1,9 +1,9 @@
-//! Steps of a log writer, for the threads of a node and for the simulator.
+//! The steps of a log writer, shared by a node's threads and the simulator.
 //!
-//! Gather   Joins the batches that have arrived while it was busy, in order, up to a size.
-//! Write    Writes them to the raft engine as one batch, and syncs it if one of them must be synced.
-//! Send     Only [`write_log`] returns the messages of the batches, so they leave after the sync that they
-//!          depend on.
+//! 1. The batches that arrived while the writer was busy are merged in order, up to a size limit.
+//! 2. They are written to the Raft engine as one batch, with a sync if any of them requires it.
+//! 3. Their messages are sent. Only [`write_log`] returns the messages, so they cannot be sent
+//!    before the sync that they depend on.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,24 +12,24 @@ use strata_storage::{Durability, Engine, EngineError};
 
 use crate::message::shard::LogBatch;
 
-/// A write takes no further batch once it has this many bytes.
+/// A write accepts no more batches once it reaches this size.
 const GATHER_BYTES: usize = 8 << 20;
 
 /// Result of a write.
 #[derive(Debug)]
 pub struct LogWritten {
-    /// Number of the last batch in it.
+    /// Sequence number of the last batch in the write.
     pub number: u64,
-    /// False: it held nothing but commit indices, which may be lost.
+    /// False if the write contained only commit indexes, which are safe to lose.
     pub synced: bool,
-    /// Messages by store that may be sent now.
+    /// The messages that may now be sent, by store.
     pub messages: BTreeMap<u64, Vec<RaftMessage>>,
 }
 
-/// Takes the first waiting batches and joins them; `None`: there is none.
+/// Dequeues and merges the first waiting batches. Returns `None` if no batch is waiting.
 ///
 /// # Panics
-/// If a batch is missing between two that wait.
+/// If the waiting batches are not consecutive.
 pub fn gather_log(waiting: &mut VecDeque<LogBatch>) -> Option<LogBatch> {
     let mut gathered = waiting.pop_front()?;
     while gathered.batch.approximate_bytes() < GATHER_BYTES
@@ -53,10 +53,10 @@ pub fn gather_log(waiting: &mut VecDeque<LogBatch>) -> Option<LogBatch> {
     Some(gathered)
 }
 
-/// Writes a batch, and returns the messages that may be sent then.
+/// Writes a batch, and returns the messages that may be sent afterwards.
 ///
 /// # Errors
-/// The engine failed: the process must end, and no message of the batch may be sent.
+/// The engine failed. The process must stop, and none of the batch's messages may be sent.
 ///
 /// # Panics
 /// If a batch has messages but no sync.
@@ -69,7 +69,7 @@ pub fn write_log<E: Engine>(raft: &E, batch: LogBatch) -> Result<LogWritten, Eng
     } = batch;
     assert!(
         synced || messages.is_empty(),
-        "batch {number} is not synced, and {} stores would be told of it",
+        "batch {number} is not synced, but has messages for {} stores",
         messages.len()
     );
     let durability = match synced {
@@ -105,9 +105,9 @@ mod tests {
         }
     }
 
-    /// What is promised survives a power cut at the moment when the messages are there.
+    /// Once the messages are returned, the writes that they acknowledge survive a power loss.
     #[test]
-    fn crash_rule_messages_leave_when_what_they_promise_is_synced() {
+    fn crash_rule_messages_are_released_only_after_their_batch_is_synced() {
         let raft = MemEngine::new(EngineKind::Raft);
         let mut waiting: VecDeque<_> = [batch(1, false), batch(2, true), batch(3, true)].into();
         let gathered = gather_log(&mut waiting).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_write_promises_nothing() {
+    fn failed_write_releases_no_messages() {
         let raft = MemEngine::new(EngineKind::Raft);
         raft.fail_next(Fault::Write);
         assert!(write_log(&raft, batch(1, true)).is_err());
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "log batch 3 comes after batch 1")]
-    fn batches_are_written_in_order_without_a_gap() {
+    fn gap_between_log_batches_panics() {
         gather_log(&mut [batch(1, true), batch(3, true)].into());
     }
 }

@@ -1,5 +1,5 @@
-//! Background work that takes long: on whole regions (`region`), deletion of compacted entries (`log_gc`),
-//! and writes of log batches (`log_write`).
+//! Long-running background work: operations on whole regions (`region`), deletion of compacted
+//! entries (`log_gc`), and writing log batches (`log_write`).
 
 pub(crate) mod log_gc;
 pub(crate) mod log_write;

@@ -48,7 +48,7 @@ pub(crate) async fn watch_log_disk(
     while !*stopping.borrow() {
         let stored = store.metrics();
         let (count, sum) = stored.write_stages.log_syncs();
-        let since = stored.log_syncs_under_way.oldest();
+        let since = stored.log_syncs_in_progress.oldest();
         let under_way = since.map_or(Duration::ZERO, |since| store.now().saturating_sub(since));
         let event = times.add_sample(count, sum, under_way);
         metrics

@@ -35,7 +35,7 @@ pub(super) fn region_state(
         "region_clock_ms": state.region_clock_ms,
         "size_bytes": state.size_bytes,
         "log_bytes": state.log_bytes,
-        "log_room_bytes": state.log_hold.room_bytes,
+        "log_room_bytes": state.log_hold.capacity_bytes,
         "log_held_for": state.log_hold.held_for.iter().map(held_for).collect::<Vec<_>>(),
         "snapshots_sent": snapshots.sent,
         "snapshots_received": snapshots.received,
@@ -212,7 +212,7 @@ mod tests {
             log_bytes: 18,
             size_bytes: 20,
             log_hold: LogHold {
-                room_bytes: Some(19),
+                capacity_bytes: Some(19),
                 held_for: vec![HeldFor {
                     peer: leader,
                     since_index: 8,

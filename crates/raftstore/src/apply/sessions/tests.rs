@@ -1,4 +1,4 @@
-//! The session table under entries of a log: answers, refusals, expiry, restarts.
+//! Tests the session table by applying log entries: responses, refusals, expiry and restarts.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -46,7 +46,7 @@ impl SystemStateMachine for NoSystem {
     }
 }
 
-/// A replica to which entries are applied one after the other.
+/// A replica that applies one entry at a time.
 struct Replica {
     shard: ApplyShard,
     kv: MemEngine,
@@ -59,7 +59,7 @@ impl Replica {
         Self::over(MemEngine::new(EngineKind::Kv), 5)
     }
 
-    /// A replica that starts with what is in an engine.
+    /// Creates a replica from the contents of an engine.
     fn over(kv: MemEngine, applied_index: u64) -> Self {
         let metrics = Arc::<StoreMetrics>::default();
         let mut shard = ApplyShard::new(1, 64 << 20, Arc::new(NoSystem), metrics.clone());
@@ -81,7 +81,7 @@ impl Replica {
         Self::over(self.kv, self.index)
     }
 
-    /// A restart behind which the region's clock is moved.
+    /// Restarts the replica, then advances the region clock.
     fn restart_with_clock(self, clock_ms: u64) -> Self {
         let mut replica = self.restart();
         replica.apply(clock_ms, vec![]);
@@ -154,7 +154,7 @@ impl Replica {
         Some(String::from_utf8(value.to_vec()).unwrap())
     }
 
-    /// Keys and values of a column family.
+    /// Returns all keys and values of a column family.
     fn dump(&self, cf: Cf) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut pairs = Vec::new();
         self.kv
@@ -268,7 +268,7 @@ fn deletion(key: &str) -> strata_proto::stratapb::WriteCommand {
 }
 
 impl Replica {
-    /// The region as another node receives it.
+    /// Generates a snapshot of the region and transfers it to another node's snapshot manager.
     fn send_snapshot(&self, to: &SnapshotManager<MemFiles>) -> SnapshotRef<MemFiles> {
         let mut batch = WriteBatch::new();
         let peers = [1, 2].map(|store_id| Peer {
@@ -288,18 +288,18 @@ impl Replica {
         let own = SnapshotManager::open(MemFiles::new(), 1 << 20).unwrap();
         let mut generator =
             Generator::<MemEngine>::begin(&own, self.kv.snapshot(), REGION).unwrap();
-        let made = loop {
-            if let Generated::Done(made) = generator.step(64).unwrap() {
-                break made;
+        let snapshot = loop {
+            if let Generated::Done(snapshot) = generator.step(64).unwrap() {
+                break snapshot;
             }
         };
-        let Offered::Receive(mut receiver) = to.receive(made.meta()).unwrap() else {
+        let Offered::Receive(mut receiver) = to.receive(snapshot.meta()).unwrap() else {
             panic!("the receiver holds it already")
         };
-        for (file, described) in (0..).zip(&made.meta().files) {
+        for (file, described) in (0..).zip(&snapshot.meta().files) {
             let mut offset = 0;
             while offset < described.length {
-                let chunk = made.read_chunk(file, offset).unwrap();
+                let chunk = snapshot.read_chunk(file, offset).unwrap();
                 receiver.accept(&chunk).unwrap();
                 offset += chunk.data.len() as u64;
             }

@@ -1,24 +1,24 @@
-//! Cache of store ids for peers that are not in the region's peer list.
+//! Cache of store IDs for peers that are not in the region's peer list.
 //!
-//! A peer that waits for its first snapshot knows only the senders of its messages, and a leader still
-//! answers a member that was removed. Beyond the limit the oldest entry goes; the next message from
-//! that peer brings it back.
+//! A peer that waits for its first snapshot knows only the senders of its messages, and a leader
+//! still responds to a removed member. When the cache is full, the oldest entry is evicted. The
+//! next message from that peer restores it.
 
 use std::collections::VecDeque;
 
 use strata_proto::metapb::Peer;
 
-/// Most addresses kept for one peer.
+/// Maximum number of addresses that one peer caches.
 const MAX_ADDRESSES: usize = 16;
 
-/// Addresses of peers, the latest last.
+/// Peer addresses, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
     known: VecDeque<Peer>,
 }
 
 impl Addresses {
-    /// Notes where a peer lives.
+    /// Records a peer's store.
     pub(crate) fn note(&mut self, peer: Peer) {
         self.known.retain(|known| known.id != peer.id);
         if self.known.len() >= MAX_ADDRESSES {
@@ -27,12 +27,12 @@ impl Addresses {
         self.known.push_back(peer);
     }
 
-    /// The peer with an id.
+    /// Returns the peer with the given ID.
     pub(crate) fn find(&self, peer_id: u64) -> Option<Peer> {
         self.known.iter().find(|known| known.id == peer_id).copied()
     }
 
-    /// All of them.
+    /// Returns all cached peers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Peer> {
         self.known.iter()
     }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oldest_address_makes_room() {
+    fn oldest_address_is_evicted_when_the_cache_is_full() {
         let peer = |id| Peer {
             id,
             store_id: id + 1,
@@ -55,8 +55,12 @@ mod tests {
         }
         addresses.note(peer(1));
         addresses.note(peer(100));
-        assert_eq!(addresses.find(2), None, "the oldest has gone");
-        assert_eq!(addresses.find(1), Some(peer(1)), "noted again, it stays");
+        assert_eq!(addresses.find(2), None, "the oldest was evicted");
+        assert_eq!(
+            addresses.find(1),
+            Some(peer(1)),
+            "a refreshed address is kept"
+        );
         assert_eq!(addresses.find(100), Some(peer(100)));
         assert_eq!(addresses.iter().count(), MAX_ADDRESSES);
     }

@@ -5,16 +5,16 @@ use std::time::Duration;
 /// How long the shard may skip a peer's ticks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Hibernation {
-    /// Number of the shard's last tick that the peer has counted.
+    /// The last of the shard's ticks that the peer has counted.
     pub counted: u64,
-    /// Number of the first tick that must not be skipped.
+    /// The first tick that must not be skipped.
     pub until_tick: u64,
-    /// No tick from this time on may be skipped.
+    /// No tick at or after this time may be skipped.
     pub until: Duration,
 }
 
 impl Hibernation {
-    /// Awake, with all ticks up to `ticks` counted.
+    /// Returns the state of an awake peer that has counted all ticks up to `ticks`.
     pub(crate) fn awake(ticks: u64) -> Hibernation {
         Hibernation {
             counted: ticks,
@@ -23,7 +23,7 @@ impl Hibernation {
         }
     }
 
-    /// Whether the peer may skip the shard's tick `tick`.
+    /// Returns whether the peer may skip the shard's tick number `tick`.
     pub(crate) fn covers(&self, tick: u64, now: Duration) -> bool {
         tick < self.until_tick && now < self.until
     }

@@ -1,21 +1,22 @@
-//! Progress of a snapshot that this peer installs (`region::snapshot::install`).
+//! Progress of a snapshot that this peer is installing (`region::snapshot::install`).
 
 use strata_storage::WriteBatch;
 
 use crate::message::job::RegionJob;
 use crate::peer::state::ready::UnsyncedReady;
 
-/// Present step of an install.
+/// The current phase of an install.
 #[derive(Debug)]
 pub(crate) enum Phase {
-    /// The kv batch is not synced yet. The raft batch and the messages of its Ready follow.
+    /// Waiting for the data engine batch to be synced. Holds the Raft batch and the Ready's
+    /// messages, which follow it.
     Beginning {
         raft: WriteBatch,
         ready: UnsyncedReady,
     },
-    /// The raft batch of this Ready is not synced yet.
+    /// Waiting for this Ready's Raft batch, which empties the log, to be synced.
     Emptying { number: u64 },
-    /// The region worker has the job.
+    /// The region worker is installing the data.
     Running,
 }
 
@@ -28,7 +29,7 @@ pub(crate) struct Install {
 }
 
 impl Install {
-    /// Resumes the install of a region that a start has found in the state Applying.
+    /// Resumes the install of a region that was in state Applying at startup.
     pub(crate) fn resumed(index: u64, term: u64) -> Self {
         Install {
             phase: Phase::Running,
@@ -37,7 +38,7 @@ impl Install {
         }
     }
 
-    /// The job for the region worker.
+    /// Returns the job for the region worker.
     pub(crate) fn job(&self, region_id: u64) -> RegionJob {
         RegionJob::Install {
             region_id,
@@ -46,8 +47,8 @@ impl Install {
         }
     }
 
-    /// True before the log is emptied: no Ready may be taken.
-    pub(crate) fn bars_readys(&self) -> bool {
+    /// Returns whether the log has not been emptied yet, in which case no Ready may be taken.
+    pub(crate) fn blocks_readys(&self) -> bool {
         !matches!(self.phase, Phase::Running)
     }
 }

@@ -1,4 +1,4 @@
-//! A peer's state for log compaction (`compact_log`), and the followers' limits for its log (`log_room`).
+//! A peer's log compaction state (`compact_log`), and its followers' log size limits (`log_capacity`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,36 +8,37 @@ use prost::Message as _;
 
 use crate::options::StoreOptions;
 
-/// Election timeouts after which a silent follower is ignored.
+/// Number of election timeouts after which an unresponsive follower is ignored.
 const SILENT_ELECTION_TIMEOUTS: u32 = 2;
 
-/// State of a peer for compaction.
+/// A peer's log compaction state.
 #[derive(Debug, Default)]
 pub(crate) struct LogGc {
-    /// When the leader checks its log next.
+    /// When the leader next checks its log.
     pub next_at: Option<Duration>,
     /// Last contact with each follower.
-    pub heard: BTreeMap<u64, Heard>,
-    /// On a follower: most bytes that this log may have here, if the leader's last heartbeat has asked.
-    pub room_asked: Option<u64>,
-    /// The log gc worker has not answered the last deletion.
+    pub contacts: BTreeMap<u64, LastContact>,
+    /// On a follower: the maximum log size on this store, if the leader's last heartbeat requested
+    /// it.
+    pub requested_capacity: Option<u64>,
+    /// Whether a deletion is in progress on the log GC worker.
     pub outstanding: bool,
-    /// The log gc worker has deleted entries up to this index, or was asked to.
+    /// The index up to which the log GC worker has deleted entries, or has been asked to.
     pub requested_to: u64,
 }
 
 /// A leader's last contact with a follower.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Heard {
+pub(crate) struct LastContact {
     at: Duration,
-    /// Most bytes that the log may have on its store. `None`: the last heartbeat did not ask, or the store
-    /// has an earlier version.
-    room: Option<u64>,
+    /// Maximum log size on the follower's store. `None` if the last heartbeat did not request it,
+    /// or if the store runs an older version.
+    capacity: Option<u64>,
 }
 
 impl LogGc {
-    /// For a log that begins behind `truncated`. Entries that a crash has left in front of it are deleted
-    /// with the next compaction.
+    /// Creates the state for a log that starts after `truncated`. Any earlier entries that a crash
+    /// left over are deleted by the next compaction.
     pub(crate) fn new(truncated: u64) -> Self {
         LogGc {
             requested_to: truncated,
@@ -45,63 +46,73 @@ impl LogGc {
         }
     }
 
-    /// When the leader checks its log next; `None`: with the next tick.
+    /// Returns when the leader next checks its log, or `None` if the next tick will schedule the
+    /// check.
     pub(crate) fn next_at(&self) -> Option<Duration> {
         self.next_at
     }
 
-    /// Whether it still has state that only a leader needs.
+    /// Returns whether any leader-only state remains.
     pub(crate) fn has_led(&self) -> bool {
-        !self.heard.is_empty() || self.next_at.is_some()
+        !self.contacts.is_empty() || self.next_at.is_some()
     }
 
-    /// Notes a message of another peer. `response`: the limit in a heartbeat response.
-    pub(crate) fn heard_from(&mut self, peer_id: u64, now: Duration, response: Option<LogRoom>) {
-        let heard = Heard {
+    /// Records a message from another peer. For a heartbeat response, `response` contains the
+    /// reported limit.
+    pub(crate) fn note_contact(
+        &mut self,
+        peer_id: u64,
+        now: Duration,
+        response: Option<LogCapacity>,
+    ) {
+        let contact = LastContact {
             at: now,
-            room: None,
+            capacity: None,
         };
-        let heard = self.heard.entry(peer_id).or_insert(heard);
-        heard.at = now;
+        let contact = self.contacts.entry(peer_id).or_insert(contact);
+        contact.at = now;
         if let Some(response) = response {
-            heard.room = response.bytes;
+            contact.capacity = response.bytes;
         }
     }
 
-    /// Most bytes that the log may have on a follower's store, if that has answered.
-    pub(crate) fn room_of(&self, peer_id: u64) -> Option<u64> {
-        self.heard.get(&peer_id)?.room
+    /// Returns the maximum log size on a follower's store, if the follower has reported it.
+    pub(crate) fn capacity_of(&self, peer_id: u64) -> Option<u64> {
+        self.contacts.get(&peer_id)?.capacity
     }
 
-    /// Whether a follower was heard from lately.
+    /// Returns whether the leader has heard from a follower recently.
     pub(crate) fn is_live(&self, peer_id: u64, now: Duration, options: &StoreOptions) -> bool {
-        let patience = options.election_timeout() * SILENT_ELECTION_TIMEOUTS;
-        let heard = self.heard.get(&peer_id);
-        heard.is_some_and(|heard| now < heard.at + patience)
+        let timeout = options.election_timeout() * SILENT_ELECTION_TIMEOUTS;
+        let contact = self.contacts.get(&peer_id);
+        contact.is_some_and(|contact| now < contact.at + timeout)
     }
 }
 
-/// Question or answer about the size of a log, in `RaftMessage.extra_ctx` of heartbeats and their responses.
+/// A request for or report of a log size limit, sent in `RaftMessage.extra_ctx` of heartbeats and
+/// their responses.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct LogRoom {
-    /// The leader asks for the limit. It has kept the log for snapshots since this time of its wall clock.
+pub(crate) struct LogCapacity {
+    /// Set if the leader requests the limit: the time on its wall clock since which it has retained
+    /// the log for snapshots.
     #[prost(uint64, optional, tag = "1")]
-    pub asks_since_ms: Option<u64>,
+    pub retained_since_ms: Option<u64>,
     /// The limit in bytes.
     #[prost(uint64, optional, tag = "2")]
     pub bytes: Option<u64>,
 }
 
-impl LogRoom {
-    /// Decodes the context of a message; empty if it is something else.
+impl LogCapacity {
+    /// Decodes a message's extra context. Returns the default if the context contains something
+    /// else.
     pub(crate) fn of(extra_ctx: &Bytes) -> Self {
         match extra_ctx.is_empty() {
-            true => LogRoom::default(),
-            false => LogRoom::decode(extra_ctx.clone()).unwrap_or_default(),
+            true => LogCapacity::default(),
+            false => LogCapacity::decode(extra_ctx.clone()).unwrap_or_default(),
         }
     }
 
-    /// Encodes it for a message.
+    /// Encodes this value as a message's extra context.
     pub(crate) fn to_extra_ctx(self) -> Bytes {
         self.encode_to_vec().into()
     }

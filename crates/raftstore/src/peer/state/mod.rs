@@ -1,4 +1,4 @@
-//! The parts of a peer's state. None of them knows the peer: the operations that use them import both.
+//! The components of a peer's state. None of them depends on `Peer`: the operations import both.
 
 pub(crate) mod addresses;
 pub(crate) mod admin;

@@ -7,19 +7,19 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::request::pending::{PendingRequest, ReadTask};
 
-/// Most read index rounds in flight; later reads wait for the next one.
+/// Maximum number of read index rounds in flight. Later reads wait for the next round.
 const MAX_ROUNDS: usize = 4;
 
 /// Pending reads of a region.
 #[derive(Debug)]
 pub(crate) struct Reads {
-    /// Different after every start of a peer.
+    /// Makes round contexts unique across restarts of the peer.
     nonce: u128,
     last_round: u64,
-    /// Reads without a round.
+    /// Reads that are not in a round yet.
     pub asking: VecDeque<PendingRequest>,
     pub rounds: VecDeque<Round>,
-    /// Reads with their read index, which is not applied yet.
+    /// Reads whose read index is known but not applied yet.
     pub confirmed: Vec<(u64, ReadTask)>,
 }
 
@@ -41,12 +41,12 @@ impl Reads {
         }
     }
 
-    /// Whether no read waits.
+    /// Returns whether no reads are waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.asking.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()
     }
 
-    /// Whether reads wait for a round, and another one may be started.
+    /// Returns whether reads are waiting for a round and another round may be started.
     pub(crate) fn needs_round(&self) -> bool {
         !self.asking.is_empty() && self.rounds.len() < MAX_ROUNDS
     }

@@ -1,4 +1,4 @@
-//! What a peer keeps from one Ready to the next (`propose`, `replicate`).
+//! State that a peer keeps from one Ready to the next (`propose`, `replicate`).
 
 use strata_proto::eraftpb::Message;
 
@@ -15,8 +15,9 @@ pub(crate) struct FreshProposal {
 #[derive(Debug)]
 pub(crate) struct UnsyncedReady {
     pub(crate) number: u64,
-    /// False: it counts as synced as soon as those before it are.
+    /// If false, the Ready counts as synced as soon as all earlier Readys are.
     pub(crate) must_sync: bool,
-    /// Messages that this peer sends after the sync. The log writer sends most of them itself.
+    /// Messages that this peer sends after the sync. Most such messages are sent by the log writer
+    /// instead.
     pub(crate) messages: Vec<Message>,
 }

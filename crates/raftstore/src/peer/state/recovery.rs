@@ -1,60 +1,65 @@
-//! Recovery of a follower by a snapshot, as its leader tracks it.
+//! A leader's tracking of a follower that is recovering from a snapshot.
 //!
-//! Send      A snapshot is being sent. The transport reports the progress, and at last success or failure.
-//! Catch up  The follower has the snapshot and receives the log behind it.
-//! Inherit   A new leader does not know which followers have received a snapshot from the last leader. It
-//!           takes those for recovering that lag, find their next entries in the log, and answer.
-//! End       The follower is so close to the end of the log that ordinary compaction keeps what it needs.
+//! 1. The snapshot is sent. The transport reports progress, and finally success or failure.
+//! 2. The follower has the snapshot, and receives the entries after it.
+//! 3. The recovery ends when the follower is close enough to the end of the log that normal
+//!    compaction keeps the entries it needs.
 //!
-//! Until then the log is kept for the follower (`compact_log`), as long as it makes progress: after
-//! [`STALLED_AFTER`] without any, compaction ignores it, however often the snapshot is sent again.
+//! A new leader does not know which followers received a snapshot from the previous leader. It
+//! inherits a recovery for each responsive follower that lags but whose next entries are still in
+//! the log.
 //!
-//! Invariant: only progress moves `progressed_at`; another attempt is none.
+//! The log is retained for a recovering follower (`compact_log`) as long as the follower makes
+//! progress. After [`STALLED_AFTER`] without progress, compaction ignores the follower, no matter
+//! how often the snapshot is resent.
+//!
+//! Invariant: only progress updates `progressed_at`. A retry does not count as progress.
 
 use std::time::Duration;
 
-/// Time without progress after which no log is kept for a recovery. The transport gives up a snapshot that
-/// does not arrive after the same time.
+/// Time without progress after which the log is no longer retained for a recovery. The transport
+/// abandons a stalled snapshot after the same time.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// State of the sending of a snapshot.
+/// The state of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sending {
-    /// It is being sent.
-    UnderWay,
-    /// The follower's store has all of it.
+    /// The snapshot is being sent.
+    InFlight,
+    /// The follower's store has the whole snapshot.
     Arrived,
-    /// It failed. Raft tries again if the follower still needs one.
+    /// The transfer failed. Raft retries if the follower still needs a snapshot.
     Failed,
 }
 
-/// A follower that recovers by a snapshot.
+/// A follower that is recovering from a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recovery {
-    /// Index of the last snapshot that was sent to it.
+    /// Index of the last snapshot that was sent to the follower.
     pub index: u64,
-    /// When that sending began.
+    /// When that transfer started.
     pub since: Duration,
     pub sending: Sending,
-    /// Most bytes of this snapshot that the follower's store has reported to hold.
+    /// The largest number of bytes of this snapshot that the follower's store has acknowledged.
     held_bytes: u64,
-    /// Its log matches the leader's up to here.
+    /// The follower's log matches the leader's up to this index.
     pub matched: u64,
-    /// When it last made progress.
+    /// When the follower last made progress.
     progressed_at: Duration,
-    /// Taken over from an earlier leader, and without progress since: the follower may as well have just
-    /// died.
+    /// Whether the recovery was inherited from an earlier leader and has made no progress since. In
+    /// that case the follower may simply have crashed.
     pub is_inherited: bool,
 }
 
 impl Recovery {
-    /// Begins to send the snapshot at `index`. `before`: the follower's recovery so far.
+    /// Starts tracking the transfer of the snapshot at `index`. `before` is the follower's recovery
+    /// so far, if any.
     pub(crate) fn begin(before: Option<Recovery>, index: u64, now: Duration) -> Self {
         let same = before.filter(|before| before.index == index);
         Recovery {
             index,
             since: now,
-            sending: Sending::UnderWay,
+            sending: Sending::InFlight,
             held_bytes: same.map_or(0, |before| before.held_bytes),
             matched: before.map_or(0, |before| before.matched),
             progressed_at: before.map_or(now, |before| before.progressed_at),
@@ -62,7 +67,8 @@ impl Recovery {
         }
     }
 
-    /// A follower that lags behind a new leader, whose log has all entries that it needs.
+    /// Creates the recovery of a follower that lags behind a new leader, whose log has all entries
+    /// that the follower needs.
     pub(crate) fn inherited(matched: u64, now: Duration) -> Self {
         Recovery {
             index: matched,
@@ -75,18 +81,18 @@ impl Recovery {
         }
     }
 
-    /// The transport's report: `held_bytes` of the snapshot have arrived; `None`: it waits behind other
-    /// snapshots.
+    /// Handles the transport's report that `held_bytes` of the snapshot have arrived. `None` means
+    /// that the snapshot is queued after other snapshots.
     pub(crate) fn on_progress(&mut self, now: Duration, held_bytes: Option<u64>) {
-        let news = held_bytes.is_none_or(|bytes| bytes > self.held_bytes);
-        if self.sending == Sending::UnderWay && news {
+        let has_progressed = held_bytes.is_none_or(|bytes| bytes > self.held_bytes);
+        if self.sending == Sending::InFlight && has_progressed {
             self.held_bytes = held_bytes.unwrap_or(self.held_bytes);
             self.progressed_at = now;
         }
     }
 
-    /// The follower's log matches up to `matched`. From the snapshot's index on it has the snapshot, even if
-    /// the report of the sending is still missing.
+    /// Records that the follower's log matches up to `matched`. Once that reaches the snapshot's
+    /// index, the follower has the snapshot, even if the transport has not reported success yet.
     pub(crate) fn on_matched(&mut self, now: Duration, matched: u64) {
         if matched > self.matched {
             self.matched = matched;
@@ -98,22 +104,23 @@ impl Recovery {
         }
     }
 
-    /// Whether it has the snapshot and needs the log behind it.
+    /// Returns whether the follower has the snapshot and needs the entries after it.
     pub(crate) fn catches_up(&self) -> bool {
         self.matched >= self.index
     }
 
-    /// Whether it has made no progress for [`STALLED_AFTER`], so that no log is kept for it.
+    /// Returns whether there has been no progress for [`STALLED_AFTER`], so that the log is no
+    /// longer retained.
     pub(crate) fn is_stalled(&self, now: Duration) -> bool {
         now >= self.progressed_at + STALLED_AFTER
     }
 
-    /// Whether its sending has had neither an answer nor progress for `timeout`.
+    /// Returns whether the transfer has made no progress for `timeout`.
     pub(crate) fn is_late(&self, now: Duration, timeout: Duration) -> bool {
         now >= self.since.max(self.progressed_at) + timeout
     }
 
-    /// The log is needed from behind this index on.
+    /// Returns the index after which the follower needs the log.
     pub(crate) fn needs_from(&self) -> u64 {
         self.index.max(self.matched)
     }
@@ -126,7 +133,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_snapshot_that_gets_on_is_never_stalled_nor_late() {
+    fn transfer_that_makes_progress_never_stalls_or_times_out() {
         let mut recovery = Recovery::begin(None, 90, Duration::ZERO);
         for second in 1..1_000 {
             let now = SECOND * second;
@@ -136,13 +143,13 @@ mod tests {
         assert!(recovery.is_late(SECOND * 1_001, 2 * SECOND));
         assert!(!recovery.is_stalled(SECOND * 1_058));
         assert!(recovery.is_stalled(SECOND * 1_059));
-        // Those before it got on.
+        // A queued snapshot counts as progressing, because the snapshots ahead of it are.
         recovery.on_progress(SECOND * 1_100, None);
         assert!(!recovery.is_stalled(SECOND * 1_100));
     }
 
     #[test]
-    fn to_send_the_same_again_is_no_news() {
+    fn resending_a_snapshot_does_not_count_as_progress() {
         let mut recovery = Recovery::begin(None, 90, Duration::ZERO);
         recovery.on_progress(SECOND, Some(500));
         for second in 2..=61 {
@@ -152,7 +159,7 @@ mod tests {
             recovery = Recovery::begin(Some(recovery), 90, now);
             recovery.on_progress(now, Some(500));
         }
-        // Neither is a newer one, before something of it arrives.
+        // Sending a newer snapshot is not progress either, until some of it arrives.
         let mut newer = Recovery::begin(Some(recovery), 190, SECOND * 62);
         assert!(newer.is_stalled(SECOND * 62));
         newer.on_progress(SECOND * 63, Some(1));
@@ -160,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_has_the_snapshot_needs_what_is_behind_its_log() {
+    fn follower_with_the_snapshot_needs_entries_after_its_match_index() {
         let mut recovery = Recovery::begin(None, 90, Duration::ZERO);
         recovery.on_matched(SECOND, 20);
         assert!(!recovery.catches_up());

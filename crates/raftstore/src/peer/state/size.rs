@@ -5,18 +5,19 @@ use std::time::Duration;
 /// A leader's state for splits by size.
 #[derive(Debug, Default)]
 pub(crate) struct RegionSize {
-    /// Size when it was last measured.
+    /// The size at the last measurement.
     pub bytes: Option<u64>,
-    /// Bytes of entries applied since then.
+    /// Size of the entries applied since the last measurement.
     pub written: u64,
-    /// The region worker has not answered yet.
+    /// Whether a measurement is in progress on the region worker.
     pub is_measuring: bool,
-    /// Not before this time: a split was requested, or the search for split keys gave up.
+    /// The earliest time of the next measurement, set after a split was requested or the search for
+    /// split keys was abandoned.
     pub measures_again_at: Option<Duration>,
 }
 
 impl RegionSize {
-    /// Forgets the size, because range or leader have changed.
+    /// Discards the size after the range or leader has changed.
     pub(crate) fn forget(&mut self) {
         *self = RegionSize {
             is_measuring: self.is_measuring,

@@ -5,42 +5,46 @@ use std::time::Duration;
 
 use crate::peer::state::recovery::{Recovery, STALLED_AFTER};
 
-/// A snapshot that is being made.
+/// A snapshot that is being generated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GeneratingSnapshot {
-    /// Its index; before the worker begins, the applied index at the request.
+    /// The snapshot's index. Until the worker starts, this is the applied index at the time of the
+    /// request.
     pub index: u64,
-    /// When the worker last reported progress, or when the job was given to it.
+    /// When the worker last reported progress, or when the job was submitted.
     pub progressed_at: Duration,
 }
 
-/// A leader's state for its snapshots.
+/// A leader's snapshot state.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSends {
-    /// Followers that recover by a snapshot, by peer id.
+    /// Followers that are recovering from a snapshot, by peer ID.
     pub recoveries: BTreeMap<u64, Recovery>,
     pub generating: Option<GeneratingSnapshot>,
     pub generated_at: Option<Duration>,
-    /// When the leadership began, for as long as followers that lag count as recovering.
+    /// When this peer became leader. Set only while lagging followers are still assumed to be
+    /// recovering.
     pub leads_since: Option<Duration>,
-    /// Wall clock in milliseconds since 1970 when the log was first kept for a snapshot, while it is.
+    /// Since when the log has been retained for a snapshot, in milliseconds since 1970. `None` if
+    /// it is not retained.
     pub since_ms: Option<u64>,
-    /// When the followers were last published for which the log is kept, if it is.
-    pub shown_at: Option<Duration>,
-    /// The region worker is checking the snapshot that can be sent.
+    /// When the list of followers that hold the log was last published. `None` if no follower holds
+    /// it.
+    pub published_at: Option<Duration>,
+    /// Whether the region worker is checking the generated snapshot.
     pub checking: bool,
-    /// No snapshot is made before this time.
+    /// No snapshot is generated before this time.
     pub not_before: Duration,
 }
 
 impl SnapshotSends {
-    /// Whether any of it has a timeout, so that the peer must not hibernate. A new leadership alone is no
-    /// reason, as the log grows only with writes.
-    pub(crate) fn are_timed(&self) -> bool {
+    /// Returns whether any timeout is pending, in which case the peer must not hibernate. A new
+    /// leadership alone does not count, because the log grows only with writes.
+    pub(crate) fn has_timers(&self) -> bool {
         self.generating.is_some() || self.generated_at.is_some() || !self.recoveries.is_empty()
     }
 
-    /// The snapshot that is being made, unless it has stalled.
+    /// Returns the snapshot that is being generated, unless it has stalled.
     pub(crate) fn generating(&self, now: Duration) -> Option<GeneratingSnapshot> {
         self.generating
             .filter(|generating| now < generating.progressed_at + STALLED_AFTER)

@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 
 use crate::request::pending::PendingRequest;
 
-/// Writes in the order of their arrival.
-/// Invariant: `bytes` is the sum over `requests`.
+/// Writes in arrival order. `bytes` is always the total size of `requests`.
 #[derive(Debug, Default)]
 pub(crate) struct WriteQueue {
     requests: VecDeque<PendingRequest>,
@@ -21,7 +20,7 @@ impl WriteQueue {
         self.requests.len()
     }
 
-    /// Encoded size of all commands.
+    /// Returns the encoded size of all commands.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -39,7 +38,7 @@ impl WriteQueue {
         let pending = self.requests.pop_front()?;
         assert!(
             pending.bytes <= self.bytes,
-            "a write of {} bytes leaves a queue of {}",
+            "dequeued a write of {} bytes from a queue of {} bytes",
             pending.bytes,
             self.bytes
         );
@@ -47,7 +46,7 @@ impl WriteQueue {
         Some(pending)
     }
 
-    /// Returns requests that were taken from the front, in their order.
+    /// Puts requests back at the front of the queue, in their original order.
     pub(crate) fn put_back(&mut self, taken: Vec<PendingRequest>) {
         for pending in taken.into_iter().rev() {
             self.bytes += pending.bytes;
@@ -55,7 +54,7 @@ impl WriteQueue {
         }
     }
 
-    /// Takes everything.
+    /// Takes all requests.
     pub(crate) fn take(&mut self) -> VecDeque<PendingRequest> {
         self.bytes = 0;
         std::mem::take(&mut self.requests)

@@ -1,42 +1,43 @@
-//! Estimates how long a region's next write would wait, to refuse or delay writes of an overloaded region.
+//! Estimates how long a region's next write would wait, so that an overloaded region can refuse or
+//! delay writes.
 //!
-//! Count    A write is in flight from its proposal until its entry is applied here.
-//! Rate     Writes applied per second, in the best of the last few periods. Pauses of the disk or of a
-//!          follower are left out, and so are the writes that gathered in a pause. A region that keeps up shows its load, not its capacity: the rate is known only after a
-//!          period with enough writes in flight.
-//! Wait     The writes ahead divided by the rate, plus the time for which no write was applied by now: a
-//!          stall is expected to last as long again.
-//! Propose  While the writes in flight need more than [`INFLIGHT_TIME_MAX`], further ones wait in the queue
-//!          in front of the log. There they can still be refused with a definite answer.
-//! Refuse   A write whose estimated wait is too long is refused on arrival, before it costs anything.
+//! * A write is in flight from its proposal until its entry is applied locally.
+//! * The rate is the number of writes applied per second in the best of the last few periods. It
+//!   excludes stalls of the disk or a follower, and the writes that piled up during a stall. A
+//!   region that keeps up reveals only its load, not its capacity, so the rate is known only after
+//!   a period with enough writes in flight.
+//! * The estimated wait is the number of writes ahead divided by the rate, plus the time since a
+//!   write was last applied, because a stall is expected to last as long again.
+//! * While the writes in flight need more than [`INFLIGHT_TIME_MAX`], new writes wait in the queue
+//!   instead of being proposed. There they can still be refused with a definite outcome.
+//! * A write whose estimated wait is too long is refused on arrival, before it costs anything.
 //!
-//! The limits in bytes (`max_uncommitted_bytes`, `max_queued_write_bytes`) bound memory, not time: a hundred
-//! thousand small writes fit into them, and each would wait until its deadline. The rate covers every cause
-//! of a slow region: disk, follower, network, processor.
+//! The size limits (`max_uncommitted_bytes`, `max_queued_write_bytes`) bound memory, not time: a
+//! hundred thousand small writes fit within them, and each would wait until its deadline. The rate
+//! reflects every cause of a slow region: disk, follower, network or CPU.
 //!
-//! The estimate is zero unless both of these hold:
-//! * [`INFLIGHT_WRITES_MIN`] or more writes are ahead;
-//! * the oldest of them was proposed at least [`LAGS_AFTER`] ago. So an idle region, whose rate is not
-//!   known, takes a whole burst.
+//! The estimate is zero unless both of these conditions hold:
+//! * At least [`INFLIGHT_WRITES_MIN`] writes are ahead.
+//! * The oldest of them was proposed at least [`LAGS_AFTER`] ago. An idle region, whose rate is
+//!   unknown, therefore accepts a whole burst.
 //!
-//! Invariants
-//! * `inflight_writes` is the sum over `entries`, whose indices ascend.
+//! Invariant: `inflight_writes` is the total over `entries`, which are in index order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Writes that a region accepts however slow it is. Clients that wait for each answer are commonly fewer,
-/// and a region has work at hand when a stall ends.
+/// Number of writes that a region accepts no matter how slow it is. This usually exceeds the number
+/// of synchronous clients, and gives the region work to do when a stall ends.
 const INFLIGHT_WRITES_MIN: usize = 512;
-/// A region lags once its oldest write in flight has this age.
+/// A region is lagging once its oldest write in flight is this old.
 const LAGS_AFTER: Duration = Duration::from_millis(125);
-/// Longest time that the writes in flight may need; further ones are not proposed yet.
+/// No more writes are proposed while those in flight need longer than this.
 const INFLIGHT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Length of a period over which the rate is measured.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Periods whose rates are kept.
+/// Number of periods whose rates are kept.
 const PERIODS: usize = 8;
-/// Rates older than this are ignored: the disk may have been slow for a while.
+/// Rates older than this are ignored, because the disk may have been slow only temporarily.
 const RATE_KEPT: Duration = Duration::from_secs(10);
 
 /// The writes of one entry.
@@ -53,11 +54,11 @@ pub(crate) struct WriteWindow {
     entries: VecDeque<InflightEntry>,
     inflight_writes: usize,
     period: Period,
-    /// Ring of the last periods in which any writes were applied.
+    /// Ring buffer with the rates of the most recent periods in which writes were applied.
     rates: [Rate; PERIODS],
     next_rate: usize,
     executed_at: Duration,
-    /// When the last stall ended. Writes proposed before that had gathered in it.
+    /// When the last stall ended. Writes that were proposed earlier piled up during the stall.
     resumed_at: Duration,
 }
 
@@ -66,7 +67,7 @@ pub(crate) struct WriteWindow {
 struct Period {
     begun: Duration,
     executed: usize,
-    /// [`INFLIGHT_WRITES_MIN`] or more writes were in flight all the time.
+    /// Whether at least [`INFLIGHT_WRITES_MIN`] writes were in flight throughout the period.
     is_busy: bool,
 }
 
@@ -89,7 +90,8 @@ impl Period {
 }
 
 impl WriteWindow {
-    /// An entry with `writes` writes was proposed. Its index is above those of earlier calls.
+    /// Records a proposed entry with `writes` writes. Its index must be higher than in earlier
+    /// calls.
     pub(crate) fn on_proposed(&mut self, index: u64, writes: usize, now: Duration) {
         self.inflight_writes += writes;
         self.entries.push_back(InflightEntry {
@@ -99,7 +101,7 @@ impl WriteWindow {
         });
     }
 
-    /// All entries up to `index` are applied.
+    /// Records that all entries up to `index` have been applied.
     pub(crate) fn on_applied(&mut self, index: u64, now: Duration) {
         let Some(oldest) = self.entries.front().filter(|first| first.index <= index) else {
             return;
@@ -129,7 +131,8 @@ impl WriteWindow {
         );
         self.executed_at = now;
         if stalled && self.period.is_busy && now > self.period.begun {
-            // Measured with the pause included. Regions that apply a few times a second have no other rate.
+            // Include the stall in the measurement. A region that applies only a few times a second
+            // would otherwise have no rate.
             self.period.executed += executed;
             self.end_period(now, is_busy);
         } else if had_gathered {
@@ -150,13 +153,14 @@ impl WriteWindow {
         self.begin_period(now, is_busy);
     }
 
-    /// The leadership has changed: the writes in flight are not this leader's.
+    /// Discards the writes in flight after a leader change, because they belong to an earlier term.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.inflight_writes = 0;
     }
 
-    /// Estimated wait of a write that arrives now, with `queued` others in front of the log.
+    /// Returns the estimated wait of a write that arrives now, with `queued` other writes waiting
+    /// to be proposed.
     pub(crate) fn wait(&self, now: Duration, queued: usize) -> Duration {
         let before = self.inflight_writes + queued;
         let Some(oldest) = self.entries.front() else {
@@ -172,13 +176,13 @@ impl WriteWindow {
         }
     }
 
-    /// True if no further write should be proposed yet.
+    /// Returns whether proposing must pause until more writes have been applied.
     pub(crate) fn is_full(&self, now: Duration) -> bool {
         self.wait(now, 0) > INFLIGHT_TIME_MAX
     }
 
-    /// Writes per second, if known. Before the first period has ended, the present one counts from its half
-    /// on.
+    /// Returns the rate in writes per second, if known. Until a busy period has ended, the current
+    /// period is used once it is half over.
     fn rate(&self, now: Duration) -> Option<f64> {
         let rates = self.rates.iter();
         let known = rates.filter(|rate| now < rate.measured_at + RATE_KEPT);
@@ -209,19 +213,20 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    /// What became of writes that came each millisecond.
+    /// The results of a simulated run.
     #[derive(Debug, Default)]
     struct Run {
-        /// In the last second.
+        /// Number of writes accepted in the last second.
         accepted: u64,
         refused: u64,
-        /// The longest that an accepted one took, and the longest that one was under way.
+        /// The longest total latency of an accepted write, and the longest time that a write was in
+        /// flight.
         longest: Duration,
-        longest_under_way: Duration,
+        longest_in_flight: Duration,
     }
 
-    /// Offers writes and executes as many as `served` says, both by the millisecond. Each is an
-    /// entry, proposed as the window lets it.
+    /// Each millisecond, offers `offered` writes and executes as many as `served` returns. Each
+    /// write is its own entry, proposed as soon as the window allows.
     fn run(offered: u64, served: impl Fn(u64) -> u64, seconds: u64) -> Run {
         run_as(|_| offered, served, seconds)
     }
@@ -249,7 +254,7 @@ mod tests {
                 applied += 1;
                 let (came, began) = proposed.pop_front().unwrap();
                 run.longest = run.longest.max(ms(at - came));
-                run.longest_under_way = run.longest_under_way.max(ms(at - began));
+                run.longest_in_flight = run.longest_in_flight.max(ms(at - began));
             }
             window.on_applied(applied, ms(at));
         }
@@ -257,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_offered_beyond_what_is_served_is_refused_and_the_rest_is_in_time() {
+    fn excess_writes_are_refused_and_accepted_writes_finish_in_time() {
         for (offered, served) in [(6, 2), (30, 10), (100, 10), (12, 10), (10, 2)] {
             let run = run(offered, |_| served, 20);
             let rate = served * 1000;
@@ -269,18 +274,18 @@ mod tests {
                 run.longest <= WAIT * 11 / 10,
                 "{offered} to {served}: {run:?}"
             );
-            // What came into the idle region is proposed whole, until its pace is known.
+            // An idle region proposes everything that arrives until its rate is known.
             let burst = (LAGS_AFTER + PERIOD / 2) * (offered / served) as u32;
             let bound = burst.max(INFLIGHT_TIME_MAX * 5 / 4);
             assert!(
-                run.longest_under_way <= bound,
+                run.longest_in_flight <= bound,
                 "{offered} to {served}: {run:?}"
             );
         }
     }
 
     #[test]
-    fn a_region_that_keeps_up_takes_all_and_an_idle_one_takes_bursts() {
+    fn fast_region_accepts_all_writes_and_idle_region_accepts_bursts() {
         let run = run(10, |_| 10, 3);
         assert_eq!((run.accepted, run.refused), (10_000, 0));
         assert!(run.longest < ms(5), "{run:?}");
@@ -291,10 +296,10 @@ mod tests {
         }
     }
 
-    /// The disk stands still for most of a second, again and again, and works off between what has
-    /// gathered; or it is slow for a while.
+    /// The disk repeatedly stalls for most of a second and clears the backlog in between, or it is
+    /// temporarily slow.
     #[test]
-    fn a_spike_that_can_be_worked_off_refuses_nothing() {
+    fn temporary_backlog_causes_no_refusals() {
         let pauses = |at| if at % 5000 >= 4200 { 0 } else { 15 };
         let slow = |at| if (6000..7500).contains(&at) { 4 } else { 20 };
         for run in [run(10, pauses, 20), run(10, slow, 20)] {
@@ -303,9 +308,9 @@ mod tests {
         }
     }
 
-    /// A follower that was away acknowledges all that it missed at once.
+    /// A follower that was unavailable acknowledges all the entries that it missed at once.
     #[test]
-    fn what_gathered_in_a_pause_does_not_count_as_pace() {
+    fn backlog_cleared_after_a_stall_does_not_inflate_the_rate() {
         for pause in [200, 300, 350] {
             let served = |at| match at % 4000 {
                 of if of < 4000 - pause && of > 0 => 2,
@@ -321,15 +326,15 @@ mod tests {
         }
     }
 
-    /// A slow disk or a far follower: what was written is applied a few times a second.
+    /// With a slow disk or a distant follower, writes are applied only a few times a second.
     #[test]
-    fn a_region_that_applies_seldom_has_a_pace() {
+    fn rate_is_measured_for_a_region_that_applies_infrequently() {
         for every in [130, 200, 400] {
             let served = |at| if at % every == 0 { 2 * every } else { 0 };
             let overloaded = run(10, served, 20);
             assert!(overloaded.refused > 100_000, "{every}: {overloaded:?}");
             assert!(overloaded.longest < ms(3_500), "{every}: {overloaded:?}");
-            // Slow at first, and then fast enough.
+            // The region is slow at first, and then fast enough.
             let served = |at| match (at % every, at < 5000) {
                 (0, true) => every / 5,
                 (0, false) => 20 * every,
@@ -340,9 +345,9 @@ mod tests {
         }
     }
 
-    /// Little was asked of the region until then, which says nothing of what it can do.
+    /// The region's earlier low load says nothing about its capacity.
     #[test]
-    fn a_quiet_region_takes_a_rush_in_which_the_disk_pauses() {
+    fn quiet_region_accepts_a_burst_during_a_disk_stall() {
         let offered = |at| {
             if at < 5000 {
                 u64::from(at % 10 == 0)
@@ -357,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_slow_once_is_not_held_against_a_region() {
+    fn past_disk_slowness_does_not_cause_later_refusals() {
         let offered = |at| match at {
             0..3000 => 3,
             3000..20_000 => 0,
@@ -374,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_as_always_are_taken_wherever_they_wait() {
+    fn minimum_number_of_writes_is_always_accepted() {
         let mut window = WriteWindow::default();
         window.on_proposed(1, INFLIGHT_WRITES_MIN - 1, ms(0));
         assert_eq!(window.wait(ms(124), 1), ms(0), "it may keep up");
@@ -385,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_still_is_limited_and_begins_again() {
+    fn stalled_region_limits_writes_until_it_resumes() {
         let mut window = WriteWindow::default();
         for index in 1..=600 {
             window.on_proposed(index, 1, ms(0));

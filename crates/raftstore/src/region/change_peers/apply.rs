@@ -1,9 +1,10 @@
-//! Applies a change of a region's peers.
+//! Applies a membership change.
 //!
-//! The conf change entry carries the admin command. If both parts of the epoch match, the region is changed
-//! and its RegionLocalState joins the batch. The batch is not synced: after a crash the change is replayed
-//! from the log, whose commit index is synced (rule `change-committed-for-good`). A replica whose own peer
-//! is removed writes its tombstone instead, and ignores later entries.
+//! The conf change entry carries the admin command. If both parts of the epoch match, the region is
+//! changed and its RegionLocalState is added to the batch. The batch is not synced: after a crash,
+//! the change is replayed from the log, whose commit index is synced (rule
+//! `change-committed-for-good`). A replica that is itself removed writes its tombstone instead, and
+//! ignores later entries.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ use crate::region::destroy::tombstone_of;
 use crate::request::RegionResponse;
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies the entry of a change.
+    /// Applies a conf change entry.
     pub(crate) fn apply_conf_change(
         &mut self,
         peer: &mut ApplyPeer,
@@ -67,7 +68,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             }
         };
         let response = RegionResponse::Region((*peer.region).clone());
-        self.answer_admin(waiting, region_id, &response);
+        self.respond_admin(waiting, region_id, &response);
         self.changes.push(RegionChange::Conf {
             index,
             change,

@@ -1,28 +1,29 @@
 //! Membership changes of a region.
 //!
-//! Request   The gate checks the form. A region has at most one waiting request, for a membership change or
-//!           a split (`split`). It is proposed by the next flush at which all earlier changes are applied.
-//! Propose   The leader computes the region after the change (`region`), refuses an impossible change and
-//!           one that would stop the region, and proposes it. The conf change entry carries the admin
-//!           command, with epoch and clock, as its context.
-//! Apply     Every replica compares both parts of the epoch and computes the same region (`apply`).
-//!           RegionLocalState joins the kv batch, which is not synced (rule `change-committed-for-good`). A
-//!           removed replica writes its tombstone instead.
-//! Applied   The Raft core takes over the membership, and only then the applied index. The directory gets
-//!           the region, the scheduler a report. A removed peer is destroyed (`destroy`).
-//! Leave     The leader proposes to leave a joint membership as soon as one is applied and no change is
-//!           pending, and tries again with every tick. So does a new leader, or one after a restart.
+//! 1. The gate validates the request. A region has at most one waiting request for a membership
+//!    change or split (`split`). The first flush after all earlier changes are applied proposes it.
+//! 2. The leader computes the resulting region (`region`), and refuses a change that is invalid or
+//!    would make the region unavailable. Otherwise it proposes a conf change entry, whose context
+//!    is the admin command with the epoch and clock.
+//! 3. Every replica compares both parts of the epoch and computes the same region (`apply`). The
+//!    RegionLocalState is added to the write batch, which is not synced (rule
+//!    `change-committed-for-good`). A removed replica writes its tombstone instead.
+//! 4. The Raft core receives the new membership, and only then the applied index. The store FSM
+//!    updates `LocalRegions`, and the scheduler receives a report. A removed peer is destroyed
+//!    (`destroy`).
+//! 5. The leader proposes leaving a joint membership as soon as it is applied and no change is
+//!    pending, and retries on every tick. So does a new or restarted leader.
 //!
-//! Invariants
-//! * At most one change of a region is unapplied.
-//! * The Raft core's membership follows from the roles of the region's peers.
-//! * A leader does not remove itself in one step. A joint change may demote it to a learner: it leads until
-//!   the joint membership is left, and then steps down.
+//! Invariants:
+//! * A region has at most one unapplied change.
+//! * The Raft core's membership is determined by the roles of the region's peers.
+//! * A leader does not remove itself in one step. A joint change may demote it to a learner: it
+//!   stays leader until the joint membership is left, and then steps down.
 //!
-//! A new member always needs a snapshot, even if the log is whole: the log begins at the bootstrap's
-//! index, and no entry holds the membership at that point.
+//! A new member always needs a snapshot, even if the log has never been compacted, because the log
+//! starts at the bootstrap index and no entry contains the initial membership.
 //!
-//! Elsewhere: majorities and their changes (`strata-raft`).
+//! See `strata-raft` for quorums and how they change.
 
 mod apply;
 pub(crate) mod region;
@@ -53,7 +54,7 @@ use crate::request::{PeerChange, PeerChangeKind, Request, RequestBody};
 use region::{change_region, is_joint};
 
 impl<E: Engine> Peer<E> {
-    /// Queues a request to change the peers or to split, or refuses it. The next flush proposes it.
+    /// Queues a membership change or split for the next flush to propose, or refuses it.
     pub(crate) fn on_change_peers(
         &mut self,
         context: &mut StepContext<'_>,
@@ -67,15 +68,15 @@ impl<E: Engine> Peer<E> {
         self.changes.waiting = Some(pending);
     }
 
-    /// Looks with every tick whether a joint membership has to be left, and refuses a
-    /// request that has waited too long for an earlier change.
+    /// Checks on every tick whether a joint membership must be left, and refuses a request that has
+    /// waited too long for an earlier change.
     pub(crate) fn tick_changes(&mut self, context: &mut StepContext<'_>) {
         self.changes.leave_due = self.leads() && is_joint(&self.region);
         let now = context.now.monotonic;
         let park_time = context.options.park_time;
         if let Some(pending) = self.changes.waiting.take() {
             let late = pending.arrived + park_time <= now;
-            match pending.given_up(now).or(late.then(|| busy(context))) {
+            match pending.abort_reason(now).or(late.then(|| busy(context))) {
                 None => self.changes.waiting = Some(pending),
                 Some(error) => {
                     context.metrics.requests_dropped.increment();
@@ -85,26 +86,26 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Proposes to leave a joint membership, or the change that waits.
+    /// Proposes leaving a joint membership, or proposes the waiting change.
     pub(crate) fn propose_changes(&mut self, context: &mut StepContext<'_>) {
         if !self.leads() {
             return;
         }
         if std::mem::take(&mut self.changes.leave_due) && is_joint(&self.region) {
-            // Refused while the last change is not applied: the next tick tries again.
+            // This fails while the last change is unapplied. The next tick retries.
             let _ = self.propose_membership(context, &[]);
         }
-        // While the region is joint the request waits until that is left.
+        // The request must wait until the region has left any joint membership.
         let ready = !is_joint(&self.region);
         let Some(pending) = self.changes.waiting.take_if(|_| ready) else {
             return;
         };
-        if let Some(error) = pending.given_up(context.now.monotonic) {
+        if let Some(error) = pending.abort_reason(context.now.monotonic) {
             context.metrics.requests_dropped.increment();
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
-        // An earlier change may have been applied while it waited.
+        // An earlier change may have been applied while the request waited.
         let Request { header, body } = &pending.request;
         let fits = check_epoch(header, body, (&self.region, &self.split_off));
         let proposed = fits.and_then(|()| match body {
@@ -119,14 +120,15 @@ impl<E: Engine> Peer<E> {
                 let waiting = vec![Waiting::Admin { reply, deadline }];
                 self.fresh.push(FreshProposal { index, waiting });
             }
-            // Tries again, for `park_time` at most.
+            // Retry later, for at most `park_time`.
             Ok(None) => self.changes.waiting = Some(pending),
             Err(error) => context.out.replies.push((pending.reply, Err(error))),
         }
     }
 
-    /// Proposes to change the peers. `Ok(None)`: not now, because an earlier change is not applied, the
-    /// leadership is being transferred or was just lost, or too many bytes are uncommitted.
+    /// Proposes a membership change. Returns `Ok(None)` if it must be retried later, because an
+    /// earlier change is unapplied, leadership is being transferred or was just lost, or there are
+    /// too many uncommitted bytes.
     fn propose_peers(
         &mut self,
         context: &StepContext<'_>,
@@ -140,7 +142,8 @@ impl<E: Engine> Peer<E> {
         Ok(Some(index))
     }
 
-    /// Checks that the region can go on after the change, which only its leader knows.
+    /// Checks that the region stays available after the change, which only its leader can
+    /// determine.
     fn check_proposed_changes(
         &self,
         context: &StepContext<'_>,
@@ -150,7 +153,7 @@ impl<E: Engine> Peer<E> {
         let invalid = |fault| InvalidRequest::PeerChange { region_id, fault };
         let next = change_region(&self.region, changes).map_err(invalid)?;
         let simple = changes.len() == 1;
-        let goes = |change: &PeerChange| {
+        let removes_leader = |change: &PeerChange| {
             let at_once = match change.kind {
                 PeerChangeKind::Remove => true,
                 PeerChangeKind::AddLearner => simple,
@@ -158,11 +161,11 @@ impl<E: Engine> Peer<E> {
             };
             at_once && change.peer.id == self.peer.id
         };
-        if changes.iter().any(goes) {
+        if changes.iter().any(removes_leader) {
             let peer_id = self.peer.id;
             return Err(invalid(PeerChangeFault::Leads { peer_id }).into());
         }
-        if !self.majority_is_near(&next) {
+        if !self.majority_is_caught_up(&next) {
             return Err(Error::ServerIsBusy {
                 reason: "a majority of the new voters would wait for a snapshot",
                 backoff_ms: context.options.election_timeout().as_millis() as u64,
@@ -171,10 +174,10 @@ impl<E: Engine> Peer<E> {
         Ok(())
     }
 
-    /// True if a majority of the voters of `next` can commit entries without a snapshot first, by their
-    /// known match indexes. With a single voter the change always passes, as the second one cannot answer
-    /// before it is added.
-    fn majority_is_near(&self, next: &Region) -> bool {
+    /// Returns whether a majority of the voters in `next` can commit entries without first
+    /// receiving a snapshot, based on their match indexes. Always true for a region with a single
+    /// voter, because the second voter cannot respond until it is added.
+    fn majority_is_caught_up(&self, next: &Region) -> bool {
         let voters = conf_state_of(&self.region).voters.len();
         let Ok(membership) = Membership::from_conf_state(&conf_state_of(next)) else {
             return false;
@@ -187,7 +190,7 @@ impl<E: Engine> Peer<E> {
         voters == 1 || membership.voters.agreed(matched) >= self.apply_state.truncated_index
     }
 
-    /// Proposes a change; the empty one leaves the joint membership.
+    /// Proposes a conf change. An empty change leaves the joint membership.
     fn propose_membership(
         &mut self,
         context: &StepContext<'_>,
@@ -206,8 +209,8 @@ impl<E: Engine> Peer<E> {
         self.raft.propose_conf_change(bytes::Bytes::new(), change)
     }
 
-    /// A conf change entry is applied. `region`: `None` if the change was refused. Must be called before the
-    /// Raft core gets the applied index.
+    /// Handles an applied conf change entry. `region` is `None` if the change was refused. Must be
+    /// called before the Raft core receives the applied index.
     pub(crate) fn on_conf_changed(
         &mut self,
         context: &mut StepContext<'_>,
@@ -220,23 +223,24 @@ impl<E: Engine> Peer<E> {
         };
         let state = match self.raft.apply_conf_change(change) {
             Ok(state) => state,
-            // The snapshot's membership holds this change and comes with its install.
+            // The snapshot's membership already includes this change, and takes effect with the
+            // install.
             Err(strata_raft::Error::ConfChange(ConfChangeError::CoveredBySnapshot)) => return,
             Err(error) => panic!(
                 "region {}: the change of entry {index} is applied and does not fit: {error}",
                 region.id
             ),
         };
-        let told = Membership::from_conf_state(&conf_state_of(&region));
+        let expected = Membership::from_conf_state(&conf_state_of(&region));
         assert_eq!(
             Membership::from_conf_state(&state),
-            told,
+            expected,
             "region {}: the membership after entry {index} is not the region's",
             region.id
         );
         for gone in &self.region.peers {
             if find_peer(&region, gone.id).is_none() {
-                // The leader still sends it a last message.
+                // The leader still needs to send the removed peer a final message.
                 self.addresses.note(*gone);
             }
         }
@@ -252,7 +256,7 @@ impl<E: Engine> Peer<E> {
         self.report_if_leader(context);
     }
 
-    /// Takes over the region after an applied change.
+    /// Updates the peer's region after an applied change.
     pub(crate) fn set_region(&mut self, region: Arc<Region>) {
         let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
         let (old, new) = (epoch(&self.region), epoch(&region));
@@ -266,7 +270,7 @@ impl<E: Engine> Peer<E> {
         }
         self.raft.storage_mut().set_region((*region).clone());
         self.region = region;
-        self.view.move_generation();
+        self.view.bump_generation();
     }
 }
 
@@ -277,7 +281,7 @@ fn busy(context: &StepContext<'_>) -> Error {
     }
 }
 
-/// The admin command for changes.
+/// Returns the admin command for a list of changes.
 fn admin_of(changes: &[PeerChange]) -> AdminRequest {
     let changes = changes.iter().map(|change| ChangePeerRequest {
         change_type: change_type_of(change.kind).into(),
@@ -292,7 +296,8 @@ fn admin_of(changes: &[PeerChange]) -> AdminRequest {
     }
 }
 
-/// The changes of an admin command; `None` if it holds none that this version knows.
+/// Returns the changes in an admin command, or `None` if this version does not understand the
+/// command.
 fn changes_of(admin: &AdminRequest) -> Option<Vec<PeerChange>> {
     let request = admin.change_peer_v2.as_ref()?;
     if admin.cmd_type() != AdminCmdType::ChangePeerV2 {
@@ -310,7 +315,8 @@ fn changes_of(admin: &AdminRequest) -> Option<Vec<PeerChange>> {
     request.changes.iter().map(change).collect()
 }
 
-/// The conf change for the Raft core. A joint membership is always left by a separate entry.
+/// Returns the conf change for the Raft core. A joint membership is always left with a separate
+/// entry.
 fn raft_change_of(changes: &[PeerChange]) -> ConfChangeV2 {
     let transition = if changes.len() > 1 {
         ConfChangeTransition::Explicit

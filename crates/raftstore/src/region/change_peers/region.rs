@@ -1,13 +1,14 @@
-//! The region after a membership change, as a pure function for the proposing leader and every replica.
+//! Computes the region after a membership change. The proposing leader and every replica use the
+//! same pure function.
 //!
-//! A single change takes one step. Several enter a joint membership: a new voter is an `IncomingVoter`, a
-//! voter that becomes a learner a `DemotingVoter`, and entries need both majorities until the joint
-//! membership is left. `conf_ver` rises by the number of changes. When a joint membership is left, it rises
-//! by the number of peers whose role changes, as in TiKV.
+//! A single change takes one step. Multiple changes enter a joint membership: a new voter becomes
+//! an `IncomingVoter`, a demoted voter becomes a `DemotingVoter`, and entries need both majorities
+//! until the joint membership is left. `conf_ver` increases by the number of changes. When a joint
+//! membership is left, it increases by the number of peers whose role changes, as in TiKV.
 //!
-//! Invariants
-//! * The roles determine the membership. So a replica that starts from the region has the same one as a
-//!   replica that applied the change.
+//! Invariants:
+//! * The roles determine the membership, so a replica that starts from the stored region has the
+//!   same membership as a replica that applied the change.
 //! * Every replica refuses the same changes. A refused change has no effect.
 
 use strata_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
@@ -16,10 +17,10 @@ use crate::error::PeerChangeFault;
 use crate::local_regions::{find_peer, find_peer_on};
 use crate::request::{PeerChange, PeerChangeKind};
 
-/// Most changes of one request.
+/// Maximum number of changes in one request.
 pub(crate) const MAX_PEER_CHANGES: usize = 32;
 
-/// Checks changes as far as possible without their region.
+/// Validates changes as far as possible without knowing their region.
 pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeFault> {
     if changes.is_empty() {
         return Err(PeerChangeFault::NoChange);
@@ -43,7 +44,7 @@ pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeFaul
     Ok(())
 }
 
-/// True while a region has a joint membership.
+/// Returns whether a region has a joint membership.
 pub fn is_joint(region: &Region) -> bool {
     region.peers.iter().any(|peer| {
         matches!(
@@ -53,7 +54,7 @@ pub fn is_joint(region: &Region) -> bool {
     })
 }
 
-/// The region after `changes`. Without changes: after it has left its joint membership.
+/// Returns the region after `changes`. An empty list of changes leaves the joint membership.
 pub(crate) fn change_region(
     region: &Region,
     changes: &[PeerChange],
@@ -71,7 +72,7 @@ pub(crate) fn change_region(
         make_change(&mut next, change, joint)?;
     }
     if joint && !is_joint(&next) {
-        // No role would show that the membership is joint.
+        // Learner roles cannot express a joint membership.
         return Err(PeerChangeFault::OnlyLearners);
     }
     let votes = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn conf_change_simple_takes_one_step_and_one_version() {
+    fn simple_conf_change_takes_one_step_and_increments_conf_ver() {
         let start = region(&[(1, Voter), (2, Voter)]);
         let next = change_region(&start, &[change(AddLearner, 3)]).unwrap();
         assert_eq!(
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn conf_change_joint_counts_every_peer_twice() {
+    fn joint_conf_change_raises_conf_ver_on_entering_and_leaving() {
         let start = region(&[(1, Voter), (2, Voter), (3, Learner)]);
         let changes = [
             change(AddVoter, 3),
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn conf_change_that_cannot_be_made_is_refused() {
+    fn invalid_conf_change_is_refused() {
         let start = region(&[(1, Voter), (2, Voter), (3, Learner)]);
         let refused = |changes: &[PeerChange]| change_region(&start, changes).unwrap_err();
         assert_eq!(

@@ -1,23 +1,27 @@
-//! Snapshots on the follower's side: reserved, taken, installed (rule `install-repeated`).
+//! The follower's side of a snapshot: reserving its range and installing it (rule
+//! `install-repeated`).
 //!
-//! Reserve  The message arrives when all files are here. The store FSM reserves the range, then the message
-//!          is stepped into the Raft core. If the core refuses it, the reservation ends.
-//! Ready    The Ready with the snapshot is taken once no log write of the region is pending and all entries
-//!          handed to apply are applied. One of them may be a split, and the snapshot must not clear the
-//!          range of the new regions. From now on storage and region are those of the snapshot. The kv batch
-//!          (state Applying, apply state, copy of the raft state) goes to the apply shard.
-//! Begun    The kv batch is synced. The raft batch, which empties the log, goes to the log writer.
-//! Emptied  The raft batch is synced: the leader gets the response, and the region worker installs the data.
-//! Done     The state Normal is synced: later entries are applied, and reads are served again.
+//! 1. The message arrives once all files have been received. The store FSM reserves the range, and
+//!    the message is stepped into the Raft core. If the core refuses it, the reservation ends.
+//! 2. The Ready with the snapshot is taken once the region has no pending log write and all entries
+//!    passed to the apply shard have been applied. One of them may be a split, and the snapshot
+//!    must not clear the range of the new regions. From now on, the peer's storage and region come
+//!    from the snapshot. The data engine batch (state Applying, apply state, copy of the Raft
+//!    state) goes to the apply shard.
+//! 3. Once that batch is synced, the Raft batch, which empties the log, goes to the log writer.
+//! 4. Once the Raft batch is synced, the follower responds to the leader, and the region worker
+//!    installs the data.
+//! 5. Once the state Normal is synced, later entries are applied and reads are served again.
 //!
-//! Invariants
-//! * From Ready to Emptied no other Ready of the peer is taken. So no entry or vote of the region is written
-//!   between the two batches. An earlier commit index may be: it is below the snapshot's, so a start repeats
-//!   the raft batch.
-//! * Until Done the peer appends and answers as a follower. It does not tick or campaign, applies nothing
-//!   and serves no reads.
-//! * The view's data epoch changes before the kv batch leaves: that batch clears what a smaller range gives
-//!   up, and the worker clears the remaining data.
+//! Invariants:
+//! * Between steps 2 and 4, the peer takes no other Ready, so none of the region's entries or votes
+//!   is written between the two batches. An earlier commit index may be written, but it is below
+//!   the snapshot's index, so a restart repeats the Raft batch.
+//! * Until step 5, the peer appends entries and responds as a follower. It does not tick, campaign,
+//!   apply entries or serve reads.
+//! * The view's data epoch changes before the shard emits the data engine batch. That batch clears
+//!   any keys that the region's new range no longer covers, and the worker clears the remaining
+//!   data.
 
 use std::sync::Arc;
 
@@ -38,16 +42,16 @@ use crate::peer::state::install::{Install, Phase};
 use crate::peer::state::ready::UnsyncedReady;
 
 impl<E: Engine> Peer<E> {
-    /// True while a snapshot is being installed here.
+    /// Returns whether this peer is installing a snapshot.
     pub(crate) fn is_installing(&self) -> bool {
         self.install.is_some()
     }
 
-    /// Whether the next Ready may be taken. One with a snapshot must wait until all earlier Readys are
-    /// synced and all their committed entries are applied.
+    /// Returns whether the next Ready may be taken. A Ready with a snapshot must wait until all
+    /// earlier Readys are synced and all their committed entries are applied.
     pub(crate) fn may_take_ready(&self) -> bool {
         match &self.install {
-            Some(install) => !install.bars_readys(),
+            Some(install) => !install.blocks_readys(),
             None => {
                 let is_applied = self.applicable_index == self.apply_state.applied_index;
                 !self.raft.has_snapshot() || self.unsynced.is_empty() && is_applied
@@ -55,21 +59,22 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles a raft message with a snapshot whose files are here. Region, store and peer are checked
-    /// already.
+    /// Handles a Raft message with a snapshot whose files have been received. The region, store and
+    /// peer have already been checked.
     pub(crate) fn on_snapshot_message(
         &mut self,
         context: &mut StepContext<'_>,
         message: RaftMessage,
     ) {
-        // One at a time. The leader sends a dropped one again.
+        // Handle one snapshot at a time. The leader resends a dropped snapshot.
         let is_busy = self.reservation_pending || self.is_installing() || self.raft.has_snapshot();
         if is_busy || self.is_replaying() {
             context.metrics.messages_dropped_refused.increment();
             return;
         }
         let described = meta_of(&message).ok().and_then(|meta| meta.region);
-        // The store FSM answers to the peer of the region that the description names.
+        // The store FSM responds to the peer of the region in the metadata, so that must be this
+        // region.
         let Some(region) = described.filter(|region| region.id == self.region.id) else {
             context.metrics.messages_dropped_refused.increment();
             return;
@@ -81,7 +86,7 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// The store FSM has answered the reservation of a snapshot.
+    /// Handles the store FSM's response to a snapshot reservation.
     pub(crate) fn on_reserved(
         &mut self,
         context: &mut StepContext<'_>,
@@ -110,10 +115,10 @@ impl<E: Engine> Peer<E> {
     fn check_snapshot(&self, message: &RaftMessage) -> Result<(), SnapshotError> {
         let meta = meta_of(message)?;
         let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
-        // The store counts as well: a start looks for the peer by it.
+        // The store ID must match too, because startup uses it to find the peer.
         let own = find_peer_on(region, self.peer.store_id);
         if own.is_none_or(|own| own.id != self.peer.id) {
-            // It was made before this peer joined.
+            // The snapshot was generated before this peer joined.
             return Err(SnapshotError::NoSuchRegion {
                 region_id: region.id,
             });
@@ -122,7 +127,7 @@ impl<E: Engine> Peer<E> {
         check_install(&meta, Some((&self.region, applied)), [])
     }
 
-    /// Steps the snapshot into the Raft core; returns whether the core accepts it.
+    /// Steps the snapshot into the Raft core, and returns whether the core accepted it.
     fn step_snapshot(&mut self, context: &mut StepContext<'_>, message: RaftMessage) -> bool {
         let Some(inner) = message.message else {
             return false;
@@ -133,7 +138,7 @@ impl<E: Engine> Peer<E> {
         self.raft.has_snapshot()
     }
 
-    /// Takes over a Ready that brings a snapshot.
+    /// Processes a Ready that contains a snapshot.
     pub(crate) fn begin_snapshot(&mut self, context: &mut StepContext<'_>, mut ready: Ready) {
         let region_id = self.region.id;
         assert!(
@@ -144,17 +149,18 @@ impl<E: Engine> Peer<E> {
         );
         assert_eq!(
             self.applying_index, self.apply_state.applied_index,
-            "region {region_id}: a snapshot is taken before all that was handed to apply is applied"
+            "region {region_id}: a snapshot is accepted while entries are being applied"
         );
-        let snapshot = ready.snapshot.take().expect("the caller has looked");
-        let meta: SnapshotMeta = decode(snapshot.data.clone())
-            .unwrap_or_else(|error| panic!("region {region_id}: snapshot taken by raft: {error}"));
+        let snapshot = ready.snapshot.take().expect("checked by the caller");
+        let meta: SnapshotMeta = decode(snapshot.data.clone()).unwrap_or_else(|error| {
+            panic!("region {region_id}: Raft accepted an invalid snapshot: {error}")
+        });
         let hard_state = ready
             .hard_state
             .unwrap_or(*self.raft.storage().hard_state());
         let own = Some(&*self.region).filter(|own| !own.peers.is_empty());
-        // No other live region overlaps this one, so the part of its range that the snapshot gives up can be
-        // cleared.
+        // No other live region overlaps this region, so the part of its range that the snapshot
+        // does not cover can be cleared.
         let begun = begin_install(own, [], &meta, &hard_state)
             .unwrap_or_else(|error| panic!("region {region_id}: cannot start an install: {error}"));
         let region = Arc::new(meta.region.clone().unwrap_or_default());
@@ -201,7 +207,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// The snapshot covers this peer's proposals but does not tell their outcomes: answers `Undetermined`.
+    /// Fails this peer's proposals with `Undetermined`, because the snapshot covers them without
+    /// revealing their outcomes.
     fn fail_superseded_proposals(&mut self, context: &mut StepContext<'_>) {
         let error = Error::Undetermined {
             region_id: self.region.id,
@@ -213,18 +220,19 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// The kv batch of the install is synced.
+    /// Handles the sync of the install's data engine batch.
     pub(crate) fn on_install_begun(&mut self, context: &mut StepContext<'_>) {
         let region_id = self.region.id;
         let install = self
             .install
             .as_mut()
-            .unwrap_or_else(|| panic!("region {region_id}: an install that was not begun"));
+            .unwrap_or_else(|| panic!("region {region_id}: no install is in progress"));
         let Phase::Beginning { raft, ready } = &mut install.phase else {
             panic!("region {region_id}: begun twice, in {:?}", install.phase);
         };
         let number = ready.number;
-        // Planted: the log is that of the snapshot, too (rule `install-repeated`).
+        // Planted fault: skips the Raft batch, which must reset the log to the snapshot (rule
+        // `install-repeated`).
         if !planted!(SnapshotMetaInOneEngine) {
             context.out.log.append(std::mem::take(raft));
         }
@@ -237,7 +245,7 @@ impl<E: Engine> Peer<E> {
             must_sync: true,
             messages,
         });
-        // In this order: the range is never without one of the two.
+        // In this order, the range is always covered by the reservation or by the region.
         context.out.store.push(StoreRequest::SetRegion {
             region: self.region.clone(),
             peer: self.peer,
@@ -248,7 +256,7 @@ impl<E: Engine> Peer<E> {
             .push(StoreRequest::EndReservation { region_id });
     }
 
-    /// Writes up to Ready `number` are synced.
+    /// Handles the sync of all writes up to Ready `number`.
     pub(crate) fn on_install_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let Some(install) = &mut self.install else {
             return;
@@ -259,15 +267,14 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Normal is synced.
+    /// Finishes the install, once the state Normal is synced.
     pub(crate) fn on_installed(&mut self, context: &mut StepContext<'_>, index: u64) {
         let region_id = self.region.id;
-        let install = self
-            .install
-            .take()
-            .unwrap_or_else(|| panic!("region {region_id}: installed, and nothing was begun"));
+        let install = self.install.take().unwrap_or_else(|| {
+            panic!("region {region_id}: installed, but no install is in progress")
+        });
         assert!(
-            install.index == index && !install.bars_readys(),
+            install.index == index && !install.blocks_readys(),
             "region {region_id}: installed at {index} in {install:?}"
         );
         let storage = self.raft.storage_mut();

@@ -1,17 +1,19 @@
-//! Reservations: ranges of snapshots that are about to be installed.
+//! Reserves the ranges of snapshots that are about to be installed.
 //!
-//! Reserve  When all files of a snapshot are here, its range is reserved before the Raft core sees it,
-//!          because the core cannot give up a snapshot again. No other live region and no earlier
-//!          reservation may overlap the range.
-//! Release  With the region's `EndReservation`: the directory has the range, or the snapshot was not used. A
-//!          `SetRegion` alone ends no reservation, as a membership change may cause one before the Raft core
-//!          sees the snapshot. A reservation also ends with `Destroyed` and with a split of the region: the
-//!          snapshot is older than the split, and the Raft core will refuse it.
+//! Once all files of a snapshot have been received, its range is reserved before the Raft core sees
+//! it, because the core cannot abandon a snapshot that it has accepted. No other live region or
+//! earlier reservation may overlap the range.
 //!
-//! Invariants
-//! * No two reservations overlap, and no reservation overlaps a region of the directory other than its
-//!   own.
-//! * While a reservation lasts, the files of its snapshot stay.
+//! The region's `EndReservation` releases the reservation, when `LocalRegions` covers the range or
+//! the snapshot was not used. A `SetRegion` alone does not release it, because a membership change
+//! may send one before the Raft core sees the snapshot. A reservation also ends with `Destroyed`,
+//! and when the region splits: the snapshot then predates the split, and the Raft core will refuse
+//! it.
+//!
+//! Invariants:
+//! * No two reservations overlap, and no reservation overlaps a region in `LocalRegions` other than
+//!   its own.
+//! * A snapshot's files are kept for as long as its reservation lasts.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +34,7 @@ pub(crate) struct Reservations<F: FileStore> {
 }
 
 impl<F: FileStore> Reservations<F> {
-    /// Without reservations.
+    /// Creates an empty set of reservations.
     pub(crate) fn new(snapshots: SnapshotManager<F>) -> Self {
         Reservations {
             snapshots,
@@ -40,11 +42,12 @@ impl<F: FileStore> Reservations<F> {
         }
     }
 
-    /// Reserves the range of the snapshot in a raft message. A later reservation of the same region
-    /// replaces the earlier one.
+    /// Reserves the range of the snapshot in a Raft message. A later reservation for the same
+    /// region replaces the earlier one.
     ///
     /// # Errors
-    /// `BadMeta`; `FilesMissing` if the snapshot's files are not here whole; `Overlapping`.
+    /// `BadMeta`, `Overlapping`, or `FilesMissing` if the snapshot's files have not been fully
+    /// received.
     pub(crate) fn reserve(
         &mut self,
         local_regions: &LocalRegions,
@@ -62,7 +65,8 @@ impl<F: FileStore> Reservations<F> {
         let live = local_regions.overlapping(&region);
         let reserved = self.by_region.values().map(SnapshotRef::region);
         check_install(&meta, None, live.chain(reserved))?;
-        // Compared by id, as another leader's snapshot of the same index may be here, too.
+        // Match by snapshot ID, because the store may also have another leader's snapshot with the
+        // same index.
         let files =
             self.snapshots
                 .find_received_by_meta(&meta)
@@ -80,8 +84,8 @@ impl<F: FileStore> Reservations<F> {
         self.by_region.remove(&region_id);
     }
 
-    /// Ends the reservation of a region if it overlaps a part that was split off: the snapshot is older than
-    /// the split.
+    /// Ends a region's reservation if it overlaps a part that was split off, which means that the
+    /// snapshot predates the split.
     pub(crate) fn release_before(&mut self, region_id: u64, part: &Region) {
         let reserved = self.by_region.get(&region_id);
         if reserved.is_some_and(|reserved| overlaps(reserved.region(), part)) {
@@ -89,14 +93,14 @@ impl<F: FileStore> Reservations<F> {
         }
     }
 
-    /// The regions whose ranges are reserved.
+    /// Returns the regions whose ranges are reserved.
     pub(crate) fn regions(&self) -> Vec<Region> {
         let reserved = self.by_region.values().map(SnapshotRef::region);
         reserved.cloned().collect()
     }
 }
 
-/// Checks by the directory whether a peer of this store can use an offered snapshot.
+/// Checks against `LocalRegions` whether a peer on this store can use an offered snapshot.
 ///
 /// # Errors
 /// `NoSuchRegion`, `Stale`, `StaleEpoch`, `Overlapping`, `BadMeta`.
@@ -129,10 +133,10 @@ pub(crate) fn check_offer(
 mod tests {
     use super::*;
 
-    /// A start looks for a region's own peer by the store. A snapshot that names the peer on
-    /// another store would leave a region that the store cannot start with.
+    /// At startup, a store finds its peer of a region by store ID. If a snapshot placed the peer on
+    /// another store, the store could not restart with that region.
     #[test]
-    fn snapshot_that_names_the_peer_on_another_store_is_refused() {
+    fn snapshot_that_places_the_peer_on_another_store_is_refused() {
         let peer = |id, store_id| Peer {
             id,
             store_id,

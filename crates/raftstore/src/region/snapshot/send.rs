@@ -1,23 +1,23 @@
-//! Snapshots on the leader's side: made when a follower needs one, sent, reported.
+//! The leader's side of a snapshot: generating it on demand, sending it and reporting the outcome.
 //!
-//! Request   The Raft core finds that a follower's next entry is compacted, and asks its storage for a
-//!           snapshot. There is none, so the storage records the request.
-//! Generate  After the Ready the peer gives the region worker a job. After failures it waits, longer each
-//!           time.
-//! Send      The Raft core's next attempt finds the snapshot. The message leaves with the files, on a stream
-//!           of its own.
-//! Report    The transport reports success or failure to the Raft core, which sends nothing else to that
-//!           follower before. Without an answer or progress for `snapshot_send_timeout` the sending counts
-//!           as failed.
-//! Recover   The follower receives the log behind the snapshot. That log is kept until the follower has
-//!           caught up (`peer::state::recovery`, `peer::compact_log`).
-//! Reuse     The snapshot serves every follower that needs one, until compaction passes it or
-//!           `snapshot_keep_time` is over.
-//! Check     After a failure the region worker checks that the snapshot's files still exist and were not
-//!           found damaged. Otherwise the next one is made.
+//! 1. The Raft core finds that a follower's next entry has been compacted, and asks its storage for
+//!    a snapshot. None is available, so the storage records the request.
+//! 2. After the Ready, the peer schedules a job on the region worker. After failures, it backs off
+//!    exponentially.
+//! 3. The Raft core's next attempt finds the snapshot. The message and files are sent on a
+//!    dedicated stream.
+//! 4. The transport reports success or failure to the Raft core, which sends nothing else to that
+//!    follower until then. A transfer with no response or progress for `snapshot_send_timeout` is
+//!    treated as failed.
+//! 5. The follower receives the entries after the snapshot. They are retained until it has caught
+//!    up (`peer::state::recovery`, `peer::compact_log`).
 //!
-//! Elsewhere: making it (`worker::region`), its way (`snapshot_transfer`, server), the other
-//! side (`install`).
+//! The snapshot is reused for every follower that needs one, until compaction passes its index or
+//! `snapshot_keep_time` elapses. After a failed transfer, the region worker checks that the files
+//! still exist and have not been found corrupt. Otherwise a new snapshot is generated.
+//!
+//! See also: `worker::region` (generation), `snapshot_transfer` and the server (transfer), and
+//! `install` (the follower's side).
 
 use std::time::Duration;
 
@@ -35,21 +35,21 @@ use crate::peer::state::recovery::{Recovery, Sending};
 use crate::peer::state::snapshot_sends::{GeneratingSnapshot, SnapshotSends};
 use crate::region::split::Measured;
 
-/// Wait after the first failed attempt to make a snapshot; doubled with each further one.
+/// Base delay after a failure to generate a snapshot. It doubles with each failure.
 const RETRY_BASE: Duration = Duration::from_millis(500);
-/// How long a new leader takes followers that lag for followers that recover by a snapshot.
+/// How long a new leader assumes that lagging followers are recovering from a snapshot.
 const INHERIT_TIME: Duration = Duration::from_secs(10);
-/// How often the followers are published for which the log is kept.
-const SHOW_INTERVAL: Duration = Duration::from_secs(1);
-/// How many times the wait is doubled at most.
+/// How often the list of followers that hold the log is published.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of times that the retry delay is doubled.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 impl<E: Engine> Peer<E> {
-    /// A job of this region has ended or made progress.
+    /// Handles the result or progress of one of this region's jobs.
     pub(crate) fn on_job_done(&mut self, context: &mut StepContext<'_>, done: JobDone) {
         match done {
             JobDone::Generating { index, .. } => {
-                // A peer that was destroyed may have asked for it.
+                // The job may have been requested by a peer that has since been destroyed.
                 if let Some(generating) = &mut self.snapshots.generating {
                     let progressed_at = context.now.monotonic;
                     *generating = GeneratingSnapshot {
@@ -59,31 +59,31 @@ impl<E: Engine> Peer<E> {
                 }
             }
             JobDone::Generated { result, .. } => self.on_generated(context, result),
-            JobDone::GeneratedChecked { id, here, .. } => self.on_generated_checked(id, here),
+            JobDone::GeneratedChecked { id, exists, .. } => self.on_generated_checked(id, exists),
             JobDone::Measured {
                 version,
                 bytes,
-                cuts,
-                gave_up,
+                split_keys,
+                search_abandoned,
                 ..
             } => self.on_measured(
                 context,
                 version,
                 Measured {
                     bytes,
-                    cuts,
-                    gave_up,
+                    split_keys,
+                    search_abandoned,
                 },
             ),
             JobDone::Installed { index, .. } => self.on_installed(context, index),
             JobDone::LogDeleted { index, .. } => self.on_log_deleted(context, index),
             JobDone::Cleared { region_id } => {
-                panic!("region {region_id}: cleared, and its peer is here")
+                panic!("region {region_id}: cleared while its peer is running")
             }
         }
     }
 
-    /// Has a snapshot made if the Raft core has requested one.
+    /// Starts generating a snapshot if the Raft core has requested one.
     pub(crate) fn maybe_generate(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if !self.raft.storage().has_snapshot_request() || now < self.snapshots.not_before {
@@ -120,7 +120,7 @@ impl<E: Engine> Peer<E> {
                 if version == Some(range_version(&self.region)) {
                     self.snapshots.generated_at = Some(now);
                 } else {
-                    // The region was split meanwhile.
+                    // The region was split in the meantime.
                     storage.drop_generated();
                 }
             }
@@ -133,7 +133,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Sends a raft message that holds a snapshot.
+    /// Sends a Raft message that contains a snapshot.
     pub(crate) fn send_snapshot(
         &mut self,
         context: &mut StepContext<'_>,
@@ -154,7 +154,7 @@ impl<E: Engine> Peer<E> {
         context.out.snapshots.push((to_store_id, Box::new(message)));
     }
 
-    /// Handles a progress report of the transport: see [`Recovery::on_progress`].
+    /// Handles a progress report from the transport. See [`Recovery::on_progress`].
     pub(crate) fn on_snapshot_progress(
         &mut self,
         context: &StepContext<'_>,
@@ -166,8 +166,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// The sending of a snapshot has ended. An answer after the timeout or after a change of leader is
-    /// ignored.
+    /// Handles the end of a snapshot transfer. A report that arrives after the timeout or after a
+    /// leader change is ignored.
     pub(crate) fn on_snapshot_sent(
         &mut self,
         context: &mut StepContext<'_>,
@@ -175,7 +175,7 @@ impl<E: Engine> Peer<E> {
         ok: bool,
     ) {
         let recovery = self.snapshots.recoveries.get_mut(&to_peer_id);
-        let Some(recovery) = recovery.filter(|recovery| recovery.sending == Sending::UnderWay)
+        let Some(recovery) = recovery.filter(|recovery| recovery.sending == Sending::InFlight)
         else {
             return;
         };
@@ -190,8 +190,8 @@ impl<E: Engine> Peer<E> {
         self.raft.report_snapshot(to_peer_id, status);
     }
 
-    /// Has the region worker check the snapshot that can be sent. One without its files would be offered
-    /// again and again until it is too old.
+    /// Asks the region worker to check the generated snapshot. Otherwise a snapshot whose files are
+    /// missing would be offered repeatedly until it expired.
     fn check_generated(&mut self, context: &mut StepContext<'_>) {
         let Some(meta) = self.raft.storage().generated() else {
             return;
@@ -205,20 +205,20 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    fn on_generated_checked(&mut self, id: u64, here: bool) {
+    fn on_generated_checked(&mut self, id: u64, exists: bool) {
         self.snapshots.checking = false;
         let storage = self.raft.storage_mut();
-        if !here && storage.generated().is_some_and(|meta| meta.id == id) {
+        if !exists && storage.generated().is_some_and(|meta| meta.id == id) {
             self.snapshots.generated_at = None;
             storage.drop_generated();
         }
     }
 
-    /// Gives up sendings that are not answered in time, and snapshots that are too old.
+    /// Times out stalled transfers, and discards snapshots that are too old.
     pub(crate) fn expire_snapshots(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         let sends = &self.snapshots;
-        if !sends.are_timed() && sends.since_ms.is_none() && !self.may_inherit(context) {
+        if !sends.has_timers() && sends.since_ms.is_none() && !self.may_inherit(context) {
             return;
         }
         if !self.leads() {
@@ -233,14 +233,14 @@ impl<E: Engine> Peer<E> {
         }
         let timeout = context.options.snapshot_send_timeout;
         let late = |recovery: &Recovery| {
-            recovery.sending == Sending::UnderWay && recovery.is_late(now, timeout)
+            recovery.sending == Sending::InFlight && recovery.is_late(now, timeout)
         };
         let recoveries = self.snapshots.recoveries.iter();
-        let given_up: Vec<u64> = recoveries
+        let timed_out: Vec<u64> = recoveries
             .filter(|(_, recovery)| late(recovery))
             .map(|(peer_id, _)| *peer_id)
             .collect();
-        for peer_id in given_up {
+        for peer_id in timed_out {
             self.on_snapshot_sent(context, peer_id, false);
         }
         let keep = context.options.snapshot_keep_time;
@@ -255,30 +255,30 @@ impl<E: Engine> Peer<E> {
         self.inherit_recoveries(context);
         self.end_recoveries(context);
         let sends = &self.snapshots;
-        let is_coming_back = sends.generating(now).is_some() || !sends.recoveries.is_empty();
-        let holds = is_coming_back || self.fresh_snapshot(context).is_some();
-        // A new leader asks for the limits before it needs them, as the log may grow fast.
+        let is_recovering = sends.generating(now).is_some() || !sends.recoveries.is_empty();
+        let holds = is_recovering || self.fresh_snapshot(context).is_some();
+        // A new leader requests the limits before it needs them, because the log may grow quickly.
         let asks = holds || self.may_inherit(context);
         let since_ms = sends.since_ms.unwrap_or(context.now.wall_ms);
-        let is_due = match sends.shown_at {
+        let is_due = match sends.published_at {
             None => holds,
-            Some(at) => !holds || now >= at + SHOW_INTERVAL,
+            Some(at) => !holds || now >= at + PUBLISH_INTERVAL,
         };
         self.snapshots.since_ms = asks.then_some(since_ms);
         if is_due {
-            self.snapshots.shown_at = holds.then_some(now);
+            self.snapshots.published_at = holds.then_some(now);
             self.publish_log_hold(context);
         }
     }
 
-    /// Whether this leader is new and its log grows towards its limits: it may have to keep the log for
-    /// followers that got a snapshot from the last leader.
+    /// Returns whether this leader is new and its log is approaching its limits. It may then have
+    /// to retain the log for followers that received a snapshot from the previous leader.
     fn may_inherit(&self, context: &StepContext<'_>) -> bool {
         let half = context.options.log_gc_size_limit / 2;
         self.snapshots.leads_since.is_some() && self.raft.storage().log_bytes() > half
     }
 
-    /// Takes over followers that recover by a snapshot of the last leader.
+    /// Starts tracking followers that may be recovering from the previous leader's snapshot.
     fn inherit_recoveries(&mut self, context: &StepContext<'_>) {
         let now = context.now.monotonic;
         let Some(since) = self.snapshots.leads_since else {
@@ -291,7 +291,7 @@ impl<E: Engine> Peer<E> {
         let truncated = self.raft.storage().truncated().index;
         let lagging = truncated.max(1)..self.log_horizon(context.options);
         if lagging.is_empty() {
-            // Within its ordinary limits the log is kept for all followers.
+            // A log within its normal limits is retained for all followers anyway.
             return;
         }
         for (peer_id, progress) in &self.raft.status().progress {
@@ -302,7 +302,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Updates the followers that recover, and forgets those that have caught up, are away, or were removed.
+    /// Updates the recovering followers, and stops tracking those that have caught up, are
+    /// unresponsive or were removed.
     fn end_recoveries(&mut self, context: &StepContext<'_>) {
         if self.snapshots.recoveries.is_empty() {
             return;
@@ -320,24 +321,26 @@ impl<E: Engine> Peer<E> {
             recovery.on_matched(now, progress.matched);
             let is_live = log_gc.is_live(*peer_id, now, context.options);
             match recovery.sending {
-                Sending::UnderWay => true,
+                Sending::InFlight => true,
                 Sending::Arrived if recovery.catches_up() => {
-                    let is_back = recovery.matched >= horizon;
-                    !is_back && !recovery.is_stalled(now) && (is_live || !recovery.is_inherited)
+                    let has_caught_up = recovery.matched >= horizon;
+                    !has_caught_up
+                        && !recovery.is_stalled(now)
+                        && (is_live || !recovery.is_inherited)
                 }
-                // The snapshot has arrived, and the follower's response is still to come.
+                // The snapshot has arrived, but the follower has not responded yet.
                 Sending::Arrived => !recovery.is_late(now, timeout),
                 Sending::Failed => is_live,
             }
         });
     }
 
-    /// Index of a snapshot that was just made and is not sent yet. The Raft core sends it with the
-    /// follower's next heartbeat, or never.
+    /// Returns the index of a snapshot that was just generated and has not been sent yet. If the
+    /// Raft core sends it at all, it does so on the follower's next heartbeat response.
     pub(crate) fn fresh_snapshot(&self, context: &StepContext<'_>) -> Option<u64> {
-        let patience = context.options.election_timeout() * 2;
+        let timeout = context.options.election_timeout() * 2;
         let generated_at = self.snapshots.generated_at?;
-        let is_fresh = context.now.monotonic < generated_at + patience;
+        let is_fresh = context.now.monotonic < generated_at + timeout;
         self.raft.storage().generated_index().filter(|_| is_fresh)
     }
 }

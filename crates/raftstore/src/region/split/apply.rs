@@ -1,8 +1,10 @@
-//! Applies a split: one kv batch holds the region's new range and the records of all new regions.
+//! Applies a split. One write batch contains the region's new range and the records of all new
+//! regions.
 //!
-//! The batch is not synced: after a crash the split is replayed from the log, whose commit index is synced
-//! (rule `change-committed-for-good`). No data move. Each new region begins with the old region's clock and
-//! a copy of its client sessions, so that an operation can be repeated in the part that has its key now.
+//! The batch is not synced: after a crash, the split is replayed from the log, whose commit index
+//! is synced (rule `change-committed-for-good`). No data is moved. Each new region starts with the
+//! old region's clock and a copy of its client sessions, so that an operation can be retried in
+//! whichever region now holds its key.
 
 use std::sync::Arc;
 
@@ -25,8 +27,9 @@ use crate::message::apply::{RegionChange, Waiting};
 use crate::request::RegionResponse;
 use crate::request::serve::ReadFault;
 
-/// Most sessions that the new regions of a split get together: 16 regions with the default limit each. It is
-/// part of the command's meaning, so to change it needs a new level (`level`).
+/// Maximum total number of sessions that a split copies: enough for 16 regions with the default
+/// limit. This is part of the command's semantics, so changing it requires a new cluster level
+/// (`level`).
 const COPIED_SESSIONS_MAX: usize = 16 * 4096;
 
 impl<E: Engine> ApplyBatch<'_, E> {
@@ -59,7 +62,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 return Ok(());
             }
         };
-        self.answer_admin(waiting, region_id, &RegionResponse::Regions(parts.clone()));
+        self.respond_admin(waiting, region_id, &RegionResponse::Regions(parts.clone()));
         let rest = parts.pop().expect("a split leaves the old region");
         let (sessions, mut at) = self.sessions_of(peer);
         sessions.bound_for_split(&mut at)?;
@@ -77,8 +80,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
         Ok(())
     }
 
-    /// Writes the records of a new region. `None`: this store's peer of it was already removed, so its part
-    /// of the data is deleted.
+    /// Writes the records of a new region. If this store's peer of that region has already been
+    /// removed, deletes its data instead and returns `None`.
     fn create_part(
         &mut self,
         peer: &mut ApplyPeer,
@@ -102,12 +105,12 @@ impl<E: Engine> ApplyBatch<'_, E> {
             .transpose()
             .map_err(ReadFault::from)?;
         if let Some(found) = found {
-            // While the old region was not here, a message has created the peer, and another has destroyed
-            // it.
+            // While the old region was not on this store, one message created the peer and another
+            // destroyed it.
             assert_eq!(
                 found.state(),
                 PeerState::Tombstone,
-                "region {}: split off from region {}, and is here",
+                "region {}: split off from region {}, but already exists",
                 part.id,
                 peer.region.id
             );

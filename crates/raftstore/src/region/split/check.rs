@@ -1,10 +1,12 @@
-//! Splits by size: when a leader has its region measured, and what follows.
+//! Splits by size: when a leader measures its region, and what it does with the result.
 //!
-//! Measure  After its election, and whenever a sixteenth of the size limit was written since the last time.
-//!          The region worker measures one region after the other.
-//! Split    If the region is too large, the answer has split keys, and the driver is asked for the split: it
-//!          gets the new ids from region 1. If the region is not split within [`SPLIT_TIME`], it is measured
-//!          again. So it is after a pause if the search for keys gave up.
+//! A leader measures its region after being elected, and whenever a sixteenth of the size limit has
+//! been written since the last measurement. The region worker measures one region at a time.
+//!
+//! If the region is too large, the result contains split keys, and the leader requests a split from
+//! the driver, which allocates the new IDs from region 1. The region is measured again if it has
+//! not been split within [`SPLIT_TIME`], or after a delay if the search for split keys was
+//! abandoned.
 
 use std::time::Duration;
 
@@ -19,21 +21,23 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// A region is measured again when its size limit divided by this was written.
+/// A region is measured again once the bytes written reach its size limit divided by this number.
 const PARTS: u64 = 16;
 /// How long a requested split may take.
 const SPLIT_TIME: Duration = Duration::from_secs(10);
-/// Pause before a region is measured again if the search for split keys gave up.
-const GIVEN_UP_PAUSE: Duration = Duration::from_secs(60);
+/// Delay before a region is measured again after the search for split keys was abandoned.
+const ABANDONED_SEARCH_DELAY: Duration = Duration::from_secs(60);
 
 impl<E: Engine> Peer<E> {
-    /// Whether the region is to be measured now or later, so that the peer must not hibernate.
+    /// Returns whether a measurement is due or scheduled, in which case the peer must not
+    /// hibernate.
     pub(crate) fn awaits_measure(&self, options: &StoreOptions) -> bool {
         let size = &self.size;
-        let is_news = size.bytes.is_none() || size.written >= options.region_split_bytes / PARTS;
+        let is_outdated =
+            size.bytes.is_none() || size.written >= options.region_split_bytes / PARTS;
         self.splits_by_size(options)
             && !size.is_measuring
-            && (is_news || size.measures_again_at.is_some())
+            && (is_outdated || size.measures_again_at.is_some())
     }
 
     fn splits_by_size(&self, options: &StoreOptions) -> bool {
@@ -43,7 +47,7 @@ impl<E: Engine> Peer<E> {
             && options.cluster_level.get() >= SPLIT_LEVEL
     }
 
-    /// Has the region measured if that is due.
+    /// Schedules a measurement if one is due.
     pub(crate) fn maybe_measure(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         let waits = self.size.measures_again_at.is_some_and(|until| now < until);
@@ -58,7 +62,7 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// The region worker has measured the region, whose range had this version.
+    /// Handles the region worker's measurement of the region at the given range version.
     pub(crate) fn on_measured(
         &mut self,
         context: &mut StepContext<'_>,
@@ -72,16 +76,16 @@ impl<E: Engine> Peer<E> {
             return;
         }
         self.size.bytes = Some(measured.bytes);
-        if !measured.cuts.is_empty() {
+        if !measured.split_keys.is_empty() {
             self.size.measures_again_at = Some(context.now.monotonic + SPLIT_TIME);
             context.out.splits.push(SplitProposal {
                 region_id: self.region.id,
                 epoch: self.region.region_epoch,
-                keys: measured.cuts,
+                keys: measured.split_keys,
                 cause: SplitCause::Size,
             });
-        } else if measured.gave_up {
-            self.size.measures_again_at = Some(context.now.monotonic + GIVEN_UP_PAUSE);
+        } else if measured.search_abandoned {
+            self.size.measures_again_at = Some(context.now.monotonic + ABANDONED_SEARCH_DELAY);
         }
     }
 }

@@ -14,22 +14,22 @@ use crate::time::Now;
 /// A peer to be created after a split.
 #[derive(Debug)]
 pub struct NewPeer {
-    /// Its region.
+    /// The new region.
     pub region: Arc<Region>,
     /// The peer.
     pub peer: PeerMeta,
-    /// Published state of the peer. The directory has it already.
+    /// The peer's view, which is already in `LocalRegions`.
     pub view: Arc<PeerView>,
-    /// True: this store led the old region, so this peer campaigns at once.
+    /// Whether the peer campaigns immediately, because this store led the old region.
     pub campaign: bool,
 }
 
 impl<E: Engine> Shard<E> {
-    /// Creates the peer of a region that was split off. Its records are in the kv engine. The raft engine
-    /// may hold votes and entries from before a crash.
+    /// Creates the peer of a region that was split off. Its records are in the data engine. The
+    /// Raft engine may hold votes and entries from before a crash.
     ///
     /// # Panics
-    /// If the region has a peer here, or the engines hold what contradicts itself.
+    /// If the region already has a peer in this shard, or the stored state is inconsistent.
     pub(crate) fn on_new_peer(&mut self, now: Now, new: NewPeer) {
         let NewPeer {
             region,
@@ -40,7 +40,7 @@ impl<E: Engine> Shard<E> {
         let region_id = region.id;
         assert!(
             !self.peers.contains_key(&region_id) && !self.destroying.contains_key(&region_id),
-            "region {region_id}: made by a split where it has a peer"
+            "region {region_id}: created by a split, but already has a peer"
         );
         let stop = |error: &dyn std::fmt::Display| -> ! {
             panic!("region {region_id}: its peer cannot start after the split: {error}")
@@ -49,14 +49,15 @@ impl<E: Engine> Shard<E> {
         let storage = PeerStorage::open(&self.engines, (*region).clone(), peer.id, &options)
             .unwrap_or_else(|error| stop(&error));
         let state = *storage.apply_state();
-        let mut made = Peer::new(&self.options, region.clone(), peer, storage, view, now)
+        let mut new_peer = Peer::new(&self.options, region.clone(), peer, storage, view, now)
             .unwrap_or_else(|error| stop(&error));
-        made.campaigns_at_once(campaign);
+        new_peer.set_campaign_first(campaign);
         self.out.apply.push(ApplyTask::AddRegion { region, state });
-        self.add_peer(made);
+        self.add_peer(new_peer);
         if campaign {
             self.step(now, region_id, |peer, context| {
-                // Refused if it may have voted before a crash: it campaigns after its election timeout.
+                // This fails if the peer may have voted before a crash. It then campaigns after its
+                // election timeout.
                 let _ = peer.raft.campaign(context.now.monotonic);
             });
         }

@@ -1,4 +1,5 @@
-//! The region that is split: its peer proposes the command, and gives up the range of the new regions.
+//! The region that is being split. Its peer proposes the command, and stops serving the ranges of
+//! the new regions.
 
 use std::ops::Range;
 
@@ -17,11 +18,11 @@ use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// Context of an entry that splits a region. It marks the entry as a change for the Raft core.
+/// The context of a split entry. It tells the Raft core to treat the entry like a conf change.
 const CONTEXT: &[u8] = b"split";
 
 impl<E: Engine> Peer<E> {
-    /// Proposes to split the region; `Ok(None)`: not now.
+    /// Proposes a split. Returns `Ok(None)` if it must be retried later.
     pub(crate) fn propose_split(
         &mut self,
         context: &StepContext<'_>,
@@ -30,7 +31,8 @@ impl<E: Engine> Peer<E> {
     ) -> Result<Option<u64>, Error> {
         let region_id = self.region.id;
         let invalid = |fault| InvalidRequest::Split { region_id, fault };
-        // Checked before the ids: a request without ids is a test of the keys.
+        // Check the keys before the IDs, because a request without IDs is used to validate the
+        // keys.
         check_split(&self.region, keys).map_err(invalid)?;
         let splits = split_request(&self.region, keys, ids).map_err(invalid)?;
         split_region(&self.region, &splits).map_err(invalid)?;
@@ -46,8 +48,8 @@ impl<E: Engine> Peer<E> {
         };
         let data = command.encode_to_vec().into();
         let proposed = self.raft.propose_change(Bytes::from_static(CONTEXT), data);
-        // Refused while an earlier change is not applied, during a leader transfer, or without the
-        // leadership.
+        // This fails while an earlier change is unapplied, during a leader transfer, or if this
+        // peer is not the leader.
         let Ok(index) = proposed else {
             return Ok(None);
         };
@@ -56,7 +58,7 @@ impl<E: Engine> Peer<E> {
         Ok(Some(index))
     }
 
-    /// The split is applied: this peer serves the last part from now on.
+    /// Handles an applied split. From now on, this peer serves only the last part of the range.
     pub(crate) fn on_split(&mut self, context: &mut StepContext<'_>, split: SplitApplied) {
         let leads = self.leads();
         let (old, new) = (&self.region, &split.region);
@@ -74,7 +76,7 @@ impl<E: Engine> Peer<E> {
         self.split_off = created.map(|(region, _)| (**region).clone()).collect();
         self.set_region(split.region.clone());
         self.size.forget();
-        // A snapshot from before the split holds data of the new regions.
+        // A snapshot from before the split contains data of the new regions.
         self.raft.storage_mut().drop_generated();
         context.out.store.push(StoreRequest::Split {
             region: split.region,
@@ -83,7 +85,8 @@ impl<E: Engine> Peer<E> {
         });
         if leads {
             self.report_if_leader(context);
-            // They have no leader yet. The scheduler sends clients to the store that is about to lead them.
+            // The new regions have no leader yet. Have the scheduler send clients to this store,
+            // which is about to lead them.
             let reports = split
                 .created
                 .iter()
@@ -91,7 +94,7 @@ impl<E: Engine> Peer<E> {
                     region: Some((**region).clone()),
                     leader: Some(*peer),
                     term: BOOTSTRAP_TERM,
-                    // Nothing is known of the followers, so no learner may be promoted yet.
+                    // Nothing is known about the followers, so no learner may be promoted yet.
                     pending_peers: region
                         .peers
                         .iter()

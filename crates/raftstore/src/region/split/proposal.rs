@@ -10,20 +10,20 @@ use strata_proto::metapb::RegionEpoch;
 pub struct SplitProposal {
     /// The region.
     pub region_id: u64,
-    /// Its epoch when it was measured.
+    /// The region's epoch when it was measured.
     pub epoch: Option<RegionEpoch>,
-    /// Split keys, ascending: each begins a part.
+    /// Split keys in ascending order. Each is the start key of a part.
     pub keys: Vec<Bytes>,
-    /// Why.
+    /// The reason for the split.
     pub cause: SplitCause,
 }
 
-/// Why the store itself asks for a split.
+/// The reason why the store itself requests a split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SplitCause {
-    /// It holds too much.
+    /// The region is too large.
     Size,
-    /// It is busier than all others of its store together.
+    /// The region is busier than all other regions on its store combined.
     Load,
 }
 

@@ -1,13 +1,14 @@
-//! The regions after a split, as a pure function for the proposing leader and every replica.
+//! Computes the regions after a split. The proposing leader and every replica use the same pure
+//! function.
 //!
-//! The part from the last split key on keeps the region's id and peers: if keys are written in ascending
-//! order, the next ones go there. All others are new regions, with a new peer on each store of the old
-//! region.
+//! The part that starts at the last split key keeps the region's ID and peers, because that is
+//! where new keys go if they are written in ascending order. All other parts are new regions, each
+//! with a new peer on every store of the old region.
 //!
-//! Invariants
-//! * The parts cover the range of the region and nothing else, and no two overlap.
-//! * Every part has the version of the old region plus the number of new regions. No other region that ever
-//!   had one of these keys has as high a version.
+//! Invariants:
+//! * The parts cover exactly the region's range, and do not overlap.
+//! * Every part's version is the old region's version plus the number of new regions. This is
+//!   higher than the version of any other region that has ever contained one of these keys.
 //! * Every replica refuses the same splits. A refused split changes nothing.
 
 use std::ops::Range;
@@ -20,10 +21,10 @@ use crate::error::SplitFault;
 use crate::local_regions::SYSTEM_REGION_ID;
 use crate::region::change_peers::region::is_joint;
 
-/// Most keys at which a region is split at once.
+/// Maximum number of split keys in one split.
 pub const MAX_SPLIT_KEYS: usize = 16;
 
-/// Checks split keys as far as possible without their region.
+/// Validates split keys as far as possible without knowing their region.
 pub(crate) fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitFault> {
     if keys.is_empty() {
         return Err(SplitFault::NoKey);
@@ -42,13 +43,14 @@ pub(crate) fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitFault> {
     }
 }
 
-/// Number of ids for a split of `region` at `keys` keys: one for each new region and each of its peers.
+/// Returns the number of IDs needed to split `region` at `keys` keys: one for each new region and
+/// each new peer.
 #[must_use]
 pub fn split_ids(region: &Region, keys: usize) -> u64 {
     keys as u64 * (1 + region.peers.len() as u64)
 }
 
-/// The command that splits a region at `keys`. `ids` must be unique in the cluster.
+/// Returns the command that splits a region at `keys`. `ids` must be unique in the cluster.
 pub(crate) fn split_request(
     region: &Region,
     keys: &[Bytes],
@@ -72,7 +74,7 @@ pub(crate) fn split_request(
     })
 }
 
-/// Whether a region can be split at these keys.
+/// Checks that a region can be split at these keys.
 pub(crate) fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitFault> {
     if region.id == SYSTEM_REGION_ID {
         return Err(SplitFault::SystemRegion);
@@ -90,7 +92,7 @@ pub(crate) fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitFa
     }
 }
 
-/// The regions after a split, in the order of their keys. The last one is the old region.
+/// Returns the regions after a split, in key order. The last one keeps the old region's ID.
 pub(crate) fn split_region(
     region: &Region,
     split: &BatchSplitRequest,
@@ -127,7 +129,7 @@ pub(crate) fn split_region(
     Ok(parts)
 }
 
-/// A new peer on the store of each of the region's peers, in the same role.
+/// Returns a new peer for each of the region's peers, on the same store and with the same role.
 fn new_peers(region: &Region, request: &SplitRequest) -> Result<Vec<Peer>, SplitFault> {
     let ids = &request.new_peer_ids;
     let missing = request.new_region_id <= SYSTEM_REGION_ID || ids.contains(&0);
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_cover_the_region_and_the_last_keeps_its_name() {
+    fn parts_cover_the_region_and_the_last_keeps_its_id() {
         let parts = split(&["g", "m"]).unwrap();
         let shown: Vec<_> = parts
             .iter()
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn split_that_cannot_be_is_refused() {
+    fn invalid_split_is_refused() {
         let key = |key: &'static str| Bytes::from_static(key.as_bytes());
         assert_eq!(split(&[]), Err(SplitFault::NoKey));
         for outside in ["a", "c", "t", "x"] {

@@ -1,8 +1,8 @@
-//! What the other side may send and must not: each refused by its kind.
+//! Invalid input from the other side of a stream is refused with the appropriate error.
 
 use super::*;
 
-/// Changes chunk number 6, expects the stream to be refused, and the next to resume.
+/// Corrupts the sixth chunk, and expects the stream to be refused and the next stream to resume.
 fn damaged(change: impl Fn(&mut strata_proto::stratapb::SnapshotChunk)) -> SnapshotError {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let mut sender = new_sender(&snapshot);
@@ -32,7 +32,7 @@ fn damaged(change: impl Fn(&mut strata_proto::stratapb::SnapshotChunk)) -> Snaps
 }
 
 #[test]
-fn bad_input_flipped_bit_in_a_streamed_chunk_is_sent_again() {
+fn bad_input_chunk_with_a_flipped_bit_is_sent_again() {
     let error = damaged(|chunk| {
         let mut data = chunk.data.to_vec();
         data[99] ^= 4;
@@ -45,13 +45,13 @@ fn bad_input_flipped_bit_in_a_streamed_chunk_is_sent_again() {
 }
 
 #[test]
-fn bad_input_foreign_id_in_the_middle_of_a_stream() {
+fn bad_input_chunk_with_a_foreign_id_is_refused() {
     let error = damaged(|chunk| chunk.id ^= 1);
     assert!(matches!(error, SnapshotError::ForeignId { .. }), "{error}");
 }
 
 #[test]
-fn bad_input_foreign_id_at_the_end_of_a_stream() {
+fn bad_input_end_frame_with_a_foreign_id_is_refused() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let end = run(
         &mut new_sender(&snapshot),
@@ -72,7 +72,7 @@ fn bad_input_foreign_id_at_the_end_of_a_stream() {
 }
 
 #[test]
-fn bad_input_end_in_front_of_the_last_chunk() {
+fn bad_input_end_frame_before_the_last_chunk_is_refused() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let mut receiver = new_receiver(&manager);
     let end = run(&mut new_sender(&snapshot), &mut receiver, break_at(3));
@@ -81,7 +81,7 @@ fn bad_input_end_in_front_of_the_last_chunk() {
         id: snapshot.meta().id,
     });
     let Received::Refused { error, .. } = receiver.handle(MS, frame(early), wanted) else {
-        panic!("a snapshot that is not whole was taken");
+        panic!("an incomplete snapshot was accepted");
     };
     assert!(
         matches!(error, SnapshotError::Incomplete { file: 0, .. }),
@@ -94,13 +94,13 @@ fn bad_input_end_in_front_of_the_last_chunk() {
     );
 }
 
-/// Offers a snapshot to a follower whose check says no.
+/// Offers a snapshot to a follower whose check fails with `error`, and returns the sender's error.
 fn unwanted(error: SnapshotError) -> SendFault {
-    answer_to_unwanted(error).unwrap_err()
+    offer_unwanted(error).unwrap_err()
 }
 
-/// What the sender makes of a follower whose check says no.
-fn answer_to_unwanted(error: SnapshotError) -> Result<(), SendFault> {
+/// Offers a snapshot to a follower whose check fails with `error`, and returns the sender's result.
+fn offer_unwanted(error: SnapshotError) -> Result<(), SendFault> {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let (mut sender, mut receiver) = (new_sender(&snapshot), new_receiver(&manager));
     let offer = sender.next_frame().unwrap().unwrap();
@@ -109,21 +109,21 @@ fn answer_to_unwanted(error: SnapshotError) -> Result<(), SendFault> {
         panic!("{received:?}");
     };
     assert_eq!(said, error);
-    assert!(manager.list().is_empty(), "nothing was begun");
+    assert!(manager.list().is_empty(), "no file was created");
     let handled = sender.handle(Duration::ZERO, reply);
     assert_eq!(sender.is_done(), handled.is_ok());
     handled
 }
 
 #[test]
-fn bad_input_offered_snapshot_of_an_absent_region() {
+fn bad_input_snapshot_of_an_absent_region_is_refused() {
     let fault = unwanted(SnapshotError::NoSuchRegion { region_id: REGION });
-    assert!(gives_up(&fault), "{fault}");
+    assert!(is_abandoned(&fault), "{fault}");
     assert!(fault.to_string().contains("region 7"), "{fault}");
 }
 
 #[test]
-fn bad_input_offered_snapshot_of_an_older_epoch_or_index() {
+fn bad_input_snapshot_with_an_older_epoch_or_index_is_refused() {
     let snapshot = snapshot();
     let newer = Region {
         region_epoch: Some(RegionEpoch {
@@ -134,16 +134,16 @@ fn bad_input_offered_snapshot_of_an_older_epoch_or_index() {
     };
     let error = check_install(snapshot.meta(), Some((&newer, 9)), []).unwrap_err();
     assert!(matches!(error, SnapshotError::StaleEpoch { .. }), "{error}");
-    assert!(gives_up(&unwanted(error)));
+    assert!(is_abandoned(&unwanted(error)));
     let error = check_install(snapshot.meta(), Some((&region(), 17)), []).unwrap_err();
     assert!(matches!(error, SnapshotError::Stale { .. }), "{error}");
-    // Found by seed 149 of the default swarm: a leader that has not heard that the follower is
-    // there already would offer it again for ever.
-    assert!(answer_to_unwanted(error).is_ok());
+    // Found by seed 149 of the default swarm: a leader that does not know that the follower has
+    // caught up would offer the snapshot forever.
+    assert!(offer_unwanted(error).is_ok());
 }
 
 #[test]
-fn bad_input_offered_snapshot_overlaps_another_region() {
+fn bad_input_snapshot_that_overlaps_another_region_is_refused() {
     let other = Region {
         id: 8,
         start_key: Bytes::from_static(b"l"),
@@ -151,16 +151,16 @@ fn bad_input_offered_snapshot_overlaps_another_region() {
     };
     let error = check_install(snapshot().meta(), None, [&other]).unwrap_err();
     assert!(matches!(error, SnapshotError::Overlapping { .. }));
-    assert!(gives_up(&unwanted(error)));
+    assert!(is_abandoned(&unwanted(error)));
 }
 
 #[test]
-fn too_many_at_once_are_refused_as_busy_and_tried_again() {
+fn too_many_concurrent_snapshots_are_refused_and_retried() {
     let mut slots = ReceiveSlots::new(1);
     let other = slots.enter(8, LEADER, TERM).unwrap();
     let refused = slots.enter(REGION, LEADER, TERM).unwrap_err();
     let fault = unwanted(refused.error);
-    assert!(!gives_up(&fault), "{fault}");
+    assert!(!is_abandoned(&fault), "{fault}");
     let SendFault::Refused { kind, .. } = fault else {
         panic!("{fault}");
     };
@@ -171,7 +171,7 @@ fn too_many_at_once_are_refused_as_busy_and_tried_again() {
 }
 
 #[test]
-fn a_second_stream_of_the_region_is_busy_until_the_first_is_closed() {
+fn second_stream_for_a_region_is_refused_until_the_first_closes() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let mut first = new_receiver(&manager);
     let end = run(&mut new_sender(&snapshot), &mut first, break_at(4));
@@ -179,12 +179,12 @@ fn a_second_stream_of_the_region_is_busy_until_the_first_is_closed() {
     let end = run(
         &mut new_sender(&snapshot),
         &mut new_receiver(&manager),
-        go_on,
+        keep_running,
     );
     let End::Refused(SnapshotError::Busy { region_id: REGION }, fault) = end else {
         panic!("{end:?}");
     };
-    assert!(!gives_up(&fault), "{fault}");
+    assert!(!is_abandoned(&fault), "{fault}");
     first.close().unwrap();
     assert_eq!(
         completes(&snapshot, &manager),
@@ -193,18 +193,18 @@ fn a_second_stream_of_the_region_is_busy_until_the_first_is_closed() {
 }
 
 #[test]
-fn bad_input_offers_that_do_not_fit_are_refused() {
+fn bad_input_misaddressed_or_malformed_offers_are_refused() {
     let snapshot = snapshot();
     let refused = |change: &dyn Fn(&mut RaftMessage)| {
         let manager = manager(&MemFiles::new());
         let mut message = raft_message(snapshot.meta());
         change(&mut message);
         let mut sender = SnapshotSender::new(snapshot.clone(), message, &options(), Duration::ZERO);
-        let end = run(&mut sender, &mut new_receiver(&manager), go_on);
+        let end = run(&mut sender, &mut new_receiver(&manager), keep_running);
         let End::Refused(error, fault) = end else {
             panic!("{end:?}");
         };
-        assert!(gives_up(&fault), "{fault}");
+        assert!(is_abandoned(&fault), "{fault}");
         assert!(manager.list().is_empty());
         error
     };
@@ -238,7 +238,7 @@ fn bad_input_offers_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn bad_input_frames_out_of_turn_end_the_stream() {
+fn bad_input_out_of_order_frames_end_the_stream() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let chunk = || frame(Frame::Chunk(snapshot.read_chunk(0, 0).unwrap()));
     let offer = || new_sender(&snapshot).next_frame().unwrap().unwrap();
@@ -269,7 +269,7 @@ fn bad_input_frames_out_of_turn_end_the_stream() {
 }
 
 #[test]
-fn bad_input_answers_that_do_not_fit_end_the_stream() {
+fn bad_input_unexpected_responses_end_the_stream() {
     let snapshot = snapshot();
     let meta = snapshot.meta();
     let progress = |id, synced: &[u64]| {
@@ -291,7 +291,7 @@ fn bad_input_answers_that_do_not_fit_end_the_stream() {
         sender.next_frame().unwrap();
         let mut last = Ok(());
         for reply in replies {
-            assert_eq!(last, Ok(()), "only the last one does not fit");
+            assert_eq!(last, Ok(()), "only the last response is invalid");
             last = sender.handle(MS, reply);
             while last.is_ok() && sender.next_frame().unwrap().is_some() {}
         }
@@ -314,7 +314,7 @@ fn bad_input_answers_that_do_not_fit_end_the_stream() {
 }
 
 #[test]
-fn bad_input_full_disk_refuses_the_stream_and_keeps_what_is_synced() {
+fn bad_input_full_disk_ends_the_stream_and_keeps_synced_data() {
     let (snapshot, files) = (snapshot(), MemFiles::new());
     let manager = manager(&files);
     let mut seen = 0;
@@ -332,7 +332,7 @@ fn bad_input_full_disk_refuses_the_stream_and_keeps_what_is_synced() {
     let End::Refused(SnapshotError::DiskFull { .. }, fault) = end else {
         panic!("{end:?}");
     };
-    assert!(gives_up(&fault), "raft comes back later");
+    assert!(is_abandoned(&fault), "Raft retries later");
     assert_eq!(
         completes(&snapshot, &manager),
         chunks_of(snapshot.meta()) - 3
@@ -340,7 +340,7 @@ fn bad_input_full_disk_refuses_the_stream_and_keeps_what_is_synced() {
 }
 
 #[test]
-fn a_failed_sync_while_a_stream_ends_is_fatal() {
+fn failed_sync_while_closing_a_stream_is_fatal() {
     let (snapshot, files) = (snapshot(), MemFiles::new());
     let manager = manager(&files);
     let mut receiver = new_receiver(&manager);

@@ -1,9 +1,9 @@
-//! Streams that break, and receivers and senders that start again.
+//! Transfers resume after streams break, and after receivers or senders restart.
 
 use super::*;
 
 #[test]
-fn a_broken_stream_resumes_at_what_was_synced() {
+fn broken_stream_resumes_after_the_synced_data() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let all = chunks_of(snapshot.meta());
     for cut in [0, 1, 7] {
@@ -12,13 +12,13 @@ fn a_broken_stream_resumes_at_what_was_synced() {
         assert!(matches!(end, End::Broken), "{end:?}");
         receiver.close().unwrap();
     }
-    // The next one carries what is missing and not a chunk more.
+    // The next stream carries exactly the missing chunks.
     assert_eq!(completes(&snapshot, &manager), all - 8);
 }
 
 #[test]
-fn a_restarted_receiver_resumes_at_what_was_synced() {
-    // More than is received between two syncs.
+fn restarted_receiver_resumes_after_the_synced_data() {
+    // The snapshot is larger than the amount received between two syncs.
     let snapshot = snapshot_of(17, 20, 1 << 20);
     let files = MemFiles::new();
     let options = TransferOptions::default();
@@ -31,19 +31,19 @@ fn a_restarted_receiver_resumes_at_what_was_synced() {
     let mut receiver = new_receiver(&manager(&files));
     let end = run(&mut sender(), &mut receiver, break_at(19));
     assert!(matches!(end, End::Broken), "{end:?}");
-    // A power cut: nothing is closed, and what was not synced is gone.
+    // Simulate a power loss: nothing is closed, and unsynced data is lost.
     let files = files.crash_hard();
     drop(receiver);
     let manager = manager(&files);
     let mut second = sender();
-    let end = run(&mut second, &mut new_receiver(&manager), go_on);
+    let end = run(&mut second, &mut new_receiver(&manager), keep_running);
     assert!(matches!(end, End::Delivered(_)), "{end:?}");
     assert_eq!(second.chunks_sent(), all - 16, "16 MiB of 19 were synced");
     assert_same(&snapshot, &manager);
 }
 
 #[test]
-fn another_snapshot_discards_the_parts_of_the_last() {
+fn new_snapshot_discards_the_partial_files_of_the_previous_one() {
     let (old, new, manager) = (
         snapshot(),
         snapshot_of(18, 20, CHUNK),
@@ -58,8 +58,8 @@ fn another_snapshot_discards_the_parts_of_the_last() {
 }
 
 #[test]
-fn a_restarted_sender_offers_the_same_snapshot_and_resumes() {
-    // Generated anew from the same state, in a folder of its own: the id is the same.
+fn restarted_sender_offers_the_same_snapshot_and_resumes() {
+    // A snapshot that is regenerated from the same state in another directory has the same ID.
     let (first, second) = (snapshot(), snapshot());
     let manager = manager(&MemFiles::new());
     let mut receiver = new_receiver(&manager);
@@ -70,7 +70,7 @@ fn a_restarted_sender_offers_the_same_snapshot_and_resumes() {
 }
 
 #[test]
-fn a_damaged_part_is_found_at_the_end_and_sent_again_alone() {
+fn corrupt_file_is_detected_at_the_end_and_only_it_is_resent() {
     let (snapshot, files) = (snapshot(), MemFiles::new());
     let manager = manager(&files);
     let flip = |frame: &mut SnapshotFrame| {
@@ -92,7 +92,7 @@ fn a_damaged_part_is_found_at_the_end_and_sent_again_alone() {
     };
     assert_eq!(kind, SnapshotRefusalKind::DamagedFile);
     nothing_is_complete(&manager);
-    // One of two files of the same length.
+    // Only one of the two equally long files is resent.
     assert_eq!(
         completes(&snapshot, &manager),
         chunks_of(snapshot.meta()) / 2
@@ -100,7 +100,7 @@ fn a_damaged_part_is_found_at_the_end_and_sent_again_alone() {
 }
 
 #[test]
-fn a_silent_receiver_is_given_up_after_the_stall_time() {
+fn silent_receiver_times_out_after_the_stall_time() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let (mut sender, mut receiver) = (new_sender(&snapshot), new_receiver(&manager));
     let stall = options().stall_time;
@@ -115,14 +115,14 @@ fn a_silent_receiver_is_given_up_after_the_stall_time() {
     assert_eq!(sender.stalls_at(), stall * 2 - MS);
     let fault = sender.check_stall(stall * 2 - MS).unwrap_err();
     assert!(matches!(fault, SendFault::Stalled { .. }));
-    assert!(!gives_up(&fault), "another stream may do better");
-    // Time spent for the rate limit is not the receiver's.
-    sender.forgive(stall * 2);
+    assert!(!is_abandoned(&fault), "a stalled stream is retried");
+    // Time spent waiting for the rate limit does not count against the receiver.
+    sender.reset_stall_timer(stall * 2);
     sender.check_stall(stall * 3 - MS).unwrap();
 }
 
 #[test]
-fn a_silent_sender_is_given_up_and_its_parts_stay() {
+fn silent_sender_times_out_and_its_partial_files_are_kept() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let mut receiver = new_receiver(&manager);
     let end = run(&mut new_sender(&snapshot), &mut receiver, break_at(4));
@@ -132,14 +132,17 @@ fn a_silent_sender_is_given_up_and_its_parts_stay() {
     assert!(receiver.check_stall(stall - MS).is_none());
     assert_eq!(receiver.progress().unwrap().0, 4 * CHUNK as u64);
     let Some(Received::Refused { error, reply }) = receiver.check_stall(stall) else {
-        panic!("the stream was not given up");
+        panic!("the stream did not time out");
     };
     assert!(matches!(
         error,
         SnapshotError::Stalled { silent_ms: 10_000 }
     ));
     assert!(matches!(reply.reply, Some(Reply::Refused(_))));
-    assert!(receiver.check_stall(stall * 9).is_none(), "once is enough");
+    assert!(
+        receiver.check_stall(stall * 9).is_none(),
+        "it times out once"
+    );
     assert!(receiver.progress().is_none());
     assert_eq!(
         completes(&snapshot, &manager),
@@ -147,11 +150,11 @@ fn a_silent_sender_is_given_up_and_its_parts_stay() {
     );
 }
 
-/// Frames and answers are lost, doubled, damaged and cut off, and the receiver loses its
-/// power, by a seed. Whatever comes, the snapshot arrives whole within a bounded number of
-/// streams, and its message is given out only then.
+/// A seed decides how frames and responses are lost, duplicated, corrupted and cut off, and when
+/// the receiver loses power. The snapshot must always arrive intact within a bounded number of
+/// streams, and its message must be delivered only then.
 #[test]
-fn any_stream_of_faults_ends_with_the_whole_snapshot() {
+fn snapshot_arrives_intact_despite_random_faults() {
     let snapshot = snapshot();
     for seed in 0..300 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -180,7 +183,7 @@ fn any_stream_of_faults_ends_with_the_whole_snapshot() {
     }
 }
 
-/// Returns true if the message was given out.
+/// Runs one stream with random faults, and returns whether the message was delivered.
 fn faulty_stream(
     rng: &mut ChaCha8Rng,
     sender: &mut SnapshotSender<MemFiles>,
@@ -200,7 +203,7 @@ fn faulty_stream(
         let copies = if fault == 2 { 2 } else { u32::from(fault != 3) };
         for _ in 0..copies {
             let lost = rng.random_range(0..120) == 0;
-            let answered = match receiver.handle(Duration::ZERO, frame.clone(), wanted) {
+            let handled = match receiver.handle(Duration::ZERO, frame.clone(), wanted) {
                 Received::Reply(reply) if lost => {
                     drop(reply);
                     Ok(())
@@ -217,12 +220,12 @@ fn faulty_stream(
                     sender.handle(Duration::ZERO, reply)
                 }
             };
-            if answered.is_err() {
+            if handled.is_err() {
                 return false;
             }
         }
     }
-    // It waits for an answer that was lost.
+    // The sender is waiting for a response that was lost.
     assert!(sender.check_stall(options().stall_time).is_err());
     false
 }

@@ -14,7 +14,7 @@ pub(super) struct Collector {
     keep_time: Duration,
     gc_interval: Duration,
     next_gc: Option<Duration>,
-    /// When each snapshot was first seen here.
+    /// When the collector first saw each snapshot.
     seen: BTreeMap<SnapshotKey, Duration>,
 }
 
@@ -28,9 +28,10 @@ impl Collector {
         }
     }
 
-    /// Removes snapshot files that are no longer needed. A snapshot that was made here goes once it is older
-    /// than twice the time for which a leader sends it, or once a newer one was made. A received one goes
-    /// once its region has applied as much, or once it is old and not being installed.
+    /// Removes snapshot files that are no longer needed. A generated snapshot is removed after
+    /// twice the time for which a leader sends it, or sooner if a newer one exists. A received
+    /// snapshot is removed once its region has applied up to its index, or once it is old and not
+    /// being installed.
     pub(super) fn step<E: SnapshotEngine>(
         &mut self,
         now: Duration,
@@ -47,7 +48,8 @@ impl Collector {
         for info in &listed {
             self.seen.entry(info.key).or_insert(now);
         }
-        // A sender may still be about to open one of the older snapshots of a region.
+        // A sender may be about to open one of a region's older snapshots, so those are kept
+        // briefly too.
         let newest = |info: &SnapshotInfo| {
             let later = |other: &SnapshotInfo| {
                 (other.key.origin, other.key.region_id) == (info.key.origin, info.key.region_id)
@@ -56,8 +58,8 @@ impl Collector {
             !listed.iter().any(later)
         };
         let mut failed = None;
-        // One moment for all records of a region: while an install begins they change
-        // together.
+        // Read all records from one engine snapshot, because a region's records change together
+        // when an install starts.
         let view = shared.kv.snapshot();
         let keep = |info: &SnapshotInfo| {
             let age = now.saturating_sub(self.seen.get(&info.key).copied().unwrap_or(now));
@@ -79,7 +81,7 @@ impl Collector {
                 }
             }
         };
-        // What cannot be removed now is tried again, and removed by the next start.
+        // Files that cannot be removed now are retried later, and removed at the next startup.
         let _ = shared.snapshots.retain(keep);
         match failed {
             Some((region_id, error)) if error.is_fatal() => {
@@ -90,13 +92,14 @@ impl Collector {
     }
 }
 
-/// What a region can still do with a snapshot that was received for it.
+/// Whether a region can still use a snapshot that was received for it.
 enum Use {
-    /// It is in Applying with this snapshot (rule `install-repeated`: its files stay).
+    /// The region is in state Applying with this snapshot, so the files must be kept (rule
+    /// `install-repeated`).
     Installed,
-    /// It may yet be told to install it.
+    /// The region may still install the snapshot.
     Possible,
-    /// It has applied as much: raft takes it no more.
+    /// The region has applied up to the snapshot's index, so Raft would no longer accept it.
     Superseded,
 }
 

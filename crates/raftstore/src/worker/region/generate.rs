@@ -1,7 +1,8 @@
 //! Generates snapshots, each from an engine snapshot that is taken when its job starts.
 //!
-//! Jobs start in the order of their arrival. One that is much smaller than all running jobs starts at once and
-//! takes turns with them. Jobs of similar size do not: each would finish later and retain its log for longer.
+//! Jobs start in arrival order. A job that is much smaller than all running jobs starts immediately
+//! and is interleaved with them. Jobs of similar size are not interleaved, because each would
+//! finish later and retain its log for longer.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,14 +17,14 @@ use crate::message::job::JobDone;
 
 /// Interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A job starts beside the running ones if each of them is more than this many times as large.
+/// A job starts alongside the running jobs if each of them is more than this many times as large.
 const SIZE_RATIO: u64 = 4;
-/// Most running jobs. Each holds an engine snapshot and an open file.
+/// Maximum number of running jobs. Each holds an engine snapshot and an open file.
 const RUNNING_MAX: usize = 4;
 
 struct Waiting {
     region_id: u64,
-    /// Estimated in the first step after its arrival.
+    /// The region's size, estimated in the first step after the job arrives.
     bytes: Option<u64>,
 }
 
@@ -36,9 +37,9 @@ struct Running<E: SnapshotEngine> {
 
 pub(super) struct Generators<E: SnapshotEngine> {
     waiting: VecDeque<Waiting>,
-    /// The first has the next turn.
+    /// The running jobs in round-robin order. The first job runs next.
     running: VecDeque<Running<E>>,
-    /// Bytes of keys and values that were read and not yet counted by the driver.
+    /// Size of the keys and values that were read but not yet counted by the driver.
     pub(super) read_bytes: u64,
 }
 
@@ -58,7 +59,7 @@ impl<E: SnapshotEngine> Generators<E> {
         });
     }
 
-    /// Drops the job of a region, and returns whether there was one.
+    /// Drops a region's job, and returns whether there was one.
     pub(super) fn cancel(&mut self, region_id: u64) -> bool {
         let before = self.waiting.len() + self.running.len();
         self.waiting.retain(|job| job.region_id != region_id);
@@ -70,7 +71,8 @@ impl<E: SnapshotEngine> Generators<E> {
         self.running.iter().map(|job| job.region_id)
     }
 
-    /// `is_blocked`: whether a region's job has to wait for an earlier one of another kind.
+    /// Returns whether a job can run. `is_blocked` says whether a region's job must wait for an
+    /// earlier job of another kind.
     pub(super) fn has_work(&self, is_blocked: impl Fn(u64) -> bool) -> bool {
         !self.running.is_empty() || self.waiting.iter().any(|job| !is_blocked(job.region_id))
     }
@@ -86,11 +88,12 @@ impl<E: SnapshotEngine> Generators<E> {
         for job in self.waiting.iter_mut().filter(|job| job.bytes.is_none()) {
             job.bytes = Some(estimate(shared, job.region_id)?);
         }
-        // Estimates miss the data in memtables.
+        // Estimates exclude the data in memtables, so also consider the bytes already read.
         let size = |job: &Running<E>| job.bytes.max(job.generator.read_bytes());
         let smallest = self.running.iter().map(size).min();
         let may_start = |job: &Waiting| {
-            // Without a least size, empty regions could overtake each other, and a large one, forever.
+            // Without a minimum size, empty regions could overtake each other and starve a large
+            // region.
             let bytes = job.bytes.unwrap_or_default().max(budget_bytes as u64);
             let bytes = bytes.saturating_mul(SIZE_RATIO);
             smallest.is_none_or(|smallest| bytes < smallest) && !is_blocked(job.region_id)
@@ -103,7 +106,8 @@ impl<E: SnapshotEngine> Generators<E> {
         let Some(mut job) = self.running.pop_front() else {
             return Ok(None);
         };
-        // Planted: index and data are of one engine snapshot (rule `same-snapshot`).
+        // Planted fault: reads the data from a newer engine snapshot than the index (rule
+        // `same-snapshot`).
         #[cfg(feature = "planted-faults")]
         if planted!(SnapshotIndexFromMemory) {
             job.generator.switch_view(shared.kv.snapshot());

@@ -1,13 +1,16 @@
-//! The region worker: generates, installs and clears whole regions, in small steps ([`RegionWorker::step`]).
+//! The region worker, which generates and installs snapshots and clears region data, in small steps
+//! ([`RegionWorker::step`]).
 //!
-//! Inspect   Checks whether a snapshot can still be sent, or measures a region. These jobs take one step and go
-//!           first.
-//! Write     Installs and clears run in the order of their arrival (`write`).
-//! Generate  Snapshots for other stores take turns with them, so that a large one holds up neither (`generate`).
-//! Collect   Snapshot files that are no longer needed are removed between steps (`collect`).
+//! * Inspections check whether a snapshot can still be sent, or measure a region. They take one
+//!   step and have priority.
+//! * Installs and clears run in arrival order (`write`).
+//! * Snapshot generation is interleaved with installs and clears, so that a large snapshot blocks
+//!   neither (`generate`).
+//! * Snapshot files that are no longer needed are removed between steps (`collect`).
 //!
-//! Invariant: the jobs of one region end in order. An install or clear cancels the region's snapshot, and a
-//! later snapshot waits for it. So a new peer never gets the snapshot of an earlier one.
+//! Invariant: the jobs of one region finish in order. An install or clear cancels the generation of
+//! the region's snapshot, and a later generation waits for it. So a new peer never receives an
+//! earlier peer's snapshot.
 
 mod collect;
 mod generate;
@@ -31,7 +34,7 @@ use collect::Collector;
 use generate::Generators;
 use write::Writer;
 
-/// The process must end: a worker cannot continue.
+/// An error that prevents a worker from continuing. The process must stop.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("region {region_id}: {job}: {error}")]
 pub struct WorkerFault {
@@ -39,7 +42,7 @@ pub struct WorkerFault {
     pub region_id: u64,
     /// What the worker was doing.
     pub job: &'static str,
-    /// Why it failed.
+    /// The underlying error.
     pub error: SnapshotError,
 }
 
@@ -56,32 +59,32 @@ fn fault(region_id: u64, job: &'static str, error: impl Into<SnapshotError>) -> 
 pub struct RunningJob {
     /// The region.
     pub region_id: u64,
-    /// True: a snapshot is being installed. False: one is being generated.
+    /// True for an install, and false for a snapshot generation.
     pub install: bool,
 }
 
-/// What all kinds of job work on.
+/// The resources that all kinds of job share.
 struct Shared<E: SnapshotEngine> {
     kv: E,
     snapshots: SnapshotManager<E::Files>,
     local_regions: Arc<LocalRegionsCell>,
 }
 
-/// Generates, installs and clears regions.
+/// Generates and installs snapshots, and clears region data.
 pub struct RegionWorker<E: SnapshotEngine> {
     shared: Shared<E>,
     inspections: Vec<RegionJob>,
     writer: Writer<E>,
     generators: Generators<E>,
     collector: Collector,
-    /// Whether the last turn was the writer's.
+    /// Whether the writer had the last turn.
     has_written: bool,
     /// Responses that the next steps return.
     done: VecDeque<JobDone>,
 }
 
 impl<E: SnapshotEngine> RegionWorker<E> {
-    /// A worker without jobs.
+    /// Creates an idle worker.
     pub fn new(
         options: &StoreOptions,
         kv: E,
@@ -106,12 +109,12 @@ impl<E: SnapshotEngine> RegionWorker<E> {
     /// Queues a job.
     ///
     /// # Panics
-    /// On a `GcLog`, which is the log gc worker's.
+    /// If the job is a `GcLog`, which belongs to the log GC worker.
     pub fn push(&mut self, job: RegionJob) {
         let region_id = job.region_id();
         let error = match job {
             RegionJob::GcLog { .. } => {
-                panic!("region {region_id}: the region worker deletes no log")
+                panic!("region {region_id}: the region worker received a log GC job")
             }
             RegionJob::CheckGenerated { .. } | RegionJob::Measure { .. } => {
                 return self.inspections.push(job);
@@ -132,12 +135,12 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         self.writer.queue.push_back(job);
     }
 
-    /// True if a step at `now` would work on a job.
+    /// Returns whether a step at `now` would work on a job.
     pub fn has_work(&self, now: Duration) -> bool {
         self.has_unpaced_work(now) || self.can_generate()
     }
 
-    /// True if a step at `now` would work on a job even without a budget.
+    /// Returns whether a step at `now` would work on a job even with a budget of 0.
     pub fn has_unpaced_work(&self, now: Duration) -> bool {
         !self.done.is_empty() || !self.inspections.is_empty() || self.writer.has_work(now)
     }
@@ -146,29 +149,30 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         self.generators.has_work(|id| self.writer.involves(id))
     }
 
-    /// The snapshots that are being generated or installed. A clear takes a single step, so it is never listed.
+    /// Returns the snapshots that are being generated or installed. A clear takes a single step, so
+    /// it is never listed.
     pub fn running(&self) -> impl Iterator<Item = RunningJob> {
         let job = |install| move |region_id| RunningJob { region_id, install };
         let generating = self.generators.running().map(job(false));
         generating.chain(self.writer.running().map(job(true)))
     }
 
-    /// Bytes of keys and values read for snapshots since the last call.
+    /// Returns the size of the keys and values read for snapshots since the last call.
     pub fn take_read_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.generators.read_bytes)
     }
 
-    /// The region whose install is being retried, and why.
-    pub fn waits_because(&self) -> Option<&(u64, SnapshotError)> {
-        self.writer.waits_because.as_ref()
+    /// Returns the region whose install is being retried, and the reason.
+    pub fn retry_reason(&self) -> Option<&(u64, SnapshotError)> {
+        self.writer.retry_reason.as_ref()
     }
 
-    /// Does one step: reads about `budget_bytes` for a snapshot, handles one file or batch of an install, or
-    /// does an inspection or a clear. With a budget of 0 no snapshot is generated. Returns the response of a job
-    /// that has ended or progressed.
+    /// Performs one step: reads about `budget_bytes` for a snapshot, handles one file or batch of
+    /// an install, or runs an inspection or a clear. With a budget of 0, no snapshot is generated.
+    /// Returns the response of a job that has finished or made progress.
     ///
     /// # Errors
-    /// The process must end.
+    /// The worker cannot continue, and the process must stop.
     pub fn step(
         &mut self,
         now: Duration,
@@ -203,7 +207,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
             RegionJob::CheckGenerated { region_id, meta } => Ok(JobDone::GeneratedChecked {
                 region_id,
                 id: meta.id,
-                here: self.shared.snapshots.find_generated(&meta).is_some(),
+                exists: self.shared.snapshots.find_generated(&meta).is_some(),
             }),
             RegionJob::Measure {
                 region_id,
@@ -225,8 +229,8 @@ impl<E: SnapshotEngine> RegionWorker<E> {
             region_id,
             version: range_version(&region),
             bytes: found.bytes,
-            cuts: found.cuts,
-            gave_up: found.gave_up,
+            split_keys: found.split_keys,
+            search_abandoned: found.search_abandoned,
         })
     }
 }

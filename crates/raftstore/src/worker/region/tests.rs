@@ -1,4 +1,4 @@
-//! The order of jobs, counted in steps.
+//! Tests the order in which jobs finish, measured in steps.
 
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
@@ -14,10 +14,10 @@ use super::*;
 use crate::local_regions::{LocalRegion, LocalRegions, PeerView};
 
 const NOW: Duration = Duration::from_secs(1);
-/// Bytes of a value, and the budget of a step.
+/// The size of a value, and the budget of a step.
 const VALUE_BYTES: usize = 256;
 
-/// The region of the keys that begin with its id.
+/// Returns the region that covers the keys starting with its ID.
 fn region(id: u64) -> Region {
     Region {
         id,
@@ -37,7 +37,8 @@ fn key(region_id: u64, number: u8) -> Vec<u8> {
     keys::data_key(&[region_id as u8, number])
 }
 
-/// A worker on a store with these regions and their numbers of keys.
+/// Returns a worker for a store with the given regions, each specified as an ID and a number of
+/// keys.
 fn worker(regions: &[(u64, u8)]) -> RegionWorker<MemEngine> {
     let mut batch = WriteBatch::new();
     let mut entries = Vec::new();
@@ -69,7 +70,8 @@ fn worker(regions: &[(u64, u8)]) -> RegionWorker<MemEngine> {
     RegionWorker::new(&StoreOptions::default(), kv, snapshots, local_regions)
 }
 
-/// Steps until the worker is idle. Returns the jobs that have ended, each with its step.
+/// Steps the worker until it is idle. Returns the finished jobs, each with the step in which it
+/// finished.
 fn run(worker: &mut RegionWorker<MemEngine>) -> Vec<(usize, JobDone)> {
     let mut ended = Vec::new();
     for step in 0..10_000 {
@@ -129,17 +131,17 @@ fn order(ended: &[(usize, JobDone)]) -> Vec<u64> {
 }
 
 #[test]
-fn large_snapshot_holds_up_neither_small_ones_nor_installs() {
+fn large_snapshot_does_not_block_small_snapshots_or_installs() {
     let mut worker = worker(&[(2, 200), (3, 200), (4, 2), (5, 2)]);
     start(&mut worker, 2);
     (3..=5).for_each(|region_id| worker.push(RegionJob::Generate { region_id }));
     receive(&mut worker, 6);
     let ended = run(&mut worker);
     assert_eq!(order(&ended)[3..], [2, 3]);
-    // A small snapshot takes a few steps for each kind of content, also for an empty one.
+    // A small snapshot takes a few steps for each kind of content, even if that content is empty.
     let contents = strata_storage::snapshot::Content::ALL.len();
     assert!(ended[2].0 < 11 * contents, "{ended:?}");
-    // The second large one has not slowed down the first.
+    // The second large snapshot did not slow down the first.
     assert!(ended[4].0 - ended[3].0 >= 100, "{ended:?}");
 }
 
@@ -170,7 +172,7 @@ fn queued_installs_share_their_syncs() {
         receive(&mut worker, id);
     }
     kv.write(&stale, Durability::Synced).unwrap();
-    // How many regions are durably cleared, and how many are durably installed.
+    // Counts the regions that are durably cleared, and those that are durably installed.
     let progress = || {
         let is_cleared = |id: &u64| kv.durable().get(Cf::Raw, &key(*id, 99)).unwrap().is_none();
         let is_normal = |id: &u64| {
@@ -196,11 +198,11 @@ fn queued_installs_share_their_syncs() {
 }
 
 #[test]
-fn install_does_not_join_a_group_in_front_of_an_earlier_clear() {
+fn install_does_not_overtake_an_earlier_clear() {
     let mut worker = worker(&[]);
     receive(&mut worker, 2);
     for id in [13, 14] {
-        // Former owners of the range of region 3.
+        // These regions used to own the range of region 3.
         let region = Region { id, ..region(3) };
         worker.push(RegionJob::Clear { region });
     }
@@ -210,7 +212,7 @@ fn install_does_not_join_a_group_in_front_of_an_earlier_clear() {
 }
 
 #[test]
-fn install_cancels_the_snapshot_of_its_region_and_the_next_one_waits() {
+fn install_cancels_running_generation_and_delays_the_next_one() {
     let mut worker = worker(&[(2, 200)]);
     start(&mut worker, 2);
     receive(&mut worker, 2);
@@ -227,7 +229,7 @@ fn install_cancels_the_snapshot_of_its_region_and_the_next_one_waits() {
 }
 
 #[test]
-fn clear_cancels_the_snapshot_of_its_region() {
+fn clear_cancels_snapshot_generation_for_its_region() {
     let mut worker = worker(&[(2, 200)]);
     start(&mut worker, 2);
     worker.push(RegionJob::Clear { region: region(2) });

@@ -1,17 +1,19 @@
-//! Installs snapshots and clears the data of destroyed peers, strictly in the order of arrival. So a clear
-//! never overlaps an install (rule `clears-in-turn`). Consecutive jobs of one kind share their syncs.
+//! Installs snapshots and clears the data of destroyed peers, strictly in arrival order, so that a
+//! clear never overlaps an install (rule `clears-in-turn`). Consecutive jobs of the same kind share
+//! their syncs.
 //!
-//! Install   Verifies the files, unless they are unchanged since this process has read them back. Then it
-//!           clears the range, ingests the tables, and syncs the state Normal.
-//! Clear     Deletes the data of a destroyed peer, without the ranges that live regions cover when the job
-//!           runs. The apply state is deleted last, synced: a start that finds it knows that the destroy was
-//!           interrupted.
+//! * An install verifies the files, unless they are unchanged since this process read them back. It
+//!   then clears the range, ingests the tables, and syncs the state Normal.
+//! * A clear deletes a destroyed peer's data, except for ranges that live regions cover when the
+//!   job runs. The apply state is deleted last, with a sync. If it still exists at startup, the
+//!   destruction was interrupted.
 //!
-//! A full disk or a failed file operation during an install is retried after a pause. A damaged or missing file
-//! and a failed write end the process, because the region's old data are gone by then.
+//! If the disk is full or a file operation fails during an install, it is retried after a delay. A
+//! corrupt or missing file or a failed write stops the process, because the region's old data is
+//! gone by then.
 //!
-//! Invariant: from the beginning of its install, a region counts as live for every later clear, even before
-//! the directory shows it.
+//! Invariant: from the start of its install, a region counts as live for every later clear, even
+//! before it appears in `LocalRegions`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -27,25 +29,26 @@ use strata_storage::{Cf, Durability, Error, WriteBatch, keys};
 use super::{Shared, WorkerFault, fault};
 use crate::message::job::{JobDone, RegionJob};
 
-/// Pause before an install is retried.
+/// Delay before an install is retried.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
-/// Most jobs that share their syncs.
+/// Maximum number of jobs that share their syncs.
 const GROUP_MAX: usize = 32;
-/// Most bytes of snapshots that are installed together, unless there is only one. All wait for the slowest.
+/// Maximum total size of the snapshots that are installed together, because they all wait for the
+/// slowest. A single snapshot may be larger.
 const GROUP_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) struct Writer<E: SnapshotEngine> {
-    /// Installs and clears.
+    /// Queued installs and clears.
     pub(super) queue: VecDeque<RegionJob>,
     installer: Option<Installer<E>>,
-    /// Installed regions that the directory may not show yet.
+    /// Installed regions that may not appear in `LocalRegions` yet.
     installed: BTreeMap<u64, Region>,
-    /// Clears that are reported and still to be done: a planted fault.
+    /// For a planted fault: clears that were reported as done but have not run yet.
     #[cfg(feature = "planted-faults")]
     late_clears: VecDeque<Region>,
     not_before: Duration,
-    /// Failure of the last step of an install, with its region, until a step succeeds.
-    pub(super) waits_because: Option<(u64, SnapshotError)>,
+    /// The region and error of the last failed install step. Cleared when a step succeeds.
+    pub(super) retry_reason: Option<(u64, SnapshotError)>,
 }
 
 impl<E: SnapshotEngine> Writer<E> {
@@ -57,7 +60,7 @@ impl<E: SnapshotEngine> Writer<E> {
             #[cfg(feature = "planted-faults")]
             late_clears: VecDeque::new(),
             not_before: Duration::ZERO,
-            waits_because: None,
+            retry_reason: None,
         }
     }
 
@@ -65,19 +68,20 @@ impl<E: SnapshotEngine> Writer<E> {
         (self.installer.is_some() || !self.queue.is_empty()) && self.not_before <= now
     }
 
-    /// The regions whose snapshots are being installed.
+    /// Returns the regions whose snapshots are being installed.
     pub(super) fn running(&self) -> impl Iterator<Item = u64> {
         let snapshots = self.installer.iter().flat_map(Installer::snapshots);
         snapshots.map(|snapshot| snapshot.region().id)
     }
 
-    /// Whether a job of the region is queued or running.
+    /// Returns whether a job for the region is queued or running.
     pub(super) fn involves(&self, region_id: u64) -> bool {
         let queued = self.queue.iter().map(RegionJob::region_id);
         queued.chain(self.running()).any(|id| id == region_id)
     }
 
-    /// Handles one file or batch of an install, or starts the next jobs. Returns those that have ended.
+    /// Handles one file or batch of an install, or starts the next jobs. Returns the jobs that have
+    /// finished.
     pub(super) fn step(
         &mut self,
         now: Duration,
@@ -100,7 +104,8 @@ impl<E: SnapshotEngine> Writer<E> {
             region_id: region.id,
         };
         let done = regions.iter().map(cleared).collect();
-        // Planted: a clear runs in its turn and is answered afterwards (rule `clears-in-turn`).
+        // Planted fault: reports the clears as done now, but runs them later (rule
+        // `clears-in-turn`).
         #[cfg(feature = "planted-faults")]
         if planted!(LateClear) {
             self.late_clears.extend(regions);
@@ -109,7 +114,7 @@ impl<E: SnapshotEngine> Writer<E> {
         self.clear(shared, &regions).map(|()| done)
     }
 
-    /// The planted fault of a clear that runs when the worker is idle.
+    /// For a planted fault: runs a deferred clear when the worker is idle.
     #[cfg(feature = "planted-faults")]
     pub(super) fn clear_late(&mut self, shared: &Shared<E>) -> Result<(), WorkerFault> {
         match self.late_clears.pop_front() {
@@ -152,7 +157,7 @@ impl<E: SnapshotEngine> Writer<E> {
     ) -> Result<Vec<JobDone>, WorkerFault> {
         let stepped = installer.step(&self.live_regions(shared));
         let region_id = installer.region_id();
-        self.waits_because = None;
+        self.retry_reason = None;
         match stepped {
             Ok(Installed::Done) => {
                 let snapshots = installer.snapshots().iter();
@@ -164,8 +169,9 @@ impl<E: SnapshotEngine> Writer<E> {
             }
             Ok(Installed::Working) => {}
             Err(error @ (SnapshotError::DiskFull { .. } | SnapshotError::File { .. })) => {
-                // It can wait: the files are kept, and the region's state is Applying.
-                self.waits_because = Some((region_id, error));
+                // The install can be retried, because the files are kept and the region is in state
+                // Applying.
+                self.retry_reason = Some((region_id, error));
                 self.not_before = now + RETRY_WAIT;
             }
             Err(error) => return Err(fault(region_id, "installing a snapshot", error)),
@@ -188,11 +194,13 @@ impl<E: SnapshotEngine> Writer<E> {
         (shared.kv.write(&last, Durability::Synced)).map_err(|error| failed(last_id, error))
     }
 
-    /// The regions whose data must stay. Installs and clears ignore their own region in it.
+    /// Returns the regions whose data must be kept. Installs and clears ignore their own region in
+    /// this list.
     fn live_regions(&mut self, shared: &Shared<E>) -> Vec<Region> {
         let local_regions = shared.local_regions.load();
         self.installed.retain(|region_id, region| {
-            // Once the directory shows the region, it replaces this entry.
+            // Drop this entry once `LocalRegions` has an epoch of the region that is at least as
+            // new.
             let shown = local_regions.get(*region_id);
             let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
             shown.is_none_or(|entry| {

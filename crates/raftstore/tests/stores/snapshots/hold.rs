@@ -78,7 +78,7 @@ fn log_is_held_up_to_four_limits_beside_a_follower_of_an_earlier_version() {
         cluster.earlier_versions.insert(other);
     });
     assert!(truncated(&cluster, leader, region) > since);
-    let room = hold_of(&cluster, leader, region).room_bytes;
+    let room = hold_of(&cluster, leader, region).capacity_bytes;
     assert_eq!(room, Some(4 << 10));
 }
 
@@ -89,7 +89,7 @@ fn log_is_held_as_far_as_the_disk_of_a_follower_allows() {
         held_logs.set_free_space(12 << 10);
     });
     assert!(truncated(&cluster, leader, region) > since);
-    let room = hold_of(&cluster, leader, region).room_bytes;
+    let room = hold_of(&cluster, leader, region).capacity_bytes;
     assert_eq!(room, Some(6 << 10));
 }
 

@@ -284,7 +284,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 Some(frame) = reading.next(), if ready.is_none() => {
                     ready = Some(frame?);
                     // The own disk was waited for, not the receiver.
-                    sender.forgive(link.now());
+                    sender.reset_stall_timer(link.now());
                 }
                 () = sleep_until(link.instant(sender.stalls_at())) => {
                     sender.check_stall(link.now())?;
@@ -321,7 +321,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         let wait = self.link.rate.lock().take(self.link.now(), bytes);
         if !wait.is_zero() {
             sleep(wait).await;
-            sender.forgive(self.link.now());
+            sender.reset_stall_timer(self.link.now());
         }
     }
 

@@ -1,9 +1,9 @@
-//! When a session goes: by the clock of the region, and by the limit on their number.
+//! Sessions expire according to the region clock, and are evicted when there are too many.
 
 use super::*;
 
 #[test]
-fn session_expired_by_log() {
+fn session_is_expired_by_the_region_clock_in_the_log() {
     let mut replica = Replica::new();
     let idle = replica.open(1_000);
     let used = replica.open(1_000);
@@ -11,12 +11,13 @@ fn session_expired_by_log() {
         replica.one(6_000, append(&used, 1, "a")),
         CommandOutcome::Done
     );
-    // One millisecond before its time a session still lives, and lives on by its use.
+    // One millisecond before its expiry, a session is still valid, and using it extends its life.
     assert_eq!(
         replica.one(10_999, append(&idle, 1, "b")),
         CommandOutcome::Done
     );
-    // The clock of an entry without commands expires as well; nothing shows it yet.
+    // An entry without commands also advances the clock past the expiry, but does not remove the
+    // session.
     replica.index += 1;
     let task = EntriesTask {
         region_id: REGION,
@@ -30,7 +31,8 @@ fn session_expired_by_log() {
         .unwrap();
     output.write(&replica.kv).unwrap();
     assert_eq!(replica.sessions(), 2);
-    // A later leader with an older clock does not bring it back: the region's clock counts.
+    // A later leader with an older clock does not revive the session, because only the region clock
+    // counts.
     let mut replica = replica.restart_with_clock(16_000);
     assert_eq!(
         replica.one(2, append(&used, 1, "a")),
@@ -47,10 +49,10 @@ fn session_expired_by_log() {
 }
 
 #[test]
-fn oldest_session_goes_when_there_are_too_many() {
+fn least_recently_used_session_is_evicted_at_the_limit() {
     let mut replica = Replica::new();
     let sessions: Vec<Bytes> = (1..=4).map(|clock_ms| replica.open(clock_ms)).collect();
-    // The first is the one used last by now.
+    // This makes the first session the most recently used.
     assert_eq!(
         replica.one(5, append(&sessions[0], 1, "a")),
         CommandOutcome::Done
@@ -69,7 +71,7 @@ fn oldest_session_goes_when_there_are_too_many() {
             CommandOutcome::Done
         );
     }
-    // A smaller limit holds from the command on that brings it.
+    // A smaller limit takes effect with the command that carries it.
     assert!(matches!(
         replica.one(9, open(1)),
         CommandOutcome::SessionOpened(_)
@@ -82,13 +84,13 @@ fn oldest_session_goes_when_there_are_too_many() {
     assert_eq!(replica.sessions(), 1);
 }
 
-/// A leader whose clock is behind the region's leaves that where it is.
+/// The region clock does not advance while the leader's clock is behind it.
 #[test]
-fn session_in_use_stays_while_the_clock_stands_still() {
+fn active_session_is_not_evicted_while_the_clock_is_stopped() {
     let mut replica = Replica::new();
     let busy = replica.open(1000);
     for sequence in 1..=20 {
-        // Short commands that open a session each, as of a tool that ends behind them.
+        // Short-lived clients, such as command-line tools, each open a session for one operation.
         for _ in 0..3 {
             let short = replica.open(7);
             let outcome = replica.one(7, append(&short, 1, ""));

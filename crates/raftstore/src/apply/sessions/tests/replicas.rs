@@ -1,9 +1,10 @@
-//! The table on every replica: equal after restarts, in a snapshot, and damaged.
+//! The session table is the same on every replica after restarts and snapshots, and corruption is
+//! detected.
 
 use super::*;
 
-/// Replicas that batch differently, or start again between any two entries and read their
-/// tables from disk, hold the same bytes.
+/// Replicas hold the same bytes even if they batch differently, or restart between any two entries
+/// and reload their tables from disk.
 #[test]
 fn sessions_are_the_same_on_every_replica() {
     let mut steady = Replica::new();
@@ -17,7 +18,7 @@ fn sessions_are_the_same_on_every_replica() {
                 break;
             };
             let (id, sequence) = &mut sessions[pick as usize];
-            // Now and then the last one again, or one that leaves a gap.
+            // Occasionally repeat the last sequence number, or skip one.
             *sequence += [1, 0, 1, 1, 2][(step + at) as usize % 5];
             commands.push(append(id, *sequence, "x"));
         }
@@ -43,7 +44,7 @@ fn sessions_are_the_same_on_every_replica() {
 }
 
 #[test]
-fn damaged_record_stops_the_store() {
+fn corrupt_session_record_stops_the_store() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     let id: SessionId = session[..].try_into().unwrap();
@@ -64,9 +65,9 @@ fn damaged_record_stops_the_store() {
     assert!(fault.to_string().contains("session"), "{fault}");
 }
 
-/// A replica that got the region by a snapshot knows every session and its last answer.
+/// A replica that received the region in a snapshot knows every session and its last response.
 #[test]
-fn session_table_in_snapshot_answers_repeated_operations() {
+fn session_table_in_snapshot_deduplicates_retries() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     let idle = replica.open(2);
@@ -74,7 +75,7 @@ fn session_table_in_snapshot_answers_repeated_operations() {
     let files = MemFiles::new();
     let snapshot = replica.send_snapshot(&SnapshotManager::open(files, 1 << 20).unwrap());
     let engines = MemEngine::new_pair();
-    // What the other replica knew before is replaced.
+    // The snapshot replaces the other replica's existing sessions.
     let mut batch = WriteBatch::new();
     let stale = keys::session(REGION, &session_id(REGION, 3, 0));
     batch.put(Cf::Raft, stale, "left behind");

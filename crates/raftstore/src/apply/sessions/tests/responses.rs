@@ -1,43 +1,43 @@
-//! What one operation is answered: first, again, out of order, too late.
+//! Responses to first attempts, retries, out-of-order operations and unknown sessions.
 
 use super::*;
 
 #[test]
-fn session_id_is_the_place_of_its_command() {
+fn session_id_encodes_the_log_position_of_its_command() {
     let mut replica = Replica::new();
     let put = DataCommand {
         session: None,
         body: Some(append_body("k", "x")),
     };
     let outcomes = replica.apply(1, vec![open(4), put, open(4)]);
-    let id = |place: u8| {
+    let id = |position: u8| {
         let mut id = vec![0; 20];
-        (id[7], id[15], id[19]) = (REGION as u8, 6, place);
+        (id[7], id[15], id[19]) = (REGION as u8, 6, position);
         CommandOutcome::SessionOpened(id.into())
     };
     assert_eq!(outcomes, [id(0), CommandOutcome::Done, id(2)]);
 }
 
 #[test]
-fn session_replayed_is_answered_from_table() {
+fn replayed_operation_is_answered_from_the_session_table() {
     let mut replica = Replica::new();
     let session = replica.open(1);
-    let verdict = |succeeded, previous: Option<&str>| CommandOutcome::CompareAndSwap {
+    let cas_result = |succeeded, previous: Option<&str>| CommandOutcome::CompareAndSwap {
         succeeded,
         previous: previous.map(text),
     };
-    // In one entry, so that the answer comes from the batch under construction.
+    // Both attempts are in one entry, so the response is read from the pending batch.
     let outcomes = replica.apply(2, vec![append(&session, 1, "a"), append(&session, 1, "a")]);
     assert_eq!(outcomes, [CommandOutcome::Done, CommandOutcome::Done]);
     assert_eq!(replica.value("k").as_deref(), Some("a"));
-    // The whole answer is kept: that of a swap names the value seen before.
+    // The full response is retained, including the previous value of a compare-and-swap.
     let first = replica.one(3, swap(&session, 2, Some("a"), "b"));
-    assert_eq!(first, verdict(true, Some("a")));
+    assert_eq!(first, cas_result(true, Some("a")));
     let again = replica.one(4, swap(&session, 2, Some("a"), "b"));
     assert_eq!(again, first);
-    // Also where it failed, and though it would succeed by now.
+    // A failed compare-and-swap is also retained, even if the retry would now succeed.
     let failed = replica.one(5, swap(&session, 3, Some("c"), "d"));
-    assert_eq!(failed, verdict(false, Some("b")));
+    assert_eq!(failed, cas_result(false, Some("b")));
     let put = DataCommand {
         session: None,
         body: Some(append_body("k", "")),
@@ -50,7 +50,7 @@ fn session_replayed_is_answered_from_table() {
 }
 
 #[test]
-fn bad_input_another_operation_under_the_number_of_a_swap_gets_no_verdict() {
+fn bad_input_append_that_reuses_a_cas_sequence_number_is_refused() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     let first = replica.one(2, swap(&session, 1, None, "a"));
@@ -65,7 +65,7 @@ fn bad_input_another_operation_under_the_number_of_a_swap_gets_no_verdict() {
 }
 
 #[test]
-fn session_unknown_is_refused() {
+fn unknown_session_is_refused() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     let mut other = session.to_vec();
@@ -77,7 +77,7 @@ fn session_unknown_is_refused() {
         [CommandOutcome::SessionExpired, CommandOutcome::Done]
     );
     assert_eq!(replica.value("k").as_deref(), Some("b"));
-    // Refused, it leaves nothing behind, and never becomes known.
+    // The refused operation does not create the session, so a retry is refused too.
     assert_eq!(replica.sessions(), 1);
     assert_eq!(
         replica.one(3, append(&other, 1, "a")),
@@ -86,7 +86,7 @@ fn session_unknown_is_refused() {
 }
 
 #[test]
-fn bad_input_sequence_goes_back() {
+fn bad_input_sequence_that_goes_back_or_skips_is_refused() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     for sequence in 1..=3 {
@@ -101,7 +101,7 @@ fn bad_input_sequence_goes_back() {
         };
         assert_eq!(outcome, refused);
     }
-    // None of them moved the session.
+    // None of the refused operations advanced the session.
     assert_eq!(
         replica.one(11, append(&session, 3, "a")),
         CommandOutcome::Done
@@ -111,7 +111,7 @@ fn bad_input_sequence_goes_back() {
         CommandOutcome::Done
     );
     assert_eq!(replica.value("k").as_deref(), Some("aaab"));
-    // A fresh session has no last answer to repeat.
+    // A new session has no retained response to return.
     let fresh = replica.open(13);
     assert!(matches!(
         replica.one(14, append(&fresh, 0, "x")),
@@ -146,7 +146,7 @@ fn refused_operation_may_be_sent_again() {
 }
 
 #[test]
-fn value_that_would_grow_too_large_is_a_verdict() {
+fn value_too_large_outcome_is_retained_for_retries() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     assert_eq!(
@@ -158,7 +158,8 @@ fn value_that_would_grow_too_large_is_a_verdict() {
         limit_bytes: 12,
     };
     assert_eq!(replica.one(3, append(&session, 2, "7654321")), too_large);
-    // As every verdict it uses up its number: sent again, it stays what it was.
+    // This outcome consumes the sequence number like any other, so a retry receives the same
+    // response.
     let delete = within(&session, 3, Body::Write(deletion("k")));
     assert_eq!(replica.one(4, append(&session, 2, "7654321")), too_large);
     assert_eq!(replica.one(5, delete), CommandOutcome::Done);

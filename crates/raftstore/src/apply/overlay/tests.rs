@@ -1,4 +1,4 @@
-//! The overlay against a plain map: reads, ranges and deletions of a pending batch.
+//! Compares the overlay with a plain map, using reads, scans and deletions in a pending batch.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ fn key(at: u8) -> Vec<u8> {
     vec![at]
 }
 
-/// Random changes, half of them written and half pending: reads through the overlay agree
-/// with a plain map.
+/// Makes random changes, of which half are written and half stay pending. Reads through the overlay
+/// must match a plain map.
 #[test]
-fn reads_agree_with_a_map() {
+fn overlay_reads_match_a_plain_map() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let engine = MemEngine::new(EngineKind::Kv);
@@ -55,9 +55,9 @@ fn reads_agree_with_a_map() {
     }
 }
 
-/// Each command of an entry may replace a large value whose bytes are not in the log.
+/// Every command in a small entry may rewrite a large value, as appends do.
 #[test]
-fn batch_holds_one_value_of_a_key_that_is_replaced_again_and_again() {
+fn batch_keeps_one_value_of_a_repeatedly_overwritten_key() {
     const VALUE_BYTES: usize = 1 << 20;
     let engine = MemEngine::new(EngineKind::Kv);
     let mut overlay = Overlay::default();
@@ -76,10 +76,10 @@ fn batch_holds_one_value_of_a_key_that_is_replaced_again_and_again() {
     assert_eq!(found, Some(vec![99; VALUE_BYTES].into()));
 }
 
-/// Scans of the system region merge pending records into the engine's, both ways, and stop
-/// where the visitor says so.
+/// Scans of the system region merge pending records with stored ones in both directions, and stop
+/// when the visitor breaks.
 #[test]
-fn system_scans_agree_with_a_map() {
+fn system_scans_match_a_plain_map() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let engine = MemEngine::new(EngineKind::Kv);

@@ -1,4 +1,4 @@
-//! What the directory finds, and what a view shows of its peer.
+//! Tests for lookups in `LocalRegions` and for the state that a `PeerView` publishes.
 
 use super::*;
 use crate::error::Error;
@@ -16,9 +16,9 @@ fn numbers(term: u64, leader: u64) -> PeerNumbers {
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Neighbours are looked up by their boundaries; here each region is asked.
+/// Compares the lookup by boundaries with a check of every region.
 #[test]
-fn overlapping_regions_are_all_that_share_keys() {
+fn overlapping_returns_every_region_that_shares_keys() {
     let region = |id, start: &'static str, end: &'static str| Region {
         id,
         start_key: start.into(),
@@ -33,7 +33,7 @@ fn overlapping_regions_are_all_that_share_keys() {
         view: Arc::default(),
         split_off: Arc::default(),
     };
-    // With a hole from `f` to `k`.
+    // No region covers the keys from `f` to `k`.
     let all = [("", "c"), ("c", "f"), ("k", "p"), ("p", "")];
     let all: Vec<_> = (2..)
         .zip(all)
@@ -59,7 +59,7 @@ fn overlapping_regions_are_all_that_share_keys() {
 }
 
 #[test]
-fn read_of_a_range_that_has_changed_is_refused() {
+fn read_is_refused_after_the_region_range_changes() {
     let view = Arc::new(PeerView::default());
     let region = Region {
         id: 2,
@@ -90,7 +90,7 @@ fn read_of_a_range_that_has_changed_is_refused() {
         reply: Reply::new(|_| {}),
     };
     assert_eq!(task.superseded(), None);
-    // Half of the keys are another region's now.
+    // A split has moved half of the keys to another region.
     publish(5);
     let refusal = task.superseded();
     assert!(
@@ -100,7 +100,7 @@ fn read_of_a_range_that_has_changed_is_refused() {
 }
 
 #[test]
-fn generation_moves_with_leader_term_and_a_lost_lease() {
+fn generation_changes_on_a_new_leader_new_term_or_lost_lease() {
     let view = PeerView::default();
     let mut last = view.generation();
     let mut moved = |view: &PeerView| {
@@ -117,7 +117,7 @@ fn generation_moves_with_leader_term_and_a_lost_lease() {
     view.publish(&numbers(6, 1), None, Duration::ZERO);
     assert!(
         moved(&view) && !view.holds_lease(Duration::ZERO),
-        "a lease given up"
+        "a lost lease"
     );
     view.publish(&numbers(7, 1), Some(SECOND), Duration::ZERO);
     assert!(moved(&view) && view.holds_lease(Duration::ZERO), "a term");
@@ -130,7 +130,7 @@ fn generation_moves_with_leader_term_and_a_lost_lease() {
 
 #[test]
 #[should_panic(expected = "the applied index of a peer went from 7 to 6")]
-fn applied_index_never_goes_back() {
+fn publishing_a_lower_applied_index_panics() {
     let view = PeerView::default();
     for applied in [7, 6] {
         let numbers = PeerNumbers {
@@ -143,15 +143,15 @@ fn applied_index_never_goes_back() {
 }
 
 #[test]
-#[should_panic(expected = "the directory went from generation 2 to 2")]
-fn directory_is_replaced_by_a_later_one_only() {
+#[should_panic(expected = "the local regions went from generation 2 to 2")]
+fn swapping_local_regions_requires_a_newer_generation() {
     let cell = LocalRegionsCell::new(LocalRegions::new(1, Vec::new()));
     cell.swap(LocalRegions::new(2, Vec::new()));
     cell.swap(LocalRegions::new(2, Vec::new()));
 }
 
 #[test]
-fn directory_finds_regions_by_id_and_key() {
+fn local_regions_are_found_by_id_and_by_key() {
     let entry = |id, start: &'static [u8], end: &'static [u8]| LocalRegion {
         region: Arc::new(Region {
             id,

@@ -1,5 +1,5 @@
-//! Entries of any bytes, applied by two replicas: they do the same, or stop over the same
-//! entry with the same words. Nothing else stops them.
+//! Two replicas apply entries with arbitrary bytes. They must produce the same result, or stop at
+//! the same entry with the same error. They must never panic.
 
 use prost::Message as _;
 use strata_fuzz::{Mutator, run};
@@ -15,17 +15,17 @@ use strata_proto::stratapb::{
 };
 use strata_storage::{EngineKind, MemEngine};
 
-use super::*;
 use crate::apply::sessions::session_id;
+use crate::apply::*;
 use crate::system::{SystemView, SystemViewError, SystemWrites};
 
 const REGION: u64 = 7;
 const SYSTEM: u64 = 1;
 
-/// Keeps each command under its length.
-struct Keeping;
+/// A state machine that stores each command, keyed by its length.
+struct RecordingStateMachine;
 
-impl SystemStateMachine for Keeping {
+impl SystemStateMachine for RecordingStateMachine {
     fn apply(
         &self,
         view: &dyn SystemView,
@@ -59,7 +59,7 @@ fn region(id: u64) -> Region {
 }
 
 fn replica() -> (ApplyShard, MemEngine) {
-    let mut shard = ApplyShard::new(1, 64 << 20, Arc::new(Keeping), Arc::default());
+    let mut shard = ApplyShard::new(1, 64 << 20, Arc::new(RecordingStateMachine), Arc::default());
     let state = RaftApplyState {
         applied_index: 5,
         applied_term: 5,
@@ -112,7 +112,7 @@ fn bodies() -> Vec<Body> {
     ]
 }
 
-/// The data of an entry as a leader proposes it.
+/// Returns a valid entry command, as a leader would propose it.
 fn command(mutator: &mut Mutator, index: u64) -> EntryCommand {
     let bodies = bodies();
     let count = 1 + mutator.number() % 3;
@@ -153,7 +153,7 @@ fn compact_log(index: u64) -> EntryCommand {
     })
 }
 
-/// A change of peers with what its context must say.
+/// Returns an encoded conf change with a matching context.
 fn conf_change() -> Vec<u8> {
     use strata_proto::eraftpb::{ConfChangeSingle, ConfChangeType};
     let peer = Peer {
@@ -219,12 +219,12 @@ fn apply_one(
     });
     let output = shard.apply(kv, vec![task])?;
     kv.write(&output.batch, output.durability)
-        .expect("the engine in memory takes every batch");
+        .expect("the in-memory engine accepts every batch");
     Ok(output)
 }
 
 #[test]
-fn fuzz_entries_are_applied_alike_or_stop_the_store_with_a_word() {
+fn fuzz_entries_apply_identically_or_stop_the_store_with_an_error() {
     let (mut applied, mut refused, mut changed) = (0, 0, 0);
     run("entries", 3_000, |mutator| {
         let (mut one, mut other) = (replica(), replica());
@@ -253,7 +253,7 @@ fn fuzz_entries_are_applied_alike_or_stop_the_store_with_a_word() {
                         ApplyFault::CorruptEntry { .. } | ApplyFault::UnknownEntry { .. }
                     );
                     assert!(known, "{first}");
-                    // The process has stopped.
+                    // A real process would stop here.
                     break;
                 }
                 (first, second) => panic!("{first:?} and {second:?} of {entry:?}"),
