@@ -1,8 +1,8 @@
-//! A store's side of the control plane: when it reports, and what it does with the responses.
+//! A store's side of the control plane: it sends reports and acts on the responses.
 //!
-//! The newest report of each region waits here until the leader of region 1 has taken it. A new leader starts
-//! without reports, so the store then reports all regions again. The driver sends one message at a time, and
-//! follows each with [`Agent::on_reply`] or [`Agent::on_failure`].
+//! The latest report of each region is queued here until the leader of region 1 has received it. A
+//! new leader starts without reports, so the store then reports all regions again. The driver sends
+//! one message at a time, and calls [`Agent::on_reply`] or [`Agent::on_failure`] after each.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,48 +19,48 @@ use strata_raftstore::{KNOWN_LEVEL, PeerChange, PeerChangeKind, RequestBody};
 
 use crate::loads::LoadMeter;
 
-/// How long a manual leader transfer stands.
+/// How long a manual leader transfer is protected from balancing.
 pub(crate) const PIN_TIME: Duration = Duration::from_secs(600);
 /// Pause between messages while steps or decisions are expected. It doubles while nothing changes.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause, and so the longest that a first step waits for its store.
+/// The maximum pause, which bounds how long an operator's first step waits to reach its store.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What the driver has its store do.
+/// An action that the driver performs on its store.
 #[derive(Debug)]
 pub enum Action {
-    /// Report all regions that it leads.
+    /// Report all regions that the store leads.
     ReportAll,
     /// Execute a request. The result is not needed: the scheduler sees it in the reports.
     Request {
-        /// The region.
+        /// The target region.
         region_id: u64,
         /// The epoch at which the request applies.
         epoch: RegionEpoch,
-        /// The change.
+        /// The leader transfer or membership change.
         body: RequestBody,
     },
-    /// Take a message as if another store had sent it.
+    /// Deliver a Raft message as if another store had sent it.
     Deliver(Box<RaftMessage>),
 }
 
-/// See the module.
+/// Batches a store's reports to the scheduler, and turns the responses into actions.
 #[derive(Debug, Default)]
 pub struct Agent {
     waiting: BTreeMap<u64, RegionHeartbeatRequest>,
-    /// The leader of region 1, with its term if that is known, to which all regions were reported.
+    /// The leader of region 1 to which all regions were reported, and its term if known.
     reported_to: Option<(u64, u64)>,
-    /// Term in the last response; 0: unknown.
+    /// The term in the last response, or 0 if unknown.
     term: u64,
     next_at: Duration,
     pause: Duration,
     decisions: Option<ClusterDecisions>,
     sent: StoreCondition,
-    /// Regions whose leader a user has moved from here, with the end of [`PIN_TIME`].
+    /// Regions whose leader a user has moved away from this store, and when each pin expires.
     pins: BTreeMap<u64, Duration>,
     has_sent_pins: bool,
     loads: LoadMeter,
-    /// As in the responses, until it is 0 once.
+    /// The lagging region named in the last response. Stays 0 once the store has caught up.
     lagging_region: Option<u64>,
 }
 
@@ -74,20 +74,21 @@ impl Agent {
         );
     }
 
-    /// Takes the leader of region 1 and its term, as the store knows them now.
+    /// Records the current leader and term of region 1. Requests a full report if they have
+    /// changed.
     pub fn on_leader(&mut self, leader: (u64, u64)) -> Option<Action> {
         (self.reported_to.replace(leader) != Some(leader)).then(|| {
             self.term = 0;
-            self.start_over()
+            self.report_all()
         })
     }
 
-    fn start_over(&mut self) -> Action {
+    fn report_all(&mut self) -> Action {
         (self.next_at, self.has_sent_pins) = (Duration::ZERO, false);
         Action::ReportAll
     }
 
-    /// A user moves the leader of one of the store's regions.
+    /// Protects a user's leader transfer of one of the store's regions from balancing.
     pub fn pin(&mut self, now: Duration, region_id: u64) {
         self.pins.insert(region_id, now + PIN_TIME);
         (self.next_at, self.has_sent_pins) = (now, false);
@@ -98,7 +99,7 @@ impl Agent {
         self.loads.count(now, keys);
     }
 
-    /// Why the store has not caught up since it started; `None` once it has.
+    /// Returns why the store has not caught up since it started, or `None` once it has.
     #[must_use]
     pub fn lag(&self) -> Option<String> {
         match self.lagging_region {
@@ -108,7 +109,8 @@ impl Agent {
         }
     }
 
-    /// The next message, if one is due or `is_urgent`. The driver adds the store's identity and statistics.
+    /// Returns the next message if one is due or `is_urgent` is set. The driver adds the store's
+    /// identity and statistics.
     pub fn next_message(
         &mut self,
         now: Duration,
@@ -151,7 +153,7 @@ impl Agent {
         })
     }
 
-    /// No leader has taken the message.
+    /// Requeues the reports of a message that did not reach the leader.
     pub fn on_failure(&mut self, message: RegionReports) {
         for report in message.regions {
             self.waiting.entry(region_id(&report)).or_insert(report);
@@ -159,14 +161,15 @@ impl Agent {
         (self.reported_to, self.next_at) = (None, Duration::ZERO);
     }
 
-    /// Takes the response to a message. The next one follows within `interval`.
+    /// Handles the response to a message, and schedules the next message within `interval`.
     pub fn on_reply(
         &mut self,
         now: Duration,
         interval: Duration,
         reply: RegionReportsReply,
     ) -> Vec<Action> {
-        // A new cluster reaches its level at once, although an upgrade may take days.
+        // Report quickly while the level is rising, so that a new cluster reaches it at once. Back
+        // off when it stalls, because an upgrade may take days.
         let is_rising = reply.decisions != self.decisions
             && reply
                 .decisions
@@ -181,18 +184,19 @@ impl Agent {
         if self.sent.catching_up {
             self.lagging_region = Some(reply.lagging_region_id);
         }
-        // Only stores with a peer of region 1 see by themselves that the same store leads in a new term.
+        // A store without a peer of region 1 has no other way to see that the leader was
+        // re-elected.
         let is_new_term = ![0, reply.term].contains(&std::mem::replace(&mut self.term, reply.term));
         let steps = reply.steps.into_iter().filter_map(request);
         let mut actions: Vec<_> = steps
             .chain(reply.stale_peers.into_iter().map(tombstone))
             .collect();
-        actions.extend(is_new_term.then(|| self.start_over()));
+        actions.extend(is_new_term.then(|| self.report_all()));
         actions
     }
 }
 
-/// `None` if the step is malformed.
+/// Converts a step to a request. Returns `None` if the step is malformed.
 fn request(step: RegionStep) -> Option<Action> {
     let changes = step.changes.iter().map(|change| {
         let kind = match ConfChangeType::try_from(change.change_type).ok()? {
@@ -273,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_report_of_each_region_waits() {
+    fn only_the_latest_report_of_each_region_is_queued() {
         let terms = |sent: &RegionReports| {
             sent.regions
                 .iter()
@@ -290,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_term_gets_all_regions_and_the_remaining_pins() {
+    fn all_regions_and_pins_are_resent_in_a_new_term() {
         let mut agent = Agent::default();
         agent.pin(NOW, 2);
         assert_eq!(message(&mut agent, NOW).pinned.len(), 1);

@@ -1,4 +1,4 @@
-//! Commands of the scheduler's state machine as their senders build and read them.
+//! Builds commands for the scheduler's state machine, and decodes its responses.
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,67 +11,68 @@ use strata_proto::stratapb::{
 /// Why a command had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// The state machine refused it; says why.
+    /// The state machine refused the command for the given reason.
     #[error("the scheduler refused the command: {0}")]
     Refused(String),
-    /// The response does not decode.
+    /// The response cannot be decoded.
     #[error("the scheduler's response is malformed")]
     Malformed,
 }
 
-/// The fields of a response that was not refused.
+/// The response to a command that was not refused.
 pub type Response = SystemResponse;
 
 fn request(body: Body) -> Bytes {
     SystemRequest { body: Some(body) }.encode_to_vec().into()
 }
 
-/// Takes `count` ids; the response names the first.
+/// Builds a command that allocates `count` IDs. The response contains the first one.
 pub fn allocate_ids(count: u32) -> Bytes {
     request(Body::AllocateIds(AllocateIds { count }))
 }
 
-/// Raises the timestamp mark to `until_ms`, milliseconds since 1970; the response names
-/// the mark in force.
+/// Builds a command that raises the timestamp high-water mark to `until_ms`, in Unix milliseconds.
+/// The response contains the resulting mark.
 pub fn reserve_timestamps(until_ms: u64) -> Bytes {
     request(Body::ReserveTimestamps(ReserveTimestamps { until_ms }))
 }
 
-/// Records a store.
+/// Builds a command that records a store.
 pub fn put_store(store: Store) -> Bytes {
     request(Body::PutStore(PutStore { store: Some(store) }))
 }
 
-/// Replaces the store list of the preceding version; the response holds the list in force.
+/// Builds a command that replaces the previous version of the store list. The response contains the
+/// resulting list.
 pub(crate) fn replace_stores(list: StoreList) -> Bytes {
     request(Body::ReplaceStores(list))
 }
 
-/// Records a region whose range or peers changed.
+/// Builds a command that records a region whose range or peers changed.
 pub fn report_region(region: Region) -> Bytes {
     request(Body::ReportRegion(ReportRegion {
         region: Some(region),
     }))
 }
 
-/// Records regions whose range or peers changed. For a cluster at
+/// Builds a command that records regions whose range or peers changed. Requires
 /// [`SPLIT_LEVEL`](strata_raftstore::SPLIT_LEVEL).
 pub fn report_regions(regions: Vec<Region>) -> Bytes {
     request(Body::ReportRegions(ReportRegions { regions }))
 }
 
-/// Decides what keys of API v1 are, unless that is decided. For a cluster at
+/// Builds a command that sets the API v1 mode, unless it is already set. Requires
 /// [`SPLIT_LEVEL`](strata_raftstore::SPLIT_LEVEL).
-pub fn decide_version1(requested: Version1Use) -> Bytes {
+pub fn decide_v1_mode(requested: Version1Use) -> Bytes {
     request(Body::DecideVersion1(DecideVersion1 {
         wish: requested.into(),
     }))
 }
 
-/// Reads the state machine's response.
+/// Decodes the state machine's response.
 ///
 /// # Errors
-/// [`CommandError`].
+/// Returns [`CommandError`] if the command was refused or the response is malformed.
 pub fn read_response(bytes: Bytes) -> Result<Response, CommandError> {
     let response = SystemResponse::decode(bytes).map_err(|_| CommandError::Malformed)?;
     if response.refused.is_empty() {

@@ -1,16 +1,16 @@
-//! The regions of the cluster in key order: range, peers and epoch of each.
+//! The range, peers and epoch of every region of the cluster, in key order.
 //!
-//! Keys and boundaries are in the form that region boundaries have on the wire. A range is
-//! half-open; an empty end is unbounded.
+//! Keys are in the wire format of region boundaries. Ranges are half-open, and an empty end key
+//! means unbounded.
 //!
-//! Report    A region's new range is cut out of the ranges of older regions. An older region keeps what is
-//!           not covered until a newer region covers that, too. A client that is sent to the old region
-//!           learns the present one from that region's store.
+//! When a region reports a new range, that range is cut out of the ranges of older regions. An
+//! older region keeps the remainder until a newer region covers that too. A client that is sent to
+//! the old region learns the current region from the store.
 //!
 //! Invariants
-//! * No two ranges overlap, and a report never makes a hole.
+//! * No two ranges overlap, and a report never creates a gap.
 //! * A report is refused if it overlaps a region that is not older.
-//! * A region's epoch never falls.
+//! * A region's epoch never decreases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -21,41 +21,41 @@ use strata_raft::planted;
 
 use crate::records::SYSTEM_REGION_ID;
 
-/// All regions but region 1.
+/// An index of all regions except region 1, by ID and by key.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RegionDirectory {
-    /// As last reported.
+    /// The regions as last reported.
     by_id: BTreeMap<u64, Region>,
-    /// By start key: disjoint ranges, each with its region. A region may have several, all within the
-    /// range that it reported.
+    /// Disjoint ranges by start key, each with its region. A region may have several, all within
+    /// the range that it reported.
     ranges: BTreeMap<Bytes, Region>,
 }
 
-/// A record that a report changes.
+/// A change to a stored record, caused by a report.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Change {
-    /// The record of a region; `None`: it has no range any more.
+    /// The new record of a region, or `None` if the region no longer has a range.
     Region(u64, Option<Region>),
-    /// The range that begins at a key; `None`: no range begins there any more.
+    /// The range that starts at a key, or `None` if no range starts there any more.
     Range(Bytes, Option<Region>),
 }
 
-/// Effect of a report.
+/// The effect of a report on the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReportVerdict {
-    /// The directory says the same already.
+    /// The directory already contains this state of the region.
     Known,
-    /// The region is new or changed, and overlaps older regions.
+    /// The region is new or has changed, and may overlap older regions.
     Changed {
-        /// Ids of these regions, ascending, without its own.
+        /// The IDs of the other regions that it overlaps, in ascending order.
         replaced: Vec<u64>,
     },
 }
 
-/// Why a report is not taken. The directory stays as it is.
+/// Why a report was refused. The directory is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReportRefused {
-    /// No id, no epoch, no peers, an empty range, or region 1.
+    /// The region lacks an ID, an epoch or peers, has an empty range, or is region 1.
     #[error("region {0} is malformed or not for the directory")]
     Malformed(u64),
     /// The directory knows a newer state of the region.
@@ -64,18 +64,18 @@ pub enum ReportRefused {
          than {known_conf_ver}:{known_version}"
     )]
     StaleEpoch {
-        /// The region.
+        /// The reported region.
         region_id: u64,
-        /// Membership version of the report.
+        /// The `conf_ver` in the report.
         reported_conf_ver: u64,
-        /// Range version of the report.
+        /// The `version` in the report.
         reported_version: u64,
-        /// Membership version of the directory.
+        /// The `conf_ver` in the directory.
         known_conf_ver: u64,
-        /// Range version of the directory.
+        /// The `version` in the directory.
         known_version: u64,
     },
-    /// Range or peers differ under the same epoch.
+    /// The epoch is the same, but the range or peers differ.
     #[error("region {0}: range or peers differ under the same epoch")]
     SameEpochDiffers(u64),
     /// Another region that is not older holds part of the range.
@@ -89,8 +89,8 @@ pub enum ReportRefused {
 }
 
 impl RegionDirectory {
-    /// A directory of these regions; later ones win over earlier ones with the same id,
-    /// region 1 is left out.
+    /// Creates a directory of these regions, except region 1. If an ID repeats, the last region
+    /// wins.
     pub fn new(regions: impl IntoIterator<Item = Region>) -> Self {
         let mut directory = RegionDirectory::default();
         for region in regions {
@@ -99,31 +99,31 @@ impl RegionDirectory {
         directory
     }
 
-    /// Number of regions.
+    /// Returns the number of regions.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// True if there is no region.
+    /// Returns whether the directory has no regions.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// The region with an id; never region 1.
+    /// Returns the region with this ID, or `None` for region 1 and unknown regions.
     pub fn by_id(&self, region_id: u64) -> Option<&Region> {
         self.by_id.get(&region_id)
     }
 
-    /// The region that holds a key.
+    /// Returns the region that contains a key.
     pub fn find(&self, key: &[u8]) -> Option<&Region> {
         let (_, region) = self
             .ranges
             .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)))
             .next_back()?;
-        ends_behind(region, key).then_some(region)
+        ends_after(region, key).then_some(region)
     }
 
-    /// The region just left of the one that holds a key.
+    /// Returns the left neighbour of the region that contains a key.
     pub fn previous(&self, key: &[u8]) -> Option<&Region> {
         let holder = self.find(key)?;
         let (_, previous) = self
@@ -133,8 +133,8 @@ impl RegionDirectory {
         (previous.end_key == holder.start_key).then_some(previous)
     }
 
-    /// Regions in key order from the one that holds `start`, those that begin before
-    /// `end` (empty: all).
+    /// Iterates in key order over the regions that overlap `start..end`. An empty `end` is
+    /// unbounded.
     pub fn scan<'a>(
         &'a self,
         start: &'a [u8],
@@ -150,12 +150,12 @@ impl RegionDirectory {
             .map(|(_, region)| region)
     }
 
-    /// All ranges in the order of their keys, each with its region.
+    /// Iterates over all ranges in key order, each as a region with that range.
     pub fn ranges(&self) -> impl Iterator<Item = &Region> {
         self.ranges.values()
     }
 
-    /// The first key that no region holds; `None`: every key has one.
+    /// Returns the first key that no region contains, or `None` if the key space is covered.
     pub fn first_hole(&self) -> Option<&Bytes> {
         static FIRST: Bytes = Bytes::new();
         let mut next = Some(&FIRST);
@@ -168,7 +168,7 @@ impl RegionDirectory {
         next
     }
 
-    /// All regions as they were last reported, by id.
+    /// Iterates over all regions as last reported, in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &Region> {
         self.by_id.values()
     }
@@ -176,8 +176,8 @@ impl RegionDirectory {
     /// Checks a report without applying it.
     ///
     /// # Errors
-    /// [`ReportRefused`].
-    pub fn judge(&self, region: &Region) -> Result<ReportVerdict, ReportRefused> {
+    /// Returns [`ReportRefused`] if the report is malformed, stale or conflicting.
+    pub fn check(&self, region: &Region) -> Result<ReportVerdict, ReportRefused> {
         let epoch = well_formed_epoch(region)?;
         if let Some(known) = self.by_id.get(&region.id) {
             let known_epoch = known.region_epoch.unwrap_or_default();
@@ -199,8 +199,8 @@ impl RegionDirectory {
         }
         let mut replaced = BTreeSet::new();
         for other in self.scan(&region.start_key, &region.end_key) {
-            // A scan starts at the region that holds the key, or behind it, so every region that it
-            // yields overlaps.
+            // The scan starts at or after the region that contains the start key, so every region
+            // that it yields overlaps the reported range.
             if other.id == region.id {
                 continue;
             }
@@ -220,29 +220,29 @@ impl RegionDirectory {
     /// Applies a report.
     ///
     /// # Errors
-    /// [`ReportRefused`]; the directory stays as it is.
+    /// Returns [`ReportRefused`] and leaves the directory unchanged if the report fails the check.
     pub fn take(&mut self, region: Region) -> Result<ReportVerdict, ReportRefused> {
-        let verdict = self.judge(&region)?;
+        let verdict = self.check(&region)?;
         if let ReportVerdict::Changed { replaced } = &verdict {
             self.place(region, replaced);
         }
         Ok(verdict)
     }
 
-    /// Applies reports one after the other, skips those that are refused or change nothing, and returns
-    /// the changed records.
-    pub(crate) fn take_all(&mut self, regions: Vec<Region>) -> Vec<Change> {
+    /// Applies reports in order, skipping those that are refused or change nothing. Returns the
+    /// changed records.
+    pub(crate) fn apply_all(&mut self, regions: Vec<Region>) -> Vec<Change> {
         let mut changes = Vec::new();
         for region in regions {
-            if let Ok(ReportVerdict::Changed { replaced }) = self.judge(&region) {
+            if let Ok(ReportVerdict::Changed { replaced }) = self.check(&region) {
                 changes.extend(self.place(region, &replaced));
             }
         }
         changes
     }
 
-    /// Cuts the region's range out of those that it overlaps, of the regions `older` and its own. The caller
-    /// has judged the report.
+    /// Inserts a region and cuts its range out of the overlapping ranges, which belong to the
+    /// regions in `older` or to the region itself. The caller has checked the report.
     fn place(&mut self, region: Region, older: &[u64]) -> Vec<Change> {
         if let Some(known) = self.by_id.get(&region.id) {
             let old = known.region_epoch.unwrap_or_default();
@@ -261,8 +261,9 @@ impl RegionDirectory {
         for other in overlapped {
             self.ranges.remove(&other.start_key);
             changes.push(Change::Range(other.start_key.clone(), None));
-            // Planted: what a report does not cover stays where it is.
-            let left = parts_left(&other, &region).filter(|_| !planted!(UncoveredRangeDropped));
+            // Keep the parts that the report does not cover. The planted fault drops them.
+            let left =
+                remaining_parts(&other, &region).filter(|_| !planted!(UncoveredRangeDropped));
             for part in left {
                 changes.push(Change::Range(part.start_key.clone(), Some(part.clone())));
                 self.ranges.insert(part.start_key.clone(), part);
@@ -288,7 +289,8 @@ impl RegionDirectory {
         changes
     }
 
-    /// Removes a region with its range. Only for records below level 2, where a region has one range.
+    /// Removes a region and its range. Only for records below level 2, where a region has one
+    /// range.
     pub(crate) fn remove(&mut self, region_id: u64) {
         if let Some(region) = self.by_id.remove(&region_id)
             && self
@@ -300,7 +302,7 @@ impl RegionDirectory {
         }
     }
 
-    /// Replaces the region with the same id, without a check.
+    /// Inserts a region without checking it, replacing any region with the same ID.
     pub(crate) fn insert(&mut self, region: Region) {
         if region.id == SYSTEM_REGION_ID {
             return;
@@ -323,26 +325,26 @@ impl RegionDirectory {
     }
 }
 
-/// The parts of a range before and behind another one.
-fn parts_left(range: &Region, taken: &Region) -> impl Iterator<Item = Region> {
+/// Returns the parts of `range` before and after `taken`.
+fn remaining_parts(range: &Region, taken: &Region) -> impl Iterator<Item = Region> {
     let front = (range.start_key < taken.start_key).then(|| Region {
         end_key: taken.start_key.clone(),
         ..range.clone()
     });
-    let is_behind = !taken.end_key.is_empty() && ends_behind(range, &taken.end_key);
-    let behind = is_behind.then(|| Region {
+    let has_back = !taken.end_key.is_empty() && ends_after(range, &taken.end_key);
+    let back = has_back.then(|| Region {
         start_key: taken.end_key.clone(),
         ..range.clone()
     });
-    front.into_iter().chain(behind)
+    front.into_iter().chain(back)
 }
 
-/// True if the region's end lies behind the key.
-fn ends_behind(region: &Region, key: &[u8]) -> bool {
+/// Returns whether the region ends after the key.
+fn ends_after(region: &Region, key: &[u8]) -> bool {
     region.end_key.is_empty() || key < &region.end_key[..]
 }
 
-/// The epoch of a region, if the directory can hold it.
+/// Returns the region's epoch, or an error if the region is malformed.
 fn well_formed_epoch(region: &Region) -> Result<RegionEpoch, ReportRefused> {
     let range_is_empty = !region.end_key.is_empty() && region.start_key >= region.end_key;
     match region.region_epoch {
@@ -391,7 +393,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn regions_are_found_by_key_and_region_1_never() {
+    fn lookup_finds_user_regions_but_never_region_1() {
         let directory = three();
         let find = |key: &str| directory.find(key.as_bytes()).map(|region| region.id);
         assert_eq!(find(""), Some(2));
@@ -406,7 +408,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn no_region_comes_before_a_gap() {
+    fn previous_region_is_not_found_across_a_gap() {
         let mut directory = three();
         directory.remove(3);
         assert_eq!(directory.find(b"h"), None);
@@ -414,7 +416,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_region_that_goes_takes_no_other_with_it() {
+    fn removing_a_region_keeps_another_with_the_same_start_key() {
         let mut directory = three();
         directory.insert(region(5, "g", "k", 2, 2));
         directory.remove(3);
@@ -422,7 +424,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn scans_start_at_the_holder_and_stop_before_the_end() {
+    fn scan_returns_exactly_the_overlapping_regions() {
         let directory = three();
         assert_eq!(ids(directory.scan(b"", b"")), [2, 3, 4]);
         assert_eq!(ids(directory.scan(b"h", b"")), [3, 4]);
@@ -456,9 +458,9 @@ pub(crate) mod tests {
         );
     }
 
-    /// A split is reported by its parts, one after the other, in any order, and some may be late.
+    /// The parts of a split may be reported separately, in any order and with delays.
     #[test]
-    fn report_cuts_older_regions_and_never_leaves_a_hole() {
+    fn report_trims_older_regions_without_leaving_a_gap() {
         let parts = [
             region(7, "g", "j", 1, 3),
             region(8, "j", "m", 1, 3),
@@ -471,13 +473,13 @@ pub(crate) mod tests {
                 let ends: Vec<_> = directory.ranges().map(|one| one.end_key.clone()).collect();
                 let starts = directory.ranges().skip(1).map(|one| one.start_key.clone());
                 let starts: Vec<_> = starts.chain([Bytes::new()]).collect();
-                assert_eq!(starts, ends, "{order:?}, behind {at}");
+                assert_eq!(starts, ends, "{order:?}, after {at}");
             }
             assert_eq!(ids(directory.ranges()), [2, 7, 8, 3, 4]);
             let shown: Vec<_> = directory.scan(b"g", b"p").cloned().collect();
             assert_eq!(shown, parts);
         }
-        // Until the new region has said so, its keys are found where they were.
+        // Until the new region reports, its keys still map to the old region.
         let mut directory = three();
         directory.take(parts[2].clone()).unwrap();
         let found = directory.find(b"h").unwrap();
@@ -485,7 +487,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_report_replaces_what_is_older_and_refuses_what_is_not() {
+    fn report_is_accepted_only_if_overlapping_regions_are_older() {
         let mut directory = three();
         assert_eq!(
             directory.take(region(9, "h", "k", 1, 1)),

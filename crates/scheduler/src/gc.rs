@@ -1,4 +1,4 @@
-//! The safe points of garbage collection, as region 1 replicates them. Crate `txn` decides when they move.
+//! The GC safe points that region 1 replicates. The `txn` crate decides when they advance.
 //!
 //! Invariants
 //! * Neither safe point decreases, and the GC safe point never exceeds the transaction safe point.
@@ -13,18 +13,18 @@ use strata_raftstore::{SystemView, SystemViewError};
 
 use crate::records::GC_KEY;
 
-/// Most service safe points.
+/// Maximum number of service safe points.
 const SERVICES_MAX: usize = 256;
-/// Longest ID of a service, in bytes.
+/// Maximum length of a service ID, in bytes.
 const SERVICE_ID_BYTES_MAX: usize = 256;
 
-/// The command for region 1. Its response holds the state in force.
+/// Builds a command that updates the GC state. The response contains the resulting state.
 pub fn update_gc(update: UpdateGc) -> Bytes {
     let body = Some(Body::UpdateGc(update));
     SystemRequest { body }.encode_to_vec().into()
 }
 
-/// Reads the state. It may list services that have expired.
+/// Reads the GC state. It may list services that have expired.
 ///
 /// # Errors
 /// The view failed, or the record is corrupt.
@@ -33,7 +33,7 @@ pub fn read_gc_state(view: &dyn SystemView) -> Result<GcState, SystemViewError> 
         .map_err(|error| SystemViewError(format!("the GC state: {error}")))
 }
 
-/// The state after a change, or why it is refused.
+/// Returns the state after a change, or the reason why the change is refused.
 pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<GcState, String> {
     match change {
         Change::BeginRound(target) => {
@@ -58,7 +58,8 @@ fn set_service(state: &mut GcState, now_ms: u64, service: ServiceSafePoint) -> R
     }
     let is_removal = service.expires_ms <= now_ms;
     if !is_removal && service.safe_point < state.txn_safe_point {
-        // The caller learns this from the safe point in the response. Its earlier hold stays.
+        // Too late: the caller sees this from the safe point in the response. Its earlier service
+        // safe point is kept.
         return Ok(());
     }
     state

@@ -1,19 +1,19 @@
-//! What the leader of region 1 knows and decides for one term.
+//! The in-memory state and decisions of region 1's leader during one term.
 //!
-//! Load     [`LeaderState::new`] starts with the replicated state of region 1.
-//! Report   [`LeaderState::on_reports`] takes the reports of a store. Differences from the replicated state are
-//!          returned as [`Update`]s, each to be replicated as one command.
-//! Written  [`LeaderState::on_response`] takes the outcome of each. Only then does the directory change, so that
-//!          lookups find replicated regions only. A failed update is repeated with the next report of the
-//!          region or store. Changes that were reported during a successful write are written next, at
-//!          once.
-//! Tick     [`LeaderState::tick`] updates the store list and runs the scheduling policies.
-//! End      The object is dropped at the end of the term, as another leader may write then.
+//! 1. [`LeaderState::new`] starts from the replicated state of region 1.
+//! 2. [`LeaderState::on_reports`] handles a store's reports. It returns differences from the
+//!    replicated state as [`Update`]s, each of which is replicated as one command.
+//! 3. [`LeaderState::on_response`] handles the outcome of an update. The directory changes only
+//!    then, so lookups find only replicated regions. A failed update is retried with the next
+//!    report of its region or store. Changes reported during a successful write are written
+//!    immediately after it.
+//! 4. [`LeaderState::tick`] updates the store list and runs the scheduling policies.
+//! 5. The state is dropped when the term ends, because another leader may then write.
 //!
 //! Invariants
-//! * A region or store has at most one update under way.
-//! * Regions that are reported together are replicated together, up to a limit: all parts of a split are in
-//!   one update where all stores know how to take them.
+//! * A region or store has at most one update in flight.
+//! * Regions that are reported together are replicated together, up to a limit. So all parts of a
+//!   split are in one update, provided that all stores support that command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,11 +28,11 @@ use strata_proto::stratapb::{
 use strata_raftstore::{MEMBERSHIP_LEVEL, SPLIT_LEVEL};
 
 use crate::command::{
-    Response, allocate_ids, decide_version1, put_store, replace_stores, report_region,
+    Response, allocate_ids, decide_v1_mode, put_store, replace_stores, report_region,
     report_regions,
 };
 use crate::directory::{RegionDirectory, ReportRefused, ReportVerdict};
-use crate::level::{decisions, is_left_out, record_of};
+use crate::level::{decisions, is_removed_store, record_of};
 use crate::loads::Loads;
 use crate::lookup::choose_leader;
 use crate::records::{SYSTEM_REGION_ID, SystemState};
@@ -40,7 +40,7 @@ use crate::reports::Reports;
 use crate::schedule::{Schedule, Settings};
 use crate::stores::Stores;
 
-/// Most regions that are replicated in one step.
+/// Maximum number of regions in one update.
 const REGIONS_IN_UPDATE: usize = 256;
 
 /// A change to be replicated.
@@ -48,18 +48,18 @@ const REGIONS_IN_UPDATE: usize = 256;
 pub enum Update {
     /// Regions whose range or peers changed.
     Regions(Vec<Region>),
-    /// A store.
+    /// A store's record.
     Store(Box<Store>),
-    /// What keys of API v1 are.
-    Version1(Version1Use),
+    /// The API v1 mode.
+    V1Mode(Version1Use),
     /// The next store list.
     Stores(StoreList),
-    /// One peer id for each mention of an operator, by its region and number.
+    /// Allocates one peer ID per element. Each element is an operator's region ID and number.
     PeerIds(Vec<(u64, u64)>),
 }
 
 impl Update {
-    /// The command that replicates it, in a cluster that uses this level.
+    /// Builds the command that replicates this update at the cluster level `in_use`.
     #[must_use]
     pub fn command(&self, in_use: u64) -> Bytes {
         match self {
@@ -68,7 +68,7 @@ impl Update {
                 _ => report_regions(regions.clone()),
             },
             Update::Store(store) => put_store((**store).clone()),
-            Update::Version1(requested) => decide_version1(*requested),
+            Update::V1Mode(requested) => decide_v1_mode(*requested),
             Update::Stores(list) => replace_stores(list.clone()),
             Update::PeerIds(operators) => allocate_ids(operators.len() as u32),
         }
@@ -83,19 +83,19 @@ impl fmt::Display for Update {
                 write!(f, "regions {ids:?}")
             }
             Update::Store(store) => write!(f, "store {}", store.id),
-            Update::Version1(_) => f.write_str("the API v1 mode"),
+            Update::V1Mode(_) => f.write_str("the API v1 mode"),
             Update::Stores(list) => write!(f, "version {} of the store list", list.version),
             Update::PeerIds(_) => f.write_str("peer ids"),
         }
     }
 }
 
-/// Result of a report.
+/// The result of handling a store's reports.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReportOutcome {
-    /// Reports of regions, without stale and malformed ones.
+    /// The region reports that were neither stale nor malformed.
     pub fresh: Vec<RegionHeartbeatRequest>,
-    /// To be replicated.
+    /// The updates to replicate.
     pub updates: Vec<Update>,
     /// The decisions for all stores.
     pub decisions: ClusterDecisions,
@@ -103,16 +103,17 @@ pub struct ReportOutcome {
     pub reply: RegionReportsReply,
 }
 
-/// Result of an update that was replicated or failed.
+/// The result of an update that was replicated or has failed.
 #[derive(Debug, Default, PartialEq)]
 pub struct UpdateOutcome {
-    /// To be replicated next, as the regions changed again while they were written.
+    /// The next update to replicate, if the regions changed again during the write.
     pub next: Option<Update>,
-    /// The last region that the directory refused because a newer report had changed it, with the reason.
+    /// The last region that the directory refused because a newer report superseded it, and the
+    /// reason.
     pub refused: Option<(u64, ReportRefused)>,
 }
 
-/// See the module.
+/// The state that the leader of region 1 keeps in memory for one term.
 #[derive(Debug)]
 pub struct LeaderState {
     own_store: u64,
@@ -123,25 +124,26 @@ pub struct LeaderState {
     pub(crate) reports: Reports,
     pub(crate) loads: Loads,
     pub(crate) schedule: Schedule,
-    /// The level that each store reports to follow.
+    /// The cluster level that each store has reported following.
     followed: BTreeMap<u64, u64>,
     /// A store has reported that the cluster is not new, and so may have shown the hashed ID to clients.
     pub(crate) has_old_store: bool,
-    /// What keys of API v1 are.
+    /// The replicated API v1 mode.
     v1: Version1Use,
-    /// The first use that a store requested in this term. The outcome of its write may be unknown, so no
-    /// other use is ever written.
+    /// The first mode that a store requested in this term. The outcome of its write may be unknown,
+    /// so no other mode is ever written.
     proposed_v1: Version1Use,
     writing_v1: bool,
-    /// Regions and stores whose change is being written.
+    /// Regions and stores with an update in flight.
     writing_regions: BTreeSet<u64>,
     writing_stores: BTreeSet<u64>,
-    /// Stores whose removal is being replicated, or may have been: its outcome is unknown.
+    /// Stores whose removal is in flight or has an unknown outcome.
     leaving: BTreeSet<u64>,
 }
 
 impl LeaderState {
-    /// The lead of a store over what region 1 holds. `down_time`: how long a store may be silent.
+    /// Creates the state for a new term from region 1's replicated state. A store that is silent
+    /// for longer than `down_time` counts as down.
     #[must_use]
     pub fn new(own_store: u64, now: Duration, down_time: Duration, system: SystemState) -> Self {
         LeaderState {
@@ -163,24 +165,24 @@ impl LeaderState {
         }
     }
 
-    /// Takes the reports of one store. `members`: all known stores, with or without a record; `known`: the
-    /// decisions that the own store knows.
+    /// Handles the reports of one store. `members` lists all known stores, with or without a
+    /// record, and `known` holds the decisions that this store knows.
     pub fn on_reports(
         &mut self,
         now: Duration,
-        told: RegionReports,
+        message: RegionReports,
         members: impl IntoIterator<Item = u64>,
         known: &ClusterDecisions,
     ) -> ReportOutcome {
-        let (store_id, requested_v1) = (told.store_id, told.wished_v1());
-        let questions = told.regions.iter();
+        let (store_id, requested_v1) = (message.store_id, message.wished_v1());
+        let inquiries = message.regions.iter();
         let mut reply = RegionReportsReply {
-            stale_peers: questions
+            stale_peers: inquiries
                 .filter_map(|report| self.stale_peer(report))
                 .collect(),
             ..RegionReportsReply::default()
         };
-        if !self.stores.accepts(store_id, told.condition) {
+        if !self.stores.accepts(store_id, message.condition) {
             let decisions = self.decisions(members, known);
             return ReportOutcome {
                 decisions,
@@ -189,37 +191,38 @@ impl LeaderState {
             };
         }
         let mut updates = Vec::new();
-        if let Some(store) = told.store.as_ref().filter(|store| store.id == store_id)
+        if let Some(store) = message.store.as_ref().filter(|store| store.id == store_id)
             && !self.stores.has_list()
         {
             let before = self.stores().get(&store_id);
             let record = record_of(before, store, known.level);
-            // A store that may have been left out is alive: its record is written again.
-            let is_news = before != Some(&record) || self.leaving.contains(&store_id);
-            if is_news && self.writing_stores.insert(store_id) {
+            // If the store may have been removed, rewrite its record, because it is evidently
+            // alive.
+            let has_changed = before != Some(&record) || self.leaving.contains(&store_id);
+            if has_changed && self.writing_stores.insert(store_id) {
                 updates.push(Update::Store(Box::new(record)));
             }
         }
-        self.followed.insert(store_id, told.followed_level);
-        self.has_old_store |= !told.is_new_cluster;
-        let (store, stats) = (told.store, told.store_stats);
+        self.followed.insert(store_id, message.followed_level);
+        self.has_old_store |= !message.is_new_cluster;
+        let (store, stats) = (message.store, message.store_stats);
         let fresh = self
             .reports
-            .on_report(now, store_id, store, stats, told.regions);
-        self.reports.on_condition(store_id, told.condition);
-        for (region_id, load) in told.region_loads {
+            .on_report(now, store_id, store, stats, message.regions);
+        self.reports.on_condition(store_id, message.condition);
+        for (region_id, load) in message.region_loads {
             let leader = self.reports.leader(region_id).map(|peer| peer.store_id);
             if leader == Some(store_id) && self.directory.by_id(region_id).is_some() {
                 self.loads.on_report(now, region_id, store_id, load);
             }
         }
-        for pin in told.pinned {
+        for pin in message.pinned {
             if self.directory.by_id(pin.region_id).is_some() {
                 self.schedule.pin(now, pin);
             }
         }
         (reply.steps, reply.is_scheduling) = self.schedule.take_steps(now, store_id);
-        if told
+        if message
             .condition
             .is_some_and(|condition| condition.catching_up)
         {
@@ -232,12 +235,12 @@ impl LeaderState {
             }
         }
         let decisions = self.decisions(members, known);
-        // Below this level, some store may know only the command for a single region.
-        let at_once = match decisions.in_use >= SPLIT_LEVEL {
+        // Below this level, some stores may support only the single-region command.
+        let batch_size = match decisions.in_use >= SPLIT_LEVEL {
             true => REGIONS_IN_UPDATE,
             false => 1,
         };
-        let changed = changed.chunks(at_once);
+        let changed = changed.chunks(batch_size);
         updates.extend(changed.map(|regions| Update::Regions(regions.to_vec())));
         if decisions.in_use >= SPLIT_LEVEL {
             updates.extend(self.decide_v1(requested_v1));
@@ -255,7 +258,7 @@ impl LeaderState {
             .or_else(|| self.reports.lagging_region(now, store_id))
     }
 
-    /// A region whose first report of this term is still expected.
+    /// Returns a region whose first report of this term is still expected.
     pub(crate) fn unreported_region(&self, now: Duration) -> Option<u64> {
         let mut ids = self.directory.iter().map(|region| region.id);
         self.reports
@@ -263,13 +266,14 @@ impl LeaderState {
             .then(|| ids.find(|id| self.reports.region(*id).is_none()))?
     }
 
-    /// Responds to a peer without a leader, if a newer membership excludes it.
-    fn stale_peer(&self, question: &RegionHeartbeatRequest) -> Option<StalePeer> {
-        let asked = question
+    /// Handles the inquiry of a leaderless peer: returns it as stale if a newer membership excludes
+    /// it.
+    fn stale_peer(&self, inquiry: &RegionHeartbeatRequest) -> Option<StalePeer> {
+        let asked = inquiry
             .region
             .as_ref()
-            .filter(|_| question.leader.is_none())?;
-        let peer = question.down_peers.first()?.peer?;
+            .filter(|_| inquiry.leader.is_none())?;
+        let peer = inquiry.down_peers.first()?.peer?;
         let known = match asked.id {
             SYSTEM_REGION_ID => self.system.as_ref(),
             id => self.directory.by_id(id),
@@ -282,8 +286,8 @@ impl LeaderState {
         })
     }
 
-    /// Does the periodic work. `system`: region 1 as this store has applied it; `known`: the decisions that
-    /// the own store knows.
+    /// Updates the store list and runs the scheduling policies. `system` is region 1 as this store
+    /// has applied it, and `known` holds the decisions that this store knows.
     pub fn tick(
         &mut self,
         now: Duration,
@@ -300,7 +304,8 @@ impl LeaderState {
         ids.into_iter().chain(list.flatten()).collect()
     }
 
-    /// Takes the response to an update; `None`: it failed, or its outcome is unknown.
+    /// Handles the response to an update. `None` means that it failed or that its outcome is
+    /// unknown.
     ///
     /// # Panics
     /// If the update is not in flight.
@@ -337,8 +342,8 @@ impl LeaderState {
                     self.stores.put(*store);
                 }
             }
-            Update::Version1(requested) => {
-                // There is only one write of it at a time, and none after it succeeded.
+            Update::V1Mode(requested) => {
+                // The mode has at most one write in flight, and none after a write has succeeded.
                 assert!(
                     self.writing_v1 && self.v1 == Version1Use::Undecided,
                     "the API v1 mode is {:?}, but {requested:?} was written",
@@ -353,7 +358,7 @@ impl LeaderState {
         written
     }
 
-    /// A store requests a use of API v1 keys. The first request decides.
+    /// Handles a store's request for an API v1 mode. The first request wins.
     fn decide_v1(&mut self, requested: Version1Use) -> Option<Update> {
         let undecided = Version1Use::Undecided;
         if requested == undecided || self.v1 != undecided || self.writing_v1 {
@@ -363,10 +368,11 @@ impl LeaderState {
             self.proposed_v1 = requested;
         }
         self.writing_v1 = true;
-        Some(Update::Version1(self.proposed_v1))
+        Some(Update::V1Mode(self.proposed_v1))
     }
 
-    /// The newest reports of these regions, if they differ from the directory and are not being written.
+    /// Returns an update for those of `ids` whose latest report differs from the directory and is
+    /// not being written.
     fn reported_meanwhile(&mut self, ids: &[u64]) -> Option<Update> {
         let mut changed = Vec::new();
         for id in ids {
@@ -381,14 +387,14 @@ impl LeaderState {
         (!changed.is_empty()).then_some(Update::Regions(changed))
     }
 
-    /// Marks a region as being written. False: it is being written already, or has not changed.
+    /// Marks a region as being written. Returns false if it already is, or if it has not changed.
     fn begin_region(&mut self, region: &Region) -> bool {
-        let verdict = self.directory.judge(region);
+        let verdict = self.directory.check(region);
         matches!(verdict, Ok(ReportVerdict::Changed { .. }))
             && self.writing_regions.insert(region.id)
     }
 
-    /// The decisions for all stores: from their records, merged with those that the own store knows.
+    /// Derives the cluster-wide decisions from the store records, and merges them with `known`.
     pub fn decisions(
         &self,
         members: impl IntoIterator<Item = u64>,
@@ -408,48 +414,48 @@ impl LeaderState {
         }
     }
 
-    /// The leader of a region for clients, if one is known whose store is not down. `own`: the leader that
-    /// the own store's peer of the region knows.
+    /// Returns the leader to send clients to, if one is known and its store is not down. `own` is
+    /// the leader known to this store's peer of the region.
     #[must_use]
     pub fn leader(&self, now: Duration, region: &Region, own: Option<&Peer>) -> Option<Peer> {
         let reported = self.reports.leader(region.id);
         choose_leader(region, reported, own, |store_id| {
-            // The own store lives, whatever reports say.
+            // This store is up, regardless of the reports.
             store_id != self.own_store && self.reports.is_down(now, store_id)
         })
     }
 
-    /// The regions as they are replicated.
+    /// Returns the replicated regions.
     #[must_use]
     pub fn directory(&self) -> &RegionDirectory {
         &self.directory
     }
 
-    /// The stores as they are replicated, by id.
+    /// Returns the replicated stores, by ID.
     #[must_use]
     pub fn stores(&self) -> &BTreeMap<u64, Store> {
         self.stores.by_id()
     }
 
-    /// What stores have reported in this term.
+    /// Returns the reports received in this term.
     #[must_use]
     pub fn reports(&self) -> &Reports {
         &self.reports
     }
 
-    /// A connection to a store was opened.
+    /// Records that a connection to a store was opened.
     pub fn on_connected(&mut self, store_id: u64) {
         self.reports.on_connected(store_id);
     }
 
-    /// A store's machine refuses connections.
+    /// Records that a store's machine refused a connection.
     pub fn on_refused(&mut self, now: Duration, store_id: u64) {
         self.reports.on_refused(now, store_id);
     }
 
-    /// Begins to leave a store out: it counts as gone from now on. False: its record is being written
-    /// already.
-    pub(crate) fn begin_to_leave_out(&mut self, store_id: u64) -> bool {
+    /// Starts removing a store, which counts as removed from now on. Returns false if its record is
+    /// already being written.
+    pub(crate) fn begin_removal(&mut self, store_id: u64) -> bool {
         let begins = self.writing_stores.insert(store_id);
         if begins {
             self.leaving.insert(store_id);
@@ -457,9 +463,10 @@ impl LeaderState {
         begins
     }
 
-    /// Whether a store is left out, or may be.
-    pub(crate) fn may_be_left_out(&self, store_id: u64) -> bool {
-        self.leaving.contains(&store_id) || self.stores().get(&store_id).is_some_and(is_left_out)
+    /// Returns whether a store has been removed, or may have been.
+    pub(crate) fn may_be_removed(&self, store_id: u64) -> bool {
+        self.leaving.contains(&store_id)
+            || self.stores().get(&store_id).is_some_and(is_removed_store)
     }
 
     pub(crate) fn own_store(&self) -> u64 {

@@ -1,26 +1,28 @@
-//! The cluster's level, and the stores that are left out, as they follow from the records of the stores.
+//! Derives the cluster level and the set of removed stores from the store records.
 //!
-//! Know    A store's record has the highest level that its program knows. The lowest level of all records
-//!         is the cluster's. So a store that is down blocks a new level, unless it reported that level
-//!         before or is left out. In the latter case its record is a `Tombstone` for good.
-//! Follow  A store that learns of the level refuses stores whose program does not know it, and also
-//!         refuses to start with such a program itself. It reports that it follows the level.
-//! Use     When all stores follow it, commands of the level may be sent: every store understands them.
+//! 1. Support: a store's record contains the highest level that its binary supports. The cluster
+//!    level is the minimum over all records. A store that is down therefore blocks a new level,
+//!    unless it reported that level earlier or has been removed. The record of a removed store is
+//!    permanently a `Tombstone`.
+//! 2. Follow: once a store learns of the level, it refuses stores whose binary does not support it,
+//!    and refuses to start with such a binary itself. It reports that it follows the level.
+//! 3. Use: once all stores follow the level, its commands may be sent, because every store
+//!    understands them.
 //!
-//! A store that returns to an earlier program before the level has risen lowers its record again.
+//! A store that is downgraded before the cluster level has risen lowers the level in its record.
 //!
-//! The level is in a label of the record. Releases of every level replicate labels unchanged, so records
-//! are equal on all replicas although their programs differ.
+//! The level is stored in a label of the record. All releases replicate labels unchanged, so
+//! records are identical on all replicas even if their binaries differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use strata_proto::metapb::{Store, StoreLabel, StoreState};
 use strata_proto::stratapb::ClusterDecisions;
 
-/// Name of the label.
+/// The key of the label that holds the level.
 const LABEL: &str = "strata-level";
 
-/// The level in a store's record; 0: none.
+/// Returns the level in a store's record, or 0 if it has none.
 #[must_use]
 pub fn level_of(store: &Store) -> u64 {
     let label = store.labels.iter().find(|label| label.key == LABEL);
@@ -38,42 +40,42 @@ pub fn set_level(store: &mut Store, level: u64) {
     }
 }
 
-/// Whether a store is left out of the cluster.
+/// Returns whether a store has been permanently removed from the cluster.
 #[must_use]
-pub fn is_left_out(store: &Store) -> bool {
+pub fn is_removed_store(store: &Store) -> bool {
     store.state == StoreState::Tombstone as i32
 }
 
-/// The new record of a store that has reported `reported`. A record that has reached the cluster's `level`
-/// does not fall below it, whatever program runs now, and a store that is left out stays so.
+/// Builds a store's new record from its report. A record that has reached the cluster's `level`
+/// never drops below it, even if the store is downgraded, and a removed store stays removed.
 #[must_use]
 pub fn record_of(known: Option<&Store>, reported: &Store, level: u64) -> Store {
     let mut record = Store {
-        // What changes by itself is not replicated.
+        // Volatile fields are not replicated.
         start_timestamp: 0,
         last_heartbeat: 0,
         ..reported.clone()
     };
     let named = known.map_or(0, level_of).min(level);
     set_level(&mut record, named.max(level_of(reported)));
-    if let Some(known) = known.filter(|known| is_left_out(known)) {
+    if let Some(known) = known.filter(|known| is_removed_store(known)) {
         record.state = known.state;
     }
     record
 }
 
-/// The decisions that follow from the records. `members`: all known stores, with or without a record;
-/// `followed`: the level that each reports to follow.
+/// Derives the cluster-wide decisions from the store records. `members` lists all known stores,
+/// with or without a record, and `followed` holds the level that each has reported following.
 #[must_use]
 pub fn decisions(
     members: impl IntoIterator<Item = u64>,
     stores: &BTreeMap<u64, Store>,
     followed: &BTreeMap<u64, u64>,
 ) -> ClusterDecisions {
-    let left_out = stores.values().filter(|store| is_left_out(store));
-    let left_out: BTreeSet<u64> = left_out.map(|store| store.id).collect();
+    let removed = stores.values().filter(|store| is_removed_store(store));
+    let removed: BTreeSet<u64> = removed.map(|store| store.id).collect();
     let members = members.into_iter().chain(stores.keys().copied());
-    let levels = members.filter(|id| !left_out.contains(id)).map(|id| {
+    let levels = members.filter(|id| !removed.contains(id)).map(|id| {
         let follows = followed.get(&id).copied().unwrap_or(0);
         (stores.get(&id).map_or(0, level_of), follows)
     });
@@ -83,7 +85,7 @@ pub fn decisions(
     let (level, follows) = levels.reduce(lowest).unwrap_or((0, 0));
     ClusterDecisions {
         level,
-        left_out: left_out.into_iter().collect(),
+        left_out: removed.into_iter().collect(),
         in_use: follows.min(level),
         ..ClusterDecisions::default()
     }
@@ -104,34 +106,34 @@ mod tests {
         store
     }
 
-    fn told(members: &[u64], stores: &[Store]) -> (u64, Vec<u64>) {
+    fn decide(members: &[u64], stores: &[Store]) -> (u64, Vec<u64>) {
         let stores = stores.iter().map(|store| (store.id, store.clone()));
-        let told = decisions(members.iter().copied(), &stores.collect(), &BTreeMap::new());
-        (told.level, told.left_out)
+        let decided = decisions(members.iter().copied(), &stores.collect(), &BTreeMap::new());
+        (decided.level, decided.left_out)
     }
 
     #[test]
-    fn cluster_has_the_lowest_level_that_its_stores_have_named() {
+    fn cluster_level_is_the_lowest_level_of_its_stores() {
         let all = [1, 2, 3];
-        assert_eq!(told(&all, &[]), (0, vec![]));
-        assert_eq!(told(&all, &[store(1, 2), store(2, 1)]), (0, vec![]));
+        assert_eq!(decide(&all, &[]), (0, vec![]));
+        assert_eq!(decide(&all, &[store(1, 2), store(2, 1)]), (0, vec![]));
         let three = [store(1, 2), store(2, 1), store(3, 3)];
-        assert_eq!(told(&all, &three), (1, vec![]));
-        assert_eq!(told(&[1], &three), (1, vec![]), "records count, too");
+        assert_eq!(decide(&all, &three), (1, vec![]));
+        assert_eq!(decide(&[1], &three), (1, vec![]), "records count, too");
     }
 
     #[test]
-    fn store_that_is_left_out_holds_nothing_up() {
+    fn removed_store_does_not_block_a_new_level() {
         let mut lost = store(3, 0);
         lost.state = StoreState::Tombstone as i32;
         let stores = [store(1, 1), store(2, 1), lost.clone()];
-        assert_eq!(told(&[1, 2, 3], &stores), (1, vec![3]));
-        // It reports again, and stays out.
-        assert!(is_left_out(&record_of(Some(&lost), &store(3, 1), 0)));
+        assert_eq!(decide(&[1, 2, 3], &stores), (1, vec![3]));
+        // The store stays removed even if it reports again.
+        assert!(is_removed_store(&record_of(Some(&lost), &store(3, 1), 0)));
     }
 
     #[test]
-    fn earlier_program_takes_back_what_it_has_named_but_no_level_that_the_cluster_has() {
+    fn downgrade_never_lowers_a_record_below_the_cluster_level() {
         let record = record_of(None, &store(1, 2), 0);
         assert_eq!((level_of(&record), record.start_timestamp), (2, 0));
         assert_eq!(level_of(&record_of(Some(&record), &store(1, 0), 0)), 0);
@@ -148,16 +150,16 @@ mod tests {
             (vec![(1, 1)], 0),
             (vec![(1, 1), (2, 0)], 0),
             (vec![(1, 1), (2, 1)], 1),
-            // More than the records say.
+            // The stores follow a higher level than their records contain.
             (vec![(1, 9), (2, 9)], 1),
         ] {
-            let told = decisions([1, 2], &stores, &followed.into_iter().collect());
-            assert_eq!((told.level, told.in_use), (1, in_use));
+            let decided = decisions([1, 2], &stores, &followed.into_iter().collect());
+            assert_eq!((decided.level, decided.in_use), (1, in_use));
         }
     }
 
     #[test]
-    fn label_that_is_no_number_names_no_level() {
+    fn non_numeric_level_label_means_level_zero() {
         let mut strange = store(1, 1);
         for value in ["", "-1", "1.5", "99999999999999999999999"] {
             strange.labels[0].value = value.to_owned();

@@ -1,23 +1,25 @@
-//! Ids, timestamps, stores and the region directory: what region 1 replicates.
+//! The scheduler: IDs, timestamps, stores and the region directory, all replicated by region 1.
 //!
-//! Replicated   [`SchedulerMachine`] executes [`SystemRequest`](strata_proto::stratapb::SystemRequest)s in
-//!              log order: runs of ids, the timestamp mark, stores, regions whose range or peers changed.
-//! In memory    The leader of region 1 keeps the reports of stores and decides which changes are
-//!              replicated, [`LeaderState`], and gives out timestamps, [`TimestampOracle`]. A new leader starts
-//!              both from scratch.
-//! Lookups      [`RegionDirectory`] finds regions by key or id; [`LeaderState::leader`] returns the leader for a client,
-//!              or none if the client has to wait.
-//! Stores       `stores` keeps the store list: joins, drains, silence and removal.
-//! Schedule     In `schedule`, policies turn a view of the cluster into operators, whose steps reach each
-//!              store's [`Agent`] in the responses to its reports.
-//! Split        Each store decides when to split the regions that it leads ([`AutoSplits`]), and how ([`Split`]).
+//! * Replicated state: [`SchedulerMachine`] executes
+//!   [`SystemRequest`](strata_proto::stratapb::SystemRequest)s in log order. They allocate IDs,
+//!   raise the timestamp high-water mark, and record stores and regions.
+//! * In-memory state: on the leader of region 1, [`LeaderState`] keeps the stores' reports and
+//!   decides which changes to replicate, and [`TimestampOracle`] allocates timestamps. A new leader
+//!   starts both from scratch.
+//! * Lookups: [`RegionDirectory`] finds regions by key or ID. [`LeaderState::leader`] returns the
+//!   leader to send a client to, or `None` if the client has to wait.
+//! * Stores: `stores` maintains the store list as stores join, drain, fall silent and are removed.
+//! * Scheduling: in `schedule`, policies turn a view of the cluster into operators. Each store's
+//!   [`Agent`] receives their steps in the responses to its reports.
+//! * Splits: each store decides when to split the regions that it leads ([`AutoSplits`]), and runs
+//!   the splits itself ([`Split`]).
 //!
 //! Invariants
-//! * The directory begins as the bootstrap layout, so that it covers the key space before
-//!   the first report, and every report leaves it so. Region 1 is never in it.
-//! * All logic is stepped: clocks are passed in, nothing here waits.
+//! * The directory starts as the bootstrap layout, so it covers the key space before the first
+//!   report, and no report leaves a gap. It never contains region 1.
+//! * All logic is stepped: the caller passes in the time, and nothing blocks.
 //!
-//! Elsewhere: the calls that clients make, and forwarding to the leader (crate `server`).
+//! The client-facing RPCs, and forwarding them to the leader, are in the `server` crate.
 
 mod agent;
 mod cluster_id;
@@ -40,13 +42,13 @@ mod stores;
 pub use agent::{Action, Agent};
 pub use cluster_id::client_cluster_id;
 pub use command::{
-    CommandError, Response, allocate_ids, decide_version1, put_store, read_response, report_region,
+    CommandError, Response, allocate_ids, decide_v1_mode, put_store, read_response, report_region,
     report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
 pub use gc::{read_gc_state, update_gc};
 pub use leader_state::{LeaderState, ReportOutcome, Update, UpdateOutcome};
-pub use level::{decisions, is_left_out, level_of, record_of, set_level};
+pub use level::{decisions, is_removed_store, level_of, record_of, set_level};
 pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
@@ -56,8 +58,8 @@ pub use restore::update_restore;
 pub use schedule::{MoveProgress, Settings, spread_leaders};
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
 pub use stores::{
-    ChangeRefused, LEFT_OUT_MAX, LeaveOutRefused, PLACEMENT_LABELS, check_labels, find_record,
+    ChangeRefused, ForgetRefused, PLACEMENT_LABELS, REMOVED_STORES_MAX, check_labels, find_record,
 };
 
 #[cfg(test)]
-mod fuzz_tests;
+mod tests;

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 /// Time over which load is averaged.
 const PERIOD: Duration = Duration::from_secs(30);
-/// A region that is not reported for so long is no longer hot. This covers one lost report.
+/// A region that is not reported for this long is no longer hot. This tolerates one lost report.
 const LIFETIME: Duration = Duration::from_secs(75);
-/// Keys per second from which a region is hot.
+/// Minimum load of a hot region, in keys per second.
 const LOAD_MIN: u64 = 100;
 /// Keeps sums of reported loads from overflowing.
 const LOAD_MAX: u64 = 1 << 32;
-/// Most regions that a store reports for one period.
+/// Maximum number of regions that a store reports per period.
 const REGIONS_MAX: usize = 256;
 
-/// A store's measurement.
+/// Measures the load of a store's regions.
 #[derive(Debug, Default)]
 pub(crate) struct LoadMeter {
     started: Option<Duration>,
@@ -43,7 +43,7 @@ impl LoadMeter {
         self.unreported = hot.into_iter().take(REGIONS_MAX).collect();
     }
 
-    /// Keys per second by region, once for each period.
+    /// Returns each hot region's keys per second, once per period.
     pub(crate) fn take(&mut self) -> BTreeMap<u64, u64> {
         std::mem::take(&mut self.unreported)
     }
@@ -56,13 +56,14 @@ struct Reported {
     at: Duration,
 }
 
-/// What the regions' leaders have reported, by region.
+/// The load that each region's leader has reported.
 #[derive(Debug, Default)]
 pub(crate) struct Loads(BTreeMap<u64, Reported>);
 
 impl Loads {
     pub(crate) fn on_report(&mut self, at: Duration, region_id: u64, store_id: u64, load: u64) {
-        // A new leader has seen only part of its first period, and would attract more load.
+        // A new leader has measured only part of its first period. Its low figure would attract
+        // more load to its store.
         let inherited = self
             .0
             .get(&region_id)

@@ -1,16 +1,16 @@
 //! Chooses the leader of a region that a lookup returns.
 //!
-//! Published clients fail, or use up their whole time, when they are sent to a store that is down or to a
-//! follower. So a lookup returns the leader that was last reported; before the first report, the one that
-//! this store's own peer knows; and never one whose store is known to be down. If none is left, the
-//! lookup waits for a report, and at its deadline names a substitute.
+//! The official clients fail, or retry until they time out, when they are sent to a follower or to
+//! a store that is down. A lookup therefore returns the last reported leader or, failing that, the
+//! leader known to this store's peer. It never returns a leader whose store is known to be down. If
+//! there is no candidate, the lookup waits for a report, and returns a substitute at its deadline.
 
 use strata_proto::metapb::{Peer, Region};
 
-/// The leader to answer with, or `None`: wait for a report.
+/// Returns the leader to respond with, or `None` if the lookup must wait for a report.
 ///
-/// `reported`: the leader that was last reported; `own`: the one that this store's own peer of the region
-/// knows. A peer that is no member of the region is ignored.
+/// `reported` is the last reported leader, and `own` is the leader known to this store's peer of
+/// the region. A peer that is not a member of the region is ignored.
 pub fn choose_leader(
     region: &Region,
     reported: Option<&Peer>,
@@ -30,7 +30,8 @@ pub fn choose_leader(
         .copied()
 }
 
-/// The peer to name as the leader of a region that has none, preferably the one on `own_store`.
+/// Returns the peer to present as the leader of a leaderless region, preferably the one on
+/// `own_store`.
 ///
 /// PD names the last known leader, however old, and clients rely on getting one: the Python client caches a
 /// region without a leader permanently. A follower holds a request until the election ends, or responds with
@@ -70,21 +71,21 @@ mod tests {
     }
 
     #[test]
-    fn the_report_wins_then_the_own_peer_then_the_look_up_waits() {
+    fn lookup_prefers_the_reported_leader_over_the_local_one() {
         assert_eq!(choose(Some(1), Some(2), &[]), Some(1));
         assert_eq!(choose(None, Some(2), &[]), Some(2));
         assert_eq!(choose(None, None, &[]), None);
     }
 
     #[test]
-    fn a_leader_on_a_dead_store_is_never_named() {
+    fn leader_on_a_dead_store_is_never_returned() {
         assert_eq!(choose(Some(1), Some(2), &[1]), Some(2));
         assert_eq!(choose(Some(1), Some(1), &[1]), None);
         assert_eq!(choose(Some(1), Some(2), &[1, 2]), None);
     }
 
     #[test]
-    fn the_substitute_is_the_own_peer_then_a_live_one_then_any() {
+    fn substitute_leader_prefers_the_local_peer_then_a_live_one() {
         let substitute = |own_store, down: &[u64]| {
             let is_down = |peer: &Peer| down.contains(&peer.store_id);
             substitute_leader(&region(2, "", "", 1, 1), own_store, is_down)
@@ -95,9 +96,9 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_outside_the_region_is_not_believed() {
+    fn leader_that_is_not_a_member_is_ignored() {
         let region = region(2, "", "", 1, 1);
-        // An unknown peer on a store of the region, and a peer of it on another store.
+        // An unknown peer on one of the region's stores, and a known peer on the wrong store.
         for (id, store_id) in [(999, 1), (peer(1).id, 9)] {
             let stranger = Peer {
                 id,

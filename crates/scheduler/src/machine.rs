@@ -1,8 +1,8 @@
-//! The scheduler's state machine: one command in, records and a response out.
+//! The scheduler's state machine, which turns each command into record writes and a response.
 //!
-//! Every replica of region 1 runs it, so it depends on nothing but the records, the
-//! command, and the bootstrap layout, which all replicas share. A command that is refused
-//! writes nothing and says why in its response. One that only a newer version knows stops the process.
+//! Every replica of region 1 runs it, so it depends only on the records, the command and the
+//! bootstrap layout, which all replicas share. A refused command writes nothing, and its response
+//! gives the reason. A command of a newer version terminates the process.
 
 use bytes::Bytes;
 use prost::Message;
@@ -14,8 +14,8 @@ use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWr
 
 use crate::directory::{Change, ReportVerdict};
 use crate::records::{
-    FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, VERSION1_KEY, has_ranges,
-    load_directory, load_neighbours, range_key, read_number, read_store_list, read_version1,
+    FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY, has_ranges,
+    load_directory, load_neighbours, range_key, read_number, read_store_list, read_v1_mode,
     region_key, store_key,
 };
 use crate::{gc, restore};
@@ -27,7 +27,7 @@ pub struct SchedulerMachine {
 }
 
 impl SchedulerMachine {
-    /// A state machine over the layout that the cluster began with.
+    /// Creates a state machine for a cluster with this bootstrap layout.
     pub fn new(bootstrap: Vec<Region>) -> Self {
         SchedulerMachine { bootstrap }
     }
@@ -52,14 +52,14 @@ impl SchedulerMachine {
             Some(Body::UpdateRestore(update)) => restore::apply(view, update, writes),
             Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),
             Some(Body::ReportRegion(command)) => self.report_region(view, command.region, writes),
-            Some(Body::DecideVersion1(command)) => decide_version1(view, command.wish(), writes),
+            Some(Body::DecideVersion1(command)) => decide_v1_mode(view, command.wish(), writes),
             Some(Body::ReportRegions(command)) => {
                 self.report_regions(view, command.regions, writes)
             }
         }
     }
 
-    /// Applies reports of regions. The cost depends on the number of changed regions, not on all of them.
+    /// Applies region reports. The cost depends on the number of changed regions, not on the total.
     fn report_regions(
         &self,
         view: &dyn SystemView,
@@ -67,13 +67,13 @@ impl SchedulerMachine {
         writes: &mut SystemWrites,
     ) -> Result<SystemResponse, SystemViewError> {
         let changes = if has_ranges(view)? {
-            load_neighbours(view, &self.bootstrap, &regions)?.take_all(regions)
+            load_neighbours(view, &self.bootstrap, &regions)?.apply_all(regions)
         } else {
             let mut directory = load_directory(view, &self.bootstrap)?;
             for range in directory.ranges() {
                 writes.put(range_key(&range.start_key), range.encode_to_vec());
             }
-            directory.take_all(regions)
+            directory.apply_all(regions)
         };
         for change in changes {
             match change {
@@ -100,12 +100,12 @@ impl SchedulerMachine {
             return Ok(refused("the report holds no region"));
         };
         let directory = if has_ranges(view)? {
-            // A leader that has not heard yet that the cluster is at level 2.
+            // The sender is a leader that does not know yet that the cluster is at level 2.
             load_neighbours(view, &self.bootstrap, std::slice::from_ref(&region))?
         } else {
             load_directory(view, &self.bootstrap)?
         };
-        match directory.judge(&region) {
+        match directory.check(&region) {
             Err(reason) => Ok(refused(reason.to_string())),
             Ok(ReportVerdict::Changed { .. }) if has_ranges(view)? => {
                 self.report_regions(view, vec![region], writes)
@@ -175,13 +175,13 @@ fn reserve(
     })
 }
 
-fn decide_version1(
+fn decide_v1_mode(
     view: &dyn SystemView,
     requested: Version1Use,
     writes: &mut SystemWrites,
 ) -> Result<SystemResponse, SystemViewError> {
-    if read_version1(view)? == Version1Use::Undecided && requested != Version1Use::Undecided {
-        writes.put(VERSION1_KEY, (requested as u64).to_be_bytes().to_vec());
+    if read_v1_mode(view)? == Version1Use::Undecided && requested != Version1Use::Undecided {
+        writes.put(V1_MODE_KEY, (requested as u64).to_be_bytes().to_vec());
     }
     Ok(SystemResponse::default())
 }
@@ -248,7 +248,7 @@ pub(crate) mod tests {
     use crate::directory::tests::region;
     use crate::records::SystemState;
 
-    /// Records in memory.
+    /// An in-memory stand-in for the records of region 1.
     #[derive(Clone, Default)]
     pub(crate) struct Records(pub(crate) BTreeMap<Bytes, Bytes>);
 
@@ -331,7 +331,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_timestamp_mark_never_falls() {
+    fn timestamp_high_water_mark_never_decreases() {
         let mut replica = Replica::new();
         for (asked, in_force) in [(5_000, 5_000), (3_000, 5_000), (8_000, 8_000)] {
             let response = replica.run(command::reserve_timestamps(asked)).unwrap();
@@ -359,7 +359,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_directory_begins_as_the_bootstrap_and_follows_reports() {
+    fn directory_starts_as_the_bootstrap_layout_and_follows_reports() {
         let mut replica = Replica::new();
         assert_eq!(replica.state().directory.len(), 2);
         let known = command::report_region(region(2, "", "m", 1, 1));
@@ -376,10 +376,10 @@ pub(crate) mod tests {
         assert_eq!(state.directory.find(b"z").unwrap().id, 3);
     }
 
-    /// The same reports by both commands, in one step and one by one: what is known in the end is the same,
-    /// and equal to what a directory in memory knows.
+    /// Whether reports are applied in one command or one by one, the records end up identical and
+    /// match an in-memory directory.
     #[test]
-    fn regions_reported_together_are_those_of_a_directory_in_memory() {
+    fn batched_and_single_reports_produce_the_same_directory() {
         let split = [
             region(7, "", "c", 1, 3),
             region(8, "c", "g", 1, 3),
@@ -399,7 +399,7 @@ pub(crate) mod tests {
         let mut one_by_one = Replica::new();
         one_by_one.run(command::report_regions(vec![])).unwrap();
         for region in split.iter().rev().chain([&moved]) {
-            // Also as a leader does it that has not heard of the level.
+            // Use the single-region command, like a leader that does not know the new level yet.
             let old = command::report_region(region.clone());
             one_by_one.run(old).unwrap();
         }
@@ -407,9 +407,9 @@ pub(crate) mod tests {
         assert_eq!(one_by_one.records.0, replica.records.0);
     }
 
-    /// A region that has no range left is gone, and one of which a part is left is not.
+    /// A region is removed only when none of its range remains.
     #[test]
-    fn region_is_gone_when_others_cover_it() {
+    fn region_is_removed_once_others_cover_its_range() {
         let mut replica = Replica::new();
         let parts = [region(7, "", "c", 1, 3), region(8, "c", "m", 1, 3)];
         replica
@@ -423,22 +423,22 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_keys_of_version_1_are_is_decided_once() {
+    fn api_v1_mode_is_decided_only_once() {
         let mut replica = Replica::new();
         assert_eq!(replica.state().v1, Version1Use::Undecided);
-        for wish in [
+        for mode in [
             Version1Use::Undecided,
             Version1Use::Raw,
             Version1Use::Transactional,
         ] {
-            replica.run(command::decide_version1(wish)).unwrap();
+            replica.run(command::decide_v1_mode(mode)).unwrap();
         }
         assert_eq!(replica.state().v1, Version1Use::Raw);
     }
 
-    /// What a report reads and writes does not grow with the number of regions.
+    /// The number of records that a report writes does not grow with the number of regions.
     #[test]
-    fn report_touches_its_neighbours_alone() {
+    fn report_writes_only_the_records_of_its_own_range() {
         let mut replica = Replica::new();
         for at in 0..200_u64 {
             let (start, end) = (format!("{at:03}"), format!("{:03}", at + 1));
@@ -467,28 +467,28 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn garbage_is_refused_and_writes_nothing() {
+    fn undecodable_command_is_refused_and_writes_nothing() {
         let mut replica = Replica::new();
         assert!(replica.run(Bytes::from_static(b"\xff\xff\xff")).is_err());
         assert!(replica.records.0.is_empty());
     }
 
-    /// To refuse it would leave this replica unlike those that execute it.
+    /// Refusing the command would make this replica diverge from those that execute it.
     #[test]
     fn command_of_a_newer_version_stops_the_replica() {
         let replica = Replica::new();
-        // Field 99, a message.
+        // An empty request, and a request with the unknown field 99.
         for request in [&b""[..], b"\x9a\x06\x00"] {
             let mut writes = SystemWrites::default();
-            let fault = replica
+            let result = replica
                 .machine
                 .apply(&replica.records, request, &mut writes);
-            assert!(fault.unwrap_err().0.contains("newer version"));
+            assert!(result.unwrap_err().0.contains("newer version"));
         }
     }
 
     #[test]
-    fn a_damaged_record_is_an_error_not_a_guess() {
+    fn corrupt_record_causes_an_error() {
         let mut replica = Replica::new();
         replica
             .records

@@ -1,8 +1,8 @@
-//! Timestamps: strictly rising over restarts and changes of the leader.
+//! Allocates timestamps, which increase strictly across restarts and leader changes.
 //!
-//! A timestamp has a physical part in milliseconds since 1970 and a logical part of 18 bits. The leader of
-//! region 1 gives out only timestamps below a replicated mark. A new leader starts at that mark, above all
-//! earlier timestamps.
+//! A timestamp has a physical part in Unix milliseconds and a logical part of 18 bits. The leader
+//! of region 1 allocates timestamps only below a replicated high-water mark. A new leader starts at
+//! that mark, above all earlier timestamps.
 //!
 //! The physical part follows the wall clock. While it is ahead of that clock, after a failover or after a wrong
 //! clock was corrected, it advances at half the rate of the monotonic clock. Lock TTLs are measured in timestamps,
@@ -12,12 +12,13 @@
 //! [`TimestampRound`], which tells the driver what to read from and write to region 1.
 //!
 //! Invariants
-//! * Every timestamp given out is greater than all before it, also those of former leaders.
-//! * All timestamps of one batch share a physical part, which lies below the mark.
-//! * A timestamp is given out only after a linearizable read of region 1 that began after its request arrived.
-//!   So no later leader can have given out a timestamp before that request.
-//! * That read, and the write of a mark, count only in the oracle's term. A store that has lost and regained
-//!   leadership can use region 1 as before, but another leader gave out timestamps in between.
+//! * Every timestamp is greater than all earlier ones, including those of former leaders.
+//! * All timestamps of one batch share a physical part, which is below the mark.
+//! * A timestamp is allocated only after a linearizable read of region 1 that started after its
+//!   request arrived. So no later leader can have allocated a timestamp before that request.
+//! * That read, and the write of a mark, count only in the oracle's term. A store that has lost and
+//!   regained leadership can still read and write region 1, but another leader may have allocated
+//!   timestamps in between.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::command::{read_response, reserve_timestamps};
 
 /// Bits of the logical part.
 const LOGICAL_BITS: u32 = 18;
-/// Logical parts of one millisecond.
+/// Number of logical values per millisecond.
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
 /// Timestamps that are ahead of the wall clock advance this many times more slowly than the monotonic clock.
 const SLOWDOWN: u32 = 2;
@@ -38,25 +39,25 @@ const SLOWDOWN: u32 = 2;
 enum Grant {
     /// The last timestamp of the batch; the batch is `logical - count + 1 ..= logical`.
     Timestamp {
-        /// Milliseconds since 1970.
+        /// The physical part, in Unix milliseconds.
         physical_ms: u64,
         /// The logical part of the last timestamp.
         logical: u64,
     },
     /// This mark must be replicated first.
     Reserve {
-        /// Milliseconds since 1970.
+        /// The new mark, in Unix milliseconds.
         until_ms: u64,
     },
 }
 
-/// Why no timestamp was given out.
+/// Why no timestamp was allocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OracleError {
-    /// This store does not lead region 1, or its lease does not hold.
+    /// This store does not lead region 1, or cannot confirm that it does.
     #[error("this store does not hold the scheduler's lease")]
     NotLeading,
-    /// A batch holds 1 to 2^18 - 1 timestamps.
+    /// The requested count is not between 1 and 2^18 - 1.
     #[error("{0} timestamps cannot be allocated at once")]
     BadCount(u32),
 }
@@ -64,23 +65,24 @@ pub enum OracleError {
 /// What the driver does next for a request.
 #[derive(Debug)]
 pub enum TimestampStep {
-    /// Have the store execute this in region 1, and call [`TimestampRound::on_response`].
+    /// Execute this request in region 1, then call [`TimestampRound::on_response`].
     Call(RequestBody),
     /// Respond with the last timestamp of the batch.
     Respond(Timestamp),
 }
 
-/// Requests that have all arrived, and share one check of the leadership.
+/// A batch of requests that have already arrived, and that share one leadership check.
 #[derive(Debug, Default)]
 pub struct TimestampRound {
     is_confirmed: bool,
 }
 
 impl TimestampRound {
-    /// The next step for a request of `count` timestamps. The wall clock may jump either way.
+    /// Returns the next step for a request of `count` timestamps. The wall clock may jump either
+    /// way.
     ///
     /// # Errors
-    /// `BadCount`.
+    /// Returns `BadCount` if `count` is zero or does not fit in one millisecond.
     pub fn step(
         &self,
         oracle: &mut TimestampOracle,
@@ -105,11 +107,12 @@ impl TimestampRound {
         })
     }
 
-    /// Takes the response to a call, or `None` if it has failed. `term` is that of the store's peer of region 1,
-    /// read after the response: terms never fall, and are published before anything done in them is answered.
+    /// Handles the response to a call, or `None` if the call failed. `term` is the term of this
+    /// store's peer of region 1, read after the response. That is safe because terms never
+    /// decrease, and a term is published before any response from it is delivered.
     ///
     /// # Errors
-    /// `NotLeading`.
+    /// Returns `NotLeading` if the call failed or the term has changed.
     pub fn on_response(
         &mut self,
         oracle: &mut TimestampOracle,
@@ -128,7 +131,7 @@ impl TimestampRound {
     }
 }
 
-/// The timestamps of one term of region 1.
+/// Allocates timestamps during one term of region 1.
 #[derive(Debug, Clone)]
 pub struct TimestampOracle {
     term: u64,
@@ -137,16 +140,18 @@ pub struct TimestampOracle {
     physical_ms: u64,
     /// Logical part of the last timestamp.
     logical: u64,
-    /// The replicated mark. All timestamps that are given out lie below it.
+    /// The replicated high-water mark. All allocated timestamps are below it.
     reserved_until_ms: u64,
-    /// The last wall clock reading that a timestamp followed, or else the mark at which the term began, with the
-    /// monotonic time then. It stays fixed while timestamps are ahead, so that rounding errors do not add up.
+    /// The last wall clock reading that a timestamp used (initially the mark), and the monotonic
+    /// time of that reading. It stays fixed while timestamps are ahead, so that rounding errors do
+    /// not accumulate.
     anchor: (u64, Duration),
 }
 
 impl TimestampOracle {
-    /// Starts at the mark that was read from region 1 in this term. Nothing is given out until a higher mark is
-    /// replicated. `window_ms`: how far ahead a mark is set, at least 1. `now`: the monotonic time.
+    /// Starts at the mark that was read from region 1 in this term. No timestamp is allocated until
+    /// a higher mark is replicated. Each new mark is set `window_ms` ahead, at least 1 ms. `now` is
+    /// the monotonic time.
     #[must_use]
     pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64, now: Duration) -> Self {
         TimestampOracle {
@@ -159,13 +164,13 @@ impl TimestampOracle {
         }
     }
 
-    /// How far a timestamp would be ahead of the wall clock now.
+    /// Returns how far a timestamp allocated now would be ahead of the wall clock.
     #[must_use]
     pub fn ahead(&self, now: Now) -> Duration {
         Duration::from_millis(self.clock_ms(now).max(self.physical_ms) - now.wall_ms)
     }
 
-    /// The time that the physical part follows. It is never behind the wall clock.
+    /// Returns the time that the physical part follows, which is never behind the wall clock.
     fn clock_ms(&self, now: Now) -> u64 {
         let (anchor_ms, anchored_at) = self.anchor;
         let advance = now.monotonic.saturating_sub(anchored_at) / SLOWDOWN;
@@ -210,7 +215,7 @@ impl TimestampOracle {
         })
     }
 
-    /// The mark `until_ms` is replicated. Marks never fall.
+    /// Records that the mark `until_ms` is replicated. The mark never decreases.
     fn reserved(&mut self, until_ms: u64) {
         self.reserved_until_ms = self.reserved_until_ms.max(until_ms);
     }
@@ -233,7 +238,7 @@ mod tests {
         }
     }
 
-    /// A wall clock reading, while the monotonic clock stands still.
+    /// Returns a wall clock reading at monotonic time 0.
     fn wall(wall_ms: u64) -> Now {
         at(0, wall_ms)
     }
@@ -242,7 +247,7 @@ mod tests {
         take_at(oracle, count, wall(wall_ms))
     }
 
-    /// Grants, replicating every mark that is asked for.
+    /// Allocates timestamps, replicating every mark that the oracle requests.
     fn take_at(oracle: &mut TimestampOracle, count: u32, now: Now) -> (u64, u64) {
         loop {
             match oracle.grant(count, now).unwrap() {
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_given_out_before_a_mark_is_replicated() {
+    fn no_timestamp_is_allocated_before_a_mark_is_replicated() {
         let mut oracle = leading(0);
         assert_eq!(
             oracle.grant(1, wall(10_000)),
@@ -277,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_names_its_last_timestamp_and_stays_in_one_millisecond() {
+    fn batch_returns_its_last_timestamp_and_stays_in_one_millisecond() {
         let mut oracle = leading(0);
         assert_eq!(take(&mut oracle, 64, 10_000), (10_000, 64));
         assert_eq!(take(&mut oracle, 1, 10_000), (10_000, 65));
         let rest = (LOGICAL_END - 1 - 65) as u32;
         assert_eq!(take(&mut oracle, rest, 10_000), (10_000, LOGICAL_END - 1));
         assert_eq!(take(&mut oracle, 1, 10_000), (10_001, 1));
-        // A batch that does not fit in what is left moves on as a whole.
+        // A batch that does not fit in this millisecond moves entirely to the next.
         let large = (LOGICAL_END - 1) as u32;
         assert_eq!(take(&mut oracle, large, 10_000), (10_002, LOGICAL_END - 1));
     }
@@ -326,9 +331,9 @@ mod tests {
         }
     }
 
-    /// Each leader has another monotonic clock, and knows only the mark.
+    /// Each leader has a different monotonic clock, and inherits only the mark.
     #[test]
-    fn timestamps_that_are_ahead_advance_under_every_leader() {
+    fn timestamps_ahead_of_the_clock_advance_across_leader_changes() {
         let mut oracle = leading(0);
         let mut last = take(&mut oracle, 1, 2 * DAY_MS);
         for (term, began_ms) in (1..).zip([500_000, 0, 70]) {
@@ -343,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn the_offset_after_a_failover_vanishes_within_two_windows() {
+    fn wall_clock_catches_up_within_two_windows_after_a_failover() {
         let mut oracle = leading(DAY_MS + 3_000);
         for (elapsed_ms, ahead_ms) in [(0, 3_000), (5_998, 1), (6_000, 0), (9_000, 0)] {
             let now = at(elapsed_ms, DAY_MS + elapsed_ms);
@@ -352,9 +357,10 @@ mod tests {
         }
     }
 
-    /// A store that has lost and regained leadership can write region 1, but another leader was in between.
+    /// A store that has regained leadership can write to region 1, but another store led in
+    /// between.
     #[test]
-    fn a_mark_that_was_written_in_a_later_term_is_not_adopted() {
+    fn mark_written_in_a_later_term_is_ignored() {
         let mut oracle = leading(0);
         let mut round = TimestampRound { is_confirmed: true };
         let mark = SystemResponse {
@@ -375,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_reservations_may_come_in_any_order() {
+    fn reservation_responses_may_arrive_in_any_order() {
         let mut oracle = leading(0);
         oracle.reserved(20_000);
         oracle.reserved(10_000);
@@ -384,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_begins_above_all_that_was_given_out() {
+    fn new_leader_starts_above_all_allocated_timestamps() {
         let mut old = leading(0);
         let (physical, _) = take(&mut old, 1, 50_000);
         assert!(physical < 53_000, "the mark of the old leader");
@@ -394,9 +400,10 @@ mod tests {
         assert!(first >= 53_000, "{first} is below the old mark");
     }
 
-    /// The mark itself belongs to the next leader, however slow or fast either clock is.
+    /// The old leader stays below the mark and the new one starts at it, regardless of their
+    /// clocks.
     #[test]
-    fn two_leaders_never_give_out_the_same() {
+    fn two_leaders_never_allocate_the_same_timestamp() {
         for window_ms in [1, 2, 7] {
             let mut old = TimestampOracle::new(TERM, window_ms, 0, Duration::ZERO);
             let mut mark = 0;
@@ -422,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn no_lease_or_no_lead_gives_out_nothing() {
+    fn no_timestamp_is_allocated_without_confirmed_leadership() {
         let mut oracle = leading(0);
         oracle.reserved(100_000);
         let mut round = TimestampRound::default();
@@ -435,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_fits_no_millisecond_is_refused() {
+    fn zero_or_oversized_timestamp_count_is_refused() {
         let mut oracle = leading(0);
         for count in [0, LOGICAL_END as u32, u32::MAX] {
             assert_eq!(

@@ -1,22 +1,23 @@
-//! Records of the scheduler in the system region, and the state that they add up to.
+//! The scheduler's records in the system region, and the state that is loaded from them.
 //!
 //! | key | value |
 //! |---|---|
-//! | `i` | the next id to give out, 8 bytes big-endian |
-//! | `t` | the timestamp mark in milliseconds since 1970, 8 bytes big-endian |
-//! | `v` | what keys of API v1 are, 8 bytes big-endian |
-//! | `g` | the GC state, from level 4 of the cluster on |
-//! | `b` | the marker of an incomplete restore, from level 5 of the cluster on |
-//! | `s` store id | metapb.Store; ignored once `m` exists |
-//! | `m` | the store list, from level 3 of the cluster on |
-//! | `r` region id | metapb.Region as reported; empty: the region is gone |
-//! | `k` start key | metapb.Region with the range that begins there, from level 2 of the cluster on |
+//! | `i` | the next ID to allocate, 8 bytes big-endian |
+//! | `t` | the timestamp high-water mark in Unix milliseconds, 8 bytes big-endian |
+//! | `v` | the API v1 mode, 8 bytes big-endian |
+//! | `g` | the GC state, since cluster level 4 |
+//! | `b` | the marker of an incomplete restore, since cluster level 5 |
+//! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
+//! | `m` | the store list, since cluster level 3 |
+//! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
+//! | `k` + start key | `metapb.Region` with the range that starts there, since cluster level 2 |
 //!
-//! A region without a record is as in the bootstrap layout. Ids in keys are 8 bytes, big-endian. The layer
-//! below adds checksums.
+//! A region without a record is unchanged from the bootstrap layout. IDs in keys are 8 bytes,
+//! big-endian. The storage layer adds checksums.
 //!
-//! Ranges have records of their own, so that a report reads and writes only its neighbours. The first
-//! report at level 2 writes all of them. Without these records each region has the range that it reported.
+//! Ranges have their own records, so that a report reads and writes only its neighbours. The first
+//! report at level 2 writes all range records. Until then, each region has the range that it
+//! reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -30,12 +31,12 @@ use strata_raftstore::{SystemView, SystemViewError};
 
 use crate::directory::RegionDirectory;
 
-/// The first id that is given out; the bootstrap uses smaller ones only.
+/// The first ID that is allocated. Bootstrap uses only smaller IDs.
 pub const FIRST_ID: u64 = 1_000_000;
 
 pub(crate) const NEXT_ID_KEY: &[u8] = b"i";
 pub(crate) const TIMESTAMP_KEY: &[u8] = b"t";
-pub(crate) const VERSION1_KEY: &[u8] = b"v";
+pub(crate) const V1_MODE_KEY: &[u8] = b"v";
 pub(crate) const STORE_LIST_KEY: &[u8] = b"m";
 pub(crate) const GC_KEY: &[u8] = b"g";
 pub(crate) const RESTORE_KEY: &[u8] = b"b";
@@ -43,17 +44,17 @@ const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';
 
-/// The key of a store's record.
+/// Returns the key of a store's record.
 pub(crate) fn store_key(store_id: u64) -> Bytes {
     id_key(STORE_PREFIX, store_id)
 }
 
-/// The key of a region's record.
+/// Returns the key of a region's record.
 pub(crate) fn region_key(region_id: u64) -> Bytes {
     id_key(REGION_PREFIX, region_id)
 }
 
-/// The key of the range that begins at `start`.
+/// Returns the key of the record for the range that starts at `start`.
 pub(crate) fn range_key(start: &[u8]) -> Bytes {
     [&[RANGE_PREFIX], start].concat().into()
 }
@@ -64,7 +65,7 @@ fn id_key(prefix: u8, id: u64) -> Bytes {
     key.into()
 }
 
-/// Reads a number record; `None` where there is none.
+/// Reads a numeric record. Returns `None` if it does not exist.
 pub(crate) fn read_number(
     view: &dyn SystemView,
     key: &[u8],
@@ -85,27 +86,27 @@ pub(crate) fn read_number(
 /// Everything that region 1 replicates, read at one instant.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SystemState {
-    /// The next id to give out.
+    /// The next ID to allocate.
     pub next_id: u64,
-    /// All timestamps given out so far lie below this, milliseconds since 1970.
+    /// The high-water mark: all timestamps allocated so far are below it. In Unix milliseconds.
     pub reserved_until_ms: u64,
-    /// Stores that have registered, by id.
+    /// The registered stores, by ID.
     pub stores: BTreeMap<u64, Store>,
-    /// Supersedes `stores`.
+    /// The store list, which supersedes `stores` once it exists.
     pub list: Option<StoreList>,
-    /// The regions.
+    /// The region directory.
     pub directory: RegionDirectory,
-    /// What keys of API v1 are.
+    /// The API v1 mode.
     pub v1: Version1Use,
     /// The incomplete restore, if any.
     pub restore: Option<RestoreMarker>,
 }
 
 impl SystemState {
-    /// Reads the state; `bootstrap` is the layout that the cluster began with.
+    /// Reads the state. `bootstrap` is the cluster's initial region layout.
     ///
     /// # Errors
-    /// The view failed, or a record does not decode.
+    /// The view failed, or a record cannot be decoded.
     pub fn load(view: &dyn SystemView, bootstrap: &[Region]) -> Result<Self, SystemViewError> {
         Ok(SystemState {
             next_id: read_number(view, NEXT_ID_KEY)?.unwrap_or(FIRST_ID),
@@ -113,15 +114,15 @@ impl SystemState {
             stores: load_stores(view)?,
             list: read_store_list(view)?,
             directory: load_directory(view, bootstrap)?,
-            v1: read_version1(view)?,
+            v1: read_v1_mode(view)?,
             restore: read_restore(view)?,
         })
     }
 }
 
-/// What keys of API v1 are, as far as it is decided.
-pub(crate) fn read_version1(view: &dyn SystemView) -> Result<Version1Use, SystemViewError> {
-    let found = read_number(view, VERSION1_KEY)?.unwrap_or(0);
+/// Reads the API v1 mode, which may be undecided.
+pub(crate) fn read_v1_mode(view: &dyn SystemView) -> Result<Version1Use, SystemViewError> {
+    let found = read_number(view, V1_MODE_KEY)?.unwrap_or(0);
     let known = i32::try_from(found)
         .ok()
         .and_then(|found| Version1Use::try_from(found).ok());
@@ -154,7 +155,7 @@ fn load_stores(view: &dyn SystemView) -> Result<BTreeMap<u64, Store>, SystemView
     Ok(stores)
 }
 
-/// Whether ranges have records.
+/// Returns whether range records exist.
 pub(crate) fn has_ranges(view: &dyn SystemView) -> Result<bool, SystemViewError> {
     let mut found = false;
     view.scan(&[RANGE_PREFIX], &[RANGE_PREFIX + 1], false, &mut |_, _| {
@@ -164,7 +165,7 @@ pub(crate) fn has_ranges(view: &dyn SystemView) -> Result<bool, SystemViewError>
     Ok(found)
 }
 
-/// The directory as the records have it.
+/// Loads the whole directory from the records.
 pub(crate) fn load_directory(
     view: &dyn SystemView,
     bootstrap: &[Region],
@@ -191,7 +192,7 @@ pub(crate) fn load_directory(
     Ok(directory)
 }
 
-/// What the records say of the regions that are reported and of those that they overlap.
+/// Loads a partial directory with the reported regions and the regions that they overlap.
 pub(crate) fn load_neighbours(
     view: &dyn SystemView,
     bootstrap: &[Region],
@@ -231,7 +232,8 @@ fn load_region(
     }
 }
 
-/// Reads the range that holds `start`, and those that begin before `end` (empty: all).
+/// Loads the range that contains `start`, and later ranges that start before `end`. An empty `end`
+/// is unbounded.
 fn load_ranges(
     view: &dyn SystemView,
     start: &[u8],
@@ -239,8 +241,8 @@ fn load_ranges(
     directory: &mut RegionDirectory,
 ) -> Result<(), SystemViewError> {
     let mut first = Bytes::copy_from_slice(&[RANGE_PREFIX]);
-    let behind_start = [&range_key(start)[..], &[0]].concat();
-    view.scan(&[RANGE_PREFIX], &behind_start, true, &mut |key, _| {
+    let after_start = [&range_key(start)[..], &[0]].concat();
+    view.scan(&[RANGE_PREFIX], &after_start, true, &mut |key, _| {
         first = Bytes::copy_from_slice(key);
         ControlFlow::Break(())
     })?;
@@ -277,7 +279,7 @@ fn decode_region(id: u64, value: &[u8]) -> Result<Region, SystemViewError> {
         .map_err(|error| SystemViewError(format!("the record of region {id}: {error}")))
 }
 
-/// The directory below level 2: the bootstrap layout, then the records over it.
+/// Loads the directory below level 2, by applying the region records to the bootstrap layout.
 fn load_without_ranges(
     view: &dyn SystemView,
     bootstrap: &[Region],
@@ -285,8 +287,8 @@ fn load_without_ranges(
     let mut directory = RegionDirectory::new(bootstrap.iter().cloned());
     let mut changed = Vec::new();
     visit(view, REGION_PREFIX, |id, value| {
-        // What has a record does not stand as the bootstrap made it; all of that goes
-        // first, so that no old range hides a new one with the same start.
+        // A record supersedes the region's bootstrap state. Remove all such regions before
+        // inserting any, so that no old range hides a new one with the same start key.
         directory.remove(id);
         if !value.is_empty() {
             changed.push(decode_region(id, value)?);
@@ -299,7 +301,7 @@ fn load_without_ranges(
     Ok(directory)
 }
 
-/// Visits all records of one kind with their ids.
+/// Visits all records with this prefix, passing each one's ID and value.
 fn visit(
     view: &dyn SystemView,
     prefix: u8,

@@ -1,11 +1,11 @@
-//! What stores report to the leader of region 1: leaders of regions, and statistics.
+//! The region leaders and statistics that stores report to the leader of region 1.
 //!
-//! All of it is in memory. A new leader of region 1 starts with nothing; every store
-//! reports all that it leads as soon as it learns of the new leader.
+//! Reports are kept only in memory. A new leader of region 1 starts with none, and every store
+//! reports all regions that it leads as soon as it learns of the new leader.
 //!
 //! Invariants
-//! * A report of an older term never replaces one of a newer term.
-//! * Only scheduling sees the report of region 1: clients do not know that region.
+//! * A report from an older term never replaces one from a newer term.
+//! * The report of region 1 is visible only to scheduling, not to clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,37 +19,38 @@ use crate::records::SYSTEM_REGION_ID;
 /// The last report of a store about itself.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StoreReport {
-    /// Address and start time.
+    /// The store's address and start time.
     pub store: Option<Store>,
-    /// Disk and counters.
+    /// The store's disk usage and counters.
     pub stats: Option<StoreStats>,
-    /// When it came in, on the driver's clock.
+    /// When the report arrived, on the driver's clock.
     pub at: Duration,
-    /// Absent if its version executes no steps.
+    /// `None` if the store's version cannot execute operator steps.
     pub condition: Option<StoreCondition>,
-    /// Since when it has been up, caught up, and with a sound disk.
+    /// Since when the store has been up and caught up, with a healthy disk.
     pub healthy_since: Duration,
-    /// When this leader saw it restart; zero if it has not.
+    /// When this leader saw the store restart, or zero if it has not.
     pub restarted_at: Duration,
 }
 
-/// Reports of all stores since this store leads region 1.
+/// The latest reports from all stores since this store became the leader of region 1.
 #[derive(Debug, Clone)]
 pub struct Reports {
-    /// A store without a report for so long counts as down.
+    /// A store that has not reported for this long counts as down.
     down_time: Duration,
     led_since: Duration,
-    /// With the time of their arrival.
+    /// Each region's latest report and its arrival time.
     regions: BTreeMap<u64, (RegionHeartbeatRequest, Duration)>,
     stores: BTreeMap<u64, StoreReport>,
     /// Stores whose machine refuses connections, with the time of the first refusal.
     refusing: BTreeMap<u64, Duration>,
-    /// When stores joined in this term.
+    /// The join times of stores that joined in this term.
     joined: BTreeMap<u64, Duration>,
 }
 
 impl Reports {
-    /// No reports yet. `down_time`: how long a store may be silent.
+    /// Creates an empty set of reports. A store that is silent for longer than `down_time` counts
+    /// as down.
     pub fn new(now: Duration, down_time: Duration) -> Self {
         Reports {
             down_time,
@@ -61,7 +62,8 @@ impl Reports {
         }
     }
 
-    /// Takes the reports of one store and returns them without stale and malformed ones.
+    /// Records the reports of one store. Returns the region reports that are neither stale nor
+    /// malformed.
     pub fn on_report(
         &mut self,
         now: Duration,
@@ -92,11 +94,11 @@ impl Reports {
         known.stats = stats.or(known.stats.take());
         regions
             .into_iter()
-            .filter(|report| self.take_region(now, report))
+            .filter(|report| self.record_region(now, report))
             .collect()
     }
 
-    /// Takes the condition that came with a store's latest report.
+    /// Records the condition from a store's latest report.
     pub(crate) fn on_condition(&mut self, store_id: u64, condition: Option<StoreCondition>) {
         if let Some(known) = self.stores.get_mut(&store_id) {
             known.condition = condition;
@@ -106,18 +108,20 @@ impl Reports {
         }
     }
 
-    /// A store joins. No report of it was due before.
+    /// Records that a store has joined. Its silence is measured from now.
     pub(crate) fn on_joined(&mut self, now: Duration, store_id: u64) {
         self.joined.insert(store_id, now);
     }
 
-    /// Another store has taken this one's address, so its last report is no sign of life.
+    /// Discards the report of a store whose address another store has taken, so that it no longer
+    /// counts as alive.
     pub(crate) fn on_displaced(&mut self, store_id: u64) {
         self.stores.remove(&store_id);
     }
 
-    /// True if the report is news for clients.
-    fn take_region(&mut self, now: Duration, report: &RegionHeartbeatRequest) -> bool {
+    /// Records a region's report unless it is stale or malformed. Returns whether it was recorded
+    /// and concerns a user region.
+    fn record_region(&mut self, now: Duration, report: &RegionHeartbeatRequest) -> bool {
         let Some(region) = &report.region else {
             return false;
         };
@@ -146,40 +150,42 @@ impl Reports {
         region.id != SYSTEM_REGION_ID
     }
 
-    /// A connection to a store was refused by its machine: no process listens there.
+    /// Records that a store's machine refused a connection, which means that no process is
+    /// listening.
     pub fn on_refused(&mut self, now: Duration, store_id: u64) {
         self.refusing.entry(store_id).or_insert(now);
     }
 
-    /// A connection to a store was opened.
+    /// Records that a connection to a store was opened.
     pub fn on_connected(&mut self, store_id: u64) {
         self.refusing.remove(&store_id);
     }
 
-    /// True if the store is known to be dead: its machine refuses connections, or it has
-    /// not reported for too long.
+    /// Returns whether the store's machine refuses connections or the store has been silent for too
+    /// long.
     pub fn is_down(&self, now: Duration, store_id: u64) -> bool {
         self.refusing.contains_key(&store_id) || self.is_silent(now, store_id)
     }
 
-    /// True if the store has not reported for too long: it is not just being restarted.
+    /// Returns whether the store has not reported for too long to be merely restarting.
     pub fn is_silent(&self, now: Duration, store_id: u64) -> bool {
         self.silence(now, store_id) > self.down_time
     }
 
-    /// Time since the store's last report, or else since it joined or this term began.
+    /// Returns the time since the store's last report, or else since it joined or this term began.
     pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
         let reported = self.stores.get(&store_id).map(|report| &report.at);
-        let heard = reported.or_else(|| self.joined.get(&store_id));
-        now.saturating_sub(*heard.unwrap_or(&self.led_since))
+        let last_seen = reported.or_else(|| self.joined.get(&store_id));
+        now.saturating_sub(*last_seen.unwrap_or(&self.led_since))
     }
 
-    /// True until every region that has a leader must have reported in this term.
+    /// Returns whether the term is so recent that some region leaders may not have reported yet.
     pub(crate) fn is_new(&self, now: Duration) -> bool {
         now.saturating_sub(self.led_since) <= self.down_time
     }
 
-    /// The report of any region with its arrival, unless it is so old that the region has lost its leader.
+    /// Returns a region's report and its arrival time, unless it is so old that the region must
+    /// have lost its leader. Includes region 1.
     pub(crate) fn recent(
         &self,
         now: Duration,
@@ -190,7 +196,8 @@ impl Reports {
             .filter(|(_, at)| now.saturating_sub(*at) <= self.down_time)
     }
 
-    /// A region whose leader has not confirmed, since the store's restart, that the store has caught up.
+    /// Returns a region whose leader has not confirmed, since the store restarted, that the store
+    /// has caught up.
     pub(crate) fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
         let restarted_at = self.stores.get(&store_id)?.restarted_at;
         let includes = |peers: &[Peer]| {
@@ -205,13 +212,13 @@ impl Reports {
         })
     }
 
-    /// The last report of a region's leader, whether its store lives or not.
+    /// Returns the last report from a region's leader, even if its store is down.
     pub fn region(&self, region_id: u64) -> Option<&RegionHeartbeatRequest> {
         let (report, _) = self.regions.get(&region_id)?;
         (region_id != SYSTEM_REGION_ID).then_some(report)
     }
 
-    /// The last report of a region, with its pending peers on silent stores as down peers.
+    /// Returns a region's last report, listing its pending peers on silent stores as down peers.
     pub fn with_down_peers(&self, now: Duration, region_id: u64) -> Option<RegionHeartbeatRequest> {
         let report = self.region(region_id)?;
         let silent = report
@@ -228,24 +235,24 @@ impl Reports {
         })
     }
 
-    /// The reported leader of a region, whether its store lives or not.
+    /// Returns a region's reported leader, even if its store is down.
     pub fn leader(&self, region_id: u64) -> Option<&Peer> {
         self.region(region_id)?.leader.as_ref()
     }
 
-    /// All reports of regions, by id.
+    /// Iterates over the reports of all user regions, in ID order.
     pub fn regions(&self) -> impl Iterator<Item = &RegionHeartbeatRequest> {
         self.regions
             .range(SYSTEM_REGION_ID + 1..)
             .map(|(_, (report, _))| report)
     }
 
-    /// The last report of a store about itself.
+    /// Returns the last report of a store about itself.
     pub fn store(&self, store_id: u64) -> Option<&StoreReport> {
         self.stores.get(&store_id)
     }
 
-    /// The number of regions that each store leads, by the last reports.
+    /// Returns the number of regions that each store leads, according to the last reports.
     pub fn leader_counts(&self) -> BTreeMap<u64, u64> {
         let mut counts = BTreeMap::new();
         for leader in self.regions().filter_map(|report| report.leader) {
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_of_regions_alone_keeps_what_the_store_said_of_itself() {
+    fn region_only_report_keeps_the_stores_earlier_details() {
         let mut reports = Reports::new(Duration::ZERO, 10 * SECOND);
         let store = Store {
             id: 1,
@@ -344,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_gives_silent_stores_their_time() {
+    fn new_leader_waits_before_it_considers_a_store_down() {
         let reports = Reports::new(100 * SECOND, 10 * SECOND);
         assert!(!reports.is_down(110 * SECOND, 1));
         assert!(reports.is_down(111 * SECOND, 1));
@@ -356,7 +363,10 @@ mod tests {
         reports.on_report(SECOND, 1, None, None, Vec::new());
         assert!(!reports.is_down(11 * SECOND, 1));
         assert!(reports.is_down(12 * SECOND, 1));
-        assert!(!reports.is_down(10 * SECOND, 2), "never heard, yet new");
+        assert!(
+            !reports.is_down(10 * SECOND, 2),
+            "no report yet, but the term is new"
+        );
         assert!(reports.is_down(11 * SECOND, 2));
         reports.on_refused(2 * SECOND, 1);
         assert!(reports.is_down(2 * SECOND, 1) && !reports.is_silent(2 * SECOND, 1));

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! * While a marker exists, no restore of another archive begins.
-//! * Only the run that began or resumed the restore last advances or removes its marker.
+//! * Only the run that most recently began or resumed the restore can advance or remove its marker.
 
 use bytes::Bytes;
 use prost::Message;
@@ -14,7 +14,8 @@ use strata_raftstore::{SystemView, SystemViewError, SystemWrites};
 
 use crate::records::{RESTORE_KEY, read_restore};
 
-/// The command for region 1, in a cluster at [`RESTORE_LEVEL`](strata_raftstore::RESTORE_LEVEL).
+/// Builds a command that updates the marker. Requires
+/// [`RESTORE_LEVEL`](strata_raftstore::RESTORE_LEVEL).
 pub fn update_restore(update: UpdateRestore) -> Bytes {
     let body = Some(Body::UpdateRestore(update));
     SystemRequest { body }.encode_to_vec().into()
@@ -67,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_archive_resumes_and_only_the_last_run_advances() {
+    fn marker_changes_only_for_its_archive_and_latest_run() {
         let marker = |(archive_id, owner, blocks_done)| RestoreMarker {
             archive_id,
             owner,

@@ -1,4 +1,4 @@
-//! Why a command has no result, and the key errors in the form that clients match on.
+//! Command errors, and key errors in the form that clients match on.
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::write_conflict::Reason;
@@ -7,7 +7,7 @@ use strata_storage::EngineError;
 
 use crate::timestamp::Timestamp;
 
-/// Longest part of a key that a message shows, in bytes.
+/// Maximum number of key bytes shown in a message.
 const SHOWN_KEY_BYTES: usize = 128;
 
 /// A call was not served. Unless the store's error is `Undetermined`, it has had no effect.
@@ -26,7 +26,7 @@ pub enum Refusal {
 #[derive(Debug)]
 pub(crate) enum Error {
     Refused(Refusal),
-    /// Outcomes of the protocol, such as locks and conflicts. At least one.
+    /// One or more protocol outcomes, such as locks and conflicts.
     Keys(Vec<KeyError>),
     /// The command must be repeated on a thread that may wait for the disk.
     NotCached,
@@ -92,7 +92,7 @@ impl Error {
         ))
     }
 
-    /// For calls whose response has only a text for errors.
+    /// Converts the error for calls whose response carries errors only as text.
     pub(crate) fn into_refusal(self) -> Refusal {
         match self {
             Error::Refused(refusal) => refusal,
@@ -101,7 +101,7 @@ impl Error {
     }
 }
 
-/// A key for a message.
+/// Formats a key for a message.
 pub(crate) fn shown(key: &[u8]) -> String {
     let rest = if key.len() > SHOWN_KEY_BYTES {
         "..."
@@ -128,7 +128,8 @@ pub(crate) fn already_exists(key: &Bytes) -> KeyError {
     }
 }
 
-/// `other`: the start and commit timestamps of the conflicting record.
+/// Builds a write conflict. `other` holds the start and commit timestamps of the conflicting
+/// record.
 pub(crate) fn write_conflict(
     key: &Bytes,
     (start_ts, primary): (Timestamp, &Bytes),

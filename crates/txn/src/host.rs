@@ -18,16 +18,16 @@ use strata_raftstore::{ReadClass, ReadJob, ReplyFn};
 /// A node's clock, store and connections. Times and deadlines are those of the store's monotonic clock. A future
 /// that takes a deadline must complete soon after it.
 pub trait Host: Send + Sync + 'static {
-    /// This store's ID.
+    /// Returns this store's ID.
     fn store_id(&self) -> u64;
 
-    /// The current time.
+    /// Returns the current time.
     fn now(&self) -> Duration;
 
     /// Completes at or after this time.
     fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()>;
 
-    /// Has the store execute a request. `reply` is called exactly once, on any thread.
+    /// Executes a request on the store. `reply` is called exactly once, on any thread.
     fn execute(&self, request: strata_raftstore::Request, reply: ReplyFn);
 
     /// Runs a job on a thread that may wait for the disk.
@@ -39,36 +39,39 @@ pub trait Host: Send + Sync + 'static {
     /// Counts a request's keys towards its region's load.
     fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
 
-    /// The user regions that this store believes it leads, each with its term.
+    /// Returns the user regions that this store believes it leads, each with its term.
     fn led_regions(&self) -> Vec<(Region, u64)>;
 
-    /// The cluster level in use.
+    /// Returns the cluster level in use.
     fn cluster_level(&self) -> u64;
 
-    /// A store whose version does not support transactions, if one can be found.
+    /// Returns a store whose version does not support transactions, if one can be found.
     fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>>;
 
-    /// What API v1 keys are, as far as this store knows.
+    /// Returns the API v1 mode, as far as this store knows.
     fn v1_use(&self) -> Version1Use;
 
-    /// Approximate bytes of raw API v1 data in the cluster, without replication.
+    /// Returns the approximate size of the cluster's raw API v1 data in bytes, not counting
+    /// replication.
     fn raw_v1_bytes(&self) -> u64;
 
-    /// Asks region 1 to make API v1 keys transactional, unless their use is decided.
+    /// Asks region 1 to set the API v1 mode to transactional, unless the mode is already decided.
     fn request_transactional_v1(&self);
 
-    /// Calls the [`Coordinator`](crate::Coordinator) on the leader of region 1. The error says why that has failed.
+    /// Calls the [`Coordinator`](crate::Coordinator) on the leader of region 1. An error describes
+    /// why the call failed.
     fn coordinate(
         &self,
         request: coordinate_request::Body,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>>;
 
-    /// The region that holds a key, given in the form of region boundaries, and its leader. Both may be stale.
+    /// Looks up the region that holds a key, given in the format of region boundaries, and its
+    /// leader. Both may be stale.
     fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>>;
 
-    /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to a store, which may be this one. `None`: there
-    /// was a region error, or no response.
+    /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to a store, which may be this
+    /// one. Returns `None` after a region error or if there is no response.
     fn send(
         &self,
         store_id: u64,
@@ -77,7 +80,8 @@ pub trait Host: Send + Sync + 'static {
     ) -> BoxFuture<'_, Option<Response>>;
 }
 
-/// The future's output, or `None` at the deadline. Most futures here are ready at once, and then cost no timer.
+/// Returns the future's output, or `None` at the deadline. Most futures here are ready immediately,
+/// and then need no timer.
 pub(crate) async fn within<T>(
     host: &dyn Host,
     deadline: Duration,

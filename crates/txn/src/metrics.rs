@@ -17,11 +17,11 @@ pub struct TxnMetrics {
     pub locks_met: Counter,
     /// Waits of pessimistic lock requests.
     pub lock_waits: Counter,
-    /// Microseconds spent in them.
+    /// Microseconds spent in lock waits.
     pub lock_wait_micros: Counter,
-    /// Those that timed out.
+    /// Lock waits that timed out.
     pub lock_wait_timeouts: Counter,
-    /// Those that would have closed a cycle.
+    /// Lock waits that would have closed a cycle.
     pub deadlocks: Counter,
     /// Reads that waited for an in-flight lock.
     pub in_flight_waits: Counter,

@@ -97,7 +97,7 @@ impl Salvage<'_> {
             }
             state => return Ok(matches!(state, KeyState::Committed)),
         };
-        // An async commit has happened once all its keys are prewritten for it.
+        // An async commit has succeeded once all its keys have async commit locks.
         let (mut all_prewritten, mut is_lost) = (true, false);
         for key in &primary.secondaries {
             match self.state(key, lock.start_ts)? {
@@ -135,13 +135,13 @@ impl Salvage<'_> {
     }
 }
 
-/// How far a transaction has got with one of its keys.
+/// A transaction's state on one of its keys.
 enum KeyState {
     Committed,
     Prewritten(Lock),
     /// Not prewritten, or rolled back.
     Neither,
-    /// In none of the ranges.
+    /// The key is in none of the surviving ranges.
     Lost,
 }
 

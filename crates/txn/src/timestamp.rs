@@ -10,12 +10,12 @@ const LOGICAL_BITS: u32 = 18;
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// Before all commits. In most requests it means "not set".
+    /// A timestamp before all commits. In most requests it means "not set".
     pub const ZERO: Timestamp = Timestamp(0);
-    /// After all commits: a read at it returns the latest version.
+    /// A timestamp after all commits. Reading at it returns the latest version.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
-    /// The timestamp with these parts.
+    /// Creates a timestamp from its physical and logical parts.
     #[must_use]
     pub fn compose(physical_ms: u64, logical: u64) -> Self {
         Timestamp(
@@ -25,7 +25,7 @@ impl Timestamp {
         )
     }
 
-    /// Milliseconds since 1970.
+    /// Returns the physical part, in milliseconds since 1970.
     #[must_use]
     pub fn physical_ms(self) -> u64 {
         self.0 >> LOGICAL_BITS
@@ -49,8 +49,9 @@ impl fmt::Display for Timestamp {
 /// The safe points of garbage collection, as a store knows them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SafePoints {
-    /// Transactions that started at or before it acquire no locks, so they need no rollback records.
+    /// Transactions that started at or before this point cannot acquire locks, so they need no
+    /// rollback records.
     pub txn: Timestamp,
-    /// Versions that only reads before it could see may be deleted. At most `txn`.
+    /// Versions visible only to reads before this point may be deleted. Never greater than `txn`.
     pub gc: Timestamp,
 }

@@ -1,5 +1,5 @@
-//! Logs that stay short: who proposes, who truncates, what is deleted, and what a crash in
-//! between leaves (rule `truncate-before-delete`).
+//! Log compaction: how logs are truncated, which entries are deleted, and what a crash between the
+//! two steps leaves (rule `truncate-before-delete`).
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -32,7 +32,7 @@ fn state(applied: u64, truncated: u64) -> RaftApplyState {
     }
 }
 
-/// A region whose log goes from 6 to `last`, applied to its end, nothing truncated.
+/// Creates a region with log entries 6 to `last`, all applied and none truncated.
 fn region_with_log(last: u64) -> Engines<MemEngine> {
     let engines = MemEngine::new_pair();
     let region = Region {
@@ -82,7 +82,7 @@ fn region_with_log(last: u64) -> Engines<MemEngine> {
     engines
 }
 
-/// Applying a CompactLog, as far as the engines see it: not synced.
+/// Writes the apply state as applying a `CompactLog` does, without syncing.
 fn truncate(engines: &Engines<MemEngine>, applied: u64, truncated: u64) {
     let mut kv = WriteBatch::new();
     write_apply_state(&mut kv, REGION, &state(applied, truncated));
@@ -117,10 +117,10 @@ fn gc(worker: &mut LogGcWorker<MemEngine>, to_index: u64) -> Vec<JobDone> {
     worker.step().unwrap()
 }
 
-/// The worker deletes what the kv engine has truncated and the region's shard knows to be
-/// truncated, and nothing of other regions.
+/// The worker deletes only entries that both the data engine and the region's shard consider
+/// truncated. It leaves other regions alone.
 #[test]
-fn gc_raft_log() {
+fn gc_raft_log_deletes_only_truncated_entries() {
     let engines = region_with_log(30);
     let mut other = WriteBatch::new();
     other.put(Cf::RaftLog, keys::raft_log(REGION + 1, 8), "other");
@@ -133,8 +133,8 @@ fn gc_raft_log() {
         (6..=30).collect::<Vec<_>>(),
         "nothing is truncated yet"
     );
-    // The truncated index of the kv engine, what the shard knows of it, and the first index
-    // that is left.
+    // Each row: the truncated index in the data engine, the truncated index known to the shard, and
+    // the first remaining index.
     for (truncated, known, first) in [(10, 10, 11), (15, 11, 12), (29, 29, 30), (29, 29, 30)] {
         truncate(&engines, 30, truncated);
         let done = gc(&mut worker, known);
@@ -154,10 +154,10 @@ fn gc_raft_log() {
     assert!(!worker.has_work());
 }
 
-/// The kv engine holds a later truncation than the shard has heard of when the worker comes
-/// to a job of an earlier one: the shard finds every entry that it may still ask for.
+/// When the worker runs an old job, the data engine already has a newer truncated index than the
+/// shard knows. Every entry that the shard may still read must remain.
 #[test]
-fn gc_raft_log_ahead_of_the_shard() {
+fn gc_raft_log_keeps_entries_that_the_shard_may_still_read() {
     let mut cluster = Cluster::new(1, short_logs());
     cluster.elect_all();
     let region = cluster.region_of(b"b");
@@ -167,7 +167,7 @@ fn gc_raft_log_ahead_of_the_shard() {
     }
     let of_region =
         |effect: &StoreEffect| matches!(effect, StoreEffect::Job(job) if job.region_id() == region);
-    cluster.until("a deletion is ordered", |cluster| {
+    cluster.until("a log GC job is queued", |cluster| {
         cluster.nodes[&1].held.iter().any(of_region)
     });
     for number in 0..30 {
@@ -181,9 +181,9 @@ fn gc_raft_log_ahead_of_the_shard() {
             .unwrap()
             .truncated_index
     };
-    // Until the next compaction: it is written, and the shard has not heard of it.
+    // Run until the next compaction is written, but do not notify the shard of that write.
     cluster.nodes.get_mut(&1).unwrap().data_works = false;
-    let mut untold = None;
+    let mut unreported = None;
     for _ in 0..100 {
         cluster.tick();
         let mut jobs = VecDeque::new();
@@ -194,18 +194,18 @@ fn gc_raft_log_ahead_of_the_shard() {
             };
             let kv = cluster.nodes[&1].engines.kv.clone();
             kv.write(write.batch(), write.durability()).unwrap();
-            if truncated(&cluster) > known && untold.is_none() {
-                untold = Some(write);
+            if truncated(&cluster) > known && unreported.is_none() {
+                unreported = Some(write);
             } else {
                 cluster.event(1, StoreEvent::DataWritten(write));
             }
         }
         cluster.nodes.get_mut(&1).unwrap().held = jobs;
-        if untold.is_some() {
+        if unreported.is_some() {
             break;
         }
     }
-    let untold = untold.expect("no second compaction");
+    let unreported = unreported.expect("no second compaction");
     let last = peer_storage(&cluster, 1, region).last_index().unwrap();
     assert_eq!(peer_storage(&cluster, 1, region).truncated().index, known);
     cluster.release_jobs(1);
@@ -213,7 +213,7 @@ fn gc_raft_log_ahead_of_the_shard() {
         .entries(known + 1, last + 1, u64::MAX)
         .unwrap();
     assert_eq!(held.len() as u64, last - known);
-    cluster.event(1, StoreEvent::DataWritten(untold));
+    cluster.event(1, StoreEvent::DataWritten(unreported));
     let now = truncated(&cluster);
     assert_eq!(log_indexes(&cluster.nodes[&1].engines, region)[0], now + 1);
 }
@@ -225,8 +225,8 @@ fn peer_storage(cluster: &Cluster, id: u64, region: u64) -> &PeerStorage<MemEngi
     peer.unwrap().raft().storage()
 }
 
-/// Rule `truncate-before-delete`: what is deleted is truncated in what a power cut leaves of the kv engine,
-/// whatever it leaves of the raft engine.
+/// Rule `truncate-before-delete`: after a power cut, the data engine records every deleted entry as
+/// truncated, whether or not the Raft engine kept its unsynced writes.
 #[test]
 fn crash_rule_log_deletion() {
     for raft_kept in [0, usize::MAX] {
@@ -242,7 +242,7 @@ fn crash_rule_log_deletion() {
         assert_eq!(storage.first_index().unwrap(), 21);
         assert_eq!(storage.term(20).unwrap(), 5);
     }
-    // The rule is needed: without the kv engine's sync the start finds the hole.
+    // The rule is necessary: if the data engine is not synced, startup finds a gap in the log.
     let engines = region_with_log(30);
     truncate(&engines, 30, 20);
     let mut batch = WriteBatch::new();
@@ -268,10 +268,10 @@ fn crash_rule_log_deletion() {
     );
 }
 
-/// Rule `atomic-flush`: where the kv engine has no log of its own, making it durable is a flush of
-/// all families at one moment, and only then the entries go.
+/// Rule `atomic-flush`: a data engine without a WAL is made durable by flushing all column families
+/// atomically. Log entries are deleted only afterwards.
 #[test]
-fn crash_rule_atomic_flush_comes_before_the_truncation() {
+fn crash_rule_atomic_flush_precedes_log_deletion() {
     use strata_storage::{DiskEngine, EngineKind, EngineOptions};
     let dir = tempfile::tempdir().unwrap();
     let settings = EngineOptions {
@@ -298,12 +298,12 @@ fn crash_rule_atomic_flush_comes_before_the_truncation() {
     worker.step().unwrap();
     write(25);
 
-    // What a crash leaves now: the files, without what is in memory.
+    // Simulate a crash by copying the files, which lack the contents of the memtables.
     let crashed = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let file = file.unwrap();
         match std::fs::copy(file.path(), crashed.path().join(file.file_name())) {
-            // RocksDB removes logs that it no longer needs in the background.
+            // RocksDB deletes obsolete WAL files in the background.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             copied => assert!(copied.is_ok(), "{copied:?}"),
         }
@@ -312,7 +312,11 @@ fn crash_rule_atomic_flush_comes_before_the_truncation() {
     let apply = read_apply_state(&left, REGION).unwrap().unwrap();
     assert_eq!(apply.truncated_index, 20);
     let value = left.get(Cf::Raw, b"zkey").unwrap();
-    assert_eq!(value.as_deref(), Some(&b"20"[..]), "of the same moment");
+    assert_eq!(
+        value.as_deref(),
+        Some(&b"20"[..]),
+        "all column families are flushed together"
+    );
 }
 
 fn open(engines: &Engines<MemEngine>) -> Result<PeerStorage<MemEngine>, Error> {
@@ -320,9 +324,9 @@ fn open(engines: &Engines<MemEngine>) -> Result<PeerStorage<MemEngine>, Error> {
     PeerStorage::load(engines, REGION, PEER, &options).map(|storage| storage.unwrap())
 }
 
-/// A failed write of the worker ends the process: it says so and names the region.
+/// If the worker's sync fails, it returns a fatal error that names the region.
 #[test]
-fn a_failed_sync_of_the_log_worker_is_fatal() {
+fn failed_sync_in_the_log_gc_worker_is_fatal() {
     let engines = region_with_log(30);
     let mut worker = LogGcWorker::new(engines.clone());
     truncate(&engines, 30, 20);
@@ -331,8 +335,8 @@ fn a_failed_sync_of_the_log_worker_is_fatal() {
         region_id: REGION,
         to_index: 20,
     });
-    let fault = worker.step().unwrap_err();
-    assert!(fault.to_string().starts_with("region 7: "), "{fault}");
+    let error = worker.step().unwrap_err();
+    assert!(error.to_string().starts_with("region 7: "), "{error}");
     assert_eq!(
         log_indexes(&engines, REGION).first(),
         Some(&6),
@@ -349,10 +353,10 @@ fn short_logs() -> StoreOptions {
     }
 }
 
-/// Leader and followers truncate at the same index, free the entries from memory and from
-/// the engine, and go on from there after a restart.
+/// The leader and followers truncate at the same index, remove the entries from the cache and the
+/// Raft engine, and continue from that index after a restart.
 #[test]
-fn truncated_log_index_out_of_range() {
+fn truncated_log_reports_an_index_out_of_range() {
     let mut cluster = Cluster::new(3, short_logs());
     cluster.elect_all();
     let region = cluster.region_of(b"b");
@@ -367,7 +371,7 @@ fn truncated_log_index_out_of_range() {
         let storage = peer.unwrap().raft().storage();
         let first = storage.first_index().unwrap();
         assert!(first > 50, "store {id} begins at {first}");
-        // Every place in front of, at and behind the truncation point has its answer.
+        // Check the result for indexes before, at and after the truncation point.
         use strata_raft::StorageError;
         assert_eq!(storage.term(first - 2), Err(StorageError::Compacted));
         assert_eq!(storage.term(first - 1), Ok(storage.truncated().term));
@@ -383,10 +387,10 @@ fn truncated_log_index_out_of_range() {
         let cached: u64 = held.iter().map(strata_raft::entry_bytes).sum();
         assert!(
             storage.cached_bytes() <= cached,
-            "the cache holds what is gone"
+            "the cache holds compacted entries"
         );
     }
-    // A follower that lost its power replays from the truncation point.
+    // After a power cut, a follower replays its log from the truncation point.
     let leader = cluster.leader(region).unwrap();
     let other = (1..=3).find(|id| *id != leader).unwrap();
     let node = cluster.nodes.remove(&other).unwrap();

@@ -1,8 +1,8 @@
-//! Rule `failed-write-ends-the-process`: a failed sync, or a broken invariant, ends the process and is never
-//! retried.
+//! Rule `failed-write-ends-the-process`: a failed sync or a violated invariant terminates the
+//! process and is never retried.
 //!
-//! A test starts itself again as a child whose raft engine fails, or whose shard panics; the child
-//! must not live to acknowledge anything.
+//! Each test reruns itself in a child process, in which the Raft engine fails or a shard panics.
+//! The child must exit before it acknowledges another request.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{Fault, MemEngine};
 
 const CHILD: &str = "STRATA_TEST_CHILD_OF_FAILED_SYNC";
-/// The next report panics, in the task of its shard.
+/// Makes the next report panic on its shard's task.
 static PANICS: AtomicBool = AtomicBool::new(false);
 
 struct Nothing;
@@ -36,7 +36,7 @@ impl Transport for Nothing {
 
 impl ReportSink for Nothing {
     fn report(&self, _: Vec<RegionHeartbeatRequest>) {
-        assert!(!PANICS.load(Ordering::SeqCst), "played by the test");
+        assert!(!PANICS.load(Ordering::SeqCst), "injected by the test");
     }
 
     fn request_split(&self, _: strata_raftstore::SplitProposal) {}
@@ -98,11 +98,11 @@ fn child(fail: impl FnOnce(&MemEngine, &StoreHandle)) {
     println!("serving");
     fail(&engines.raft, &handle);
     let result = ask(b"after");
-    println!("answered {result:?}");
+    println!("responded {result:?}");
 }
 
-/// Runs the test of this name in a process of its own, which must end once it fails.
-fn expect_to_end(name: &str) {
+/// Runs the named test in a child process, which must exit at the injected failure.
+fn assert_child_exits(name: &str) {
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", name, "--nocapture", "--test-threads", "1"])
         .env(CHILD, "1")
@@ -110,8 +110,8 @@ fn expect_to_end(name: &str) {
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("serving"), "the child never served: {text}");
-    assert!(!text.contains("answered"), "the child went on: {text}");
-    assert!(!output.status.success(), "the child ended well");
+    assert!(!text.contains("responded"), "the child continued: {text}");
+    assert!(!output.status.success(), "the child exited successfully");
 }
 
 fn is_child() -> bool {
@@ -123,7 +123,7 @@ fn crash_rule_failed_sync_ends_the_process() {
     if is_child() {
         return child(|raft, _| raft.fail_next(Fault::Sync));
     }
-    expect_to_end("failed_sync::crash_rule_failed_sync_ends_the_process");
+    assert_child_exits("failed_sync::crash_rule_failed_sync_ends_the_process");
 }
 
 #[test]
@@ -132,10 +132,10 @@ fn crash_rule_panic_of_a_shard_ends_the_process() {
         return child(|_, handle| {
             PANICS.store(true, Ordering::SeqCst);
             handle.report_all_regions();
-            // Longer than ending takes: nothing more is asked of a store that goes on.
+            // Wait much longer than exiting takes, so that the panic comes before the next request.
             let (_open, never) = std::sync::mpsc::channel::<()>();
             assert!(never.recv_timeout(Duration::from_secs(60)).is_err());
         });
     }
-    expect_to_end("failed_sync::crash_rule_panic_of_a_shard_ends_the_process");
+    assert_child_exits("failed_sync::crash_rule_panic_of_a_shard_ends_the_process");
 }

@@ -1,5 +1,6 @@
-//! Whole stores in one process: what each promises its clients, its disk and the others. One program,
-//! as linking and compiling the stores anew for each file takes longer than the tests.
+//! Tests of complete stores in one process: their guarantees to clients, to the disk and to other
+//! stores. The tests share one binary, because compiling and linking one per file takes longer than
+//! running them.
 
 mod common;
 mod compaction;

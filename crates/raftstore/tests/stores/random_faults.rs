@@ -1,6 +1,6 @@
-//! Seeded schedules of delays, losses, cuts and crashes over three stores. One client
-//! writes rising numbers to a key of each region and reads them back; what it may see
-//! follows from what was acknowledged.
+//! Seeded schedules of delays, message loss, partitions and crashes on three stores. For each
+//! region, a client writes increasing numbers to one key and checks its reads against the
+//! acknowledged writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,29 +19,30 @@ use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{Engine, Engines, MemEngine};
 
 const STORES: u64 = 3;
-/// Life of a step that outlives a crash of its store.
+/// The `life` of a step that survives a crash of its store.
 const ANY_LIFE: u64 = 0;
-/// User regions with keys that a client of API v1 can name.
+/// API v1 keys in two different user regions.
 const KEYS: [&str; 2] = ["a", "z"];
 
-/// Something that happens to a store at a time.
+/// A scheduled action on a store.
 enum Step {
     Event(Box<StoreEvent>),
-    /// Writes to the raft engine, sends what waits for that, then tells the shard.
+    /// Writes to the Raft engine, sends the messages that waited for the write, and notifies the
+    /// shard.
     Log {
         shard: usize,
         batch: LogBatch,
     },
-    /// Writes to the kv engine, then tells the store.
+    /// Writes to the data engine and notifies the store.
     Data(strata_raftstore::DataWrite),
 }
 
 struct Node {
     core: StoreCore<MemEngine>,
     engines: Engines<MemEngine>,
-    /// Steps of an older life are dropped.
+    /// Changes with every restart. Steps from an earlier life are dropped.
     life: u64,
-    /// What is written to one engine keeps its order.
+    /// When the last queued write completes. This keeps the writes to each engine in order.
     log_free_at: u64,
     data_free_at: u64,
 }
@@ -52,7 +53,7 @@ struct World {
     order: u64,
     steps: BTreeMap<(u64, u64), (u64, u64, Step)>,
     nodes: BTreeMap<u64, Node>,
-    /// Store ids that are cut off until a time.
+    /// The time until which each store is partitioned from the others.
     cut_until: BTreeMap<u64, u64>,
     loss_percent: u32,
     next_life: u64,
@@ -91,7 +92,7 @@ impl World {
         let system: Arc<dyn SystemStateMachine> = Arc::new(Journal);
         let options = StoreOptions {
             seed: self.rng.random(),
-            // Compaction and snapshots have the simulator's rows.
+            // Compaction and snapshots are covered by the simulator's scenarios.
             log_gc_tick_interval: Duration::from_secs(1_000_000),
             ..StoreOptions::default()
         };
@@ -140,7 +141,7 @@ impl World {
             .is_some_and(|until| self.now_ms < *until)
     }
 
-    /// Runs the next step; false after `end_ms`.
+    /// Runs the next step. Returns false if none is due by `end_ms`.
     fn step(&mut self, end_ms: u64) -> bool {
         let Some((&(at, order), _)) = self.steps.first_key_value() else {
             return false;
@@ -169,7 +170,7 @@ impl World {
                         to_store_id,
                         messages,
                     };
-                    self.carry_out(id, send);
+                    self.execute_effect(id, send);
                 }
                 self.handle(id, StoreEvent::LogPersisted { shard, number });
             }
@@ -189,11 +190,11 @@ impl World {
         let now = self.now();
         let effects = self.nodes.get_mut(&id).unwrap().core.handle(now, event);
         for effect in effects {
-            self.carry_out(id, effect);
+            self.execute_effect(id, effect);
         }
     }
 
-    fn carry_out(&mut self, id: u64, effect: StoreEffect) {
+    fn execute_effect(&mut self, id: u64, effect: StoreEffect) {
         match effect {
             StoreEffect::Send {
                 to_store_id,
@@ -220,7 +221,7 @@ impl World {
                 self.handle(id, StoreEvent::Apply(work));
             }
             StoreEffect::WriteData(write) => {
-                // Written at once: what the apply shard computes next must see it.
+                // Write immediately, because the apply shard's next batch must see this one.
                 let _ = self.slot(id, |node| &mut node.data_free_at);
                 self.after(0, id, Step::Data(write));
                 self.settle_data(id);
@@ -247,8 +248,8 @@ impl World {
         }
     }
 
-    /// An apply shard computes its next batch only when the last is written; so a data
-    /// write that was just asked for is carried out before anything else of the store.
+    /// Executes the store's pending data writes before any of its other steps, because an apply
+    /// shard builds its next batch only after the previous one is written.
     fn settle_data(&mut self, id: u64) {
         let due: Vec<(u64, u64)> = self
             .steps
@@ -271,7 +272,7 @@ impl World {
         }
     }
 
-    /// A message may arrive in any life of its receiver.
+    /// Schedules a message, which is delivered even if its receiver restarts first.
     fn deliver(&mut self, delay: u64, to: u64, message: strata_proto::raft_serverpb::RaftMessage) {
         self.order += 1;
         let step = Step::Event(Box::new(StoreEvent::Message(message)));
@@ -279,7 +280,7 @@ impl World {
             .insert((self.now_ms + delay, self.order), (to, ANY_LIFE, step));
     }
 
-    /// A delay that keeps the order of earlier ones of the same kind.
+    /// Returns a random delay that does not overtake earlier writes to the same engine.
     fn slot(&mut self, id: u64, field: impl Fn(&mut Node) -> &mut u64) -> u64 {
         let delay = self.rng.random_range(0..8);
         let now = self.now_ms;
@@ -308,7 +309,7 @@ impl World {
     }
 }
 
-/// One key: a writer with one operation in flight, and a reader.
+/// A client of one key, with at most one write and one read in flight.
 struct Client {
     key: &'static str,
     region_id: u64,
@@ -317,7 +318,7 @@ struct Client {
     acknowledged: u64,
     seen: u64,
     write: Option<Receiver<Outcome>>,
-    /// The read with what was acknowledged or seen when it began.
+    /// The read in flight, and the highest value that was acknowledged or seen when it started.
     read: Option<(Receiver<Outcome>, u64)>,
     responses: usize,
 }
@@ -334,7 +335,7 @@ impl Client {
                 }
                 Ok(Ok(other)) => panic!("{other:?}"),
                 Ok(Err(error)) => self.retarget(&error),
-                Err(TryRecvError::Disconnected) => panic!("a write was never answered"),
+                Err(TryRecvError::Disconnected) => panic!("a write never got a response"),
             }
         }
         if let Some((receiver, floor)) = &self.read {
@@ -357,7 +358,7 @@ impl Client {
                     self.retarget(&error);
                     self.read = None;
                 }
-                Err(TryRecvError::Disconnected) => panic!("a read was never answered"),
+                Err(TryRecvError::Disconnected) => panic!("a read never got a response"),
             }
         }
         if self.write.is_none() {
@@ -374,8 +375,8 @@ impl Client {
         }
     }
 
-    /// A refused write is followed by a higher number: whether it ever happened does not
-    /// matter to what may be read, as long as it happens before the higher one or never.
+    /// Abandons the pending write and picks another store. The next write has a higher number, so
+    /// the abandoned write may take effect before it or never, without affecting the checks.
     fn retarget(&mut self, error: &Error) {
         self.write = None;
         self.target = match error {
@@ -436,7 +437,7 @@ fn run(seed: u64) -> usize {
             next_fault = world.now_ms + world.rng.random_range(200..2500);
         }
     }
-    // Faults end: every key must make progress.
+    // Once the faults stop, every key must make progress.
     world.cut_until.clear();
     world.loss_percent = 0;
     let before: Vec<u64> = clients.iter().map(|client| client.acknowledged).collect();
@@ -463,6 +464,6 @@ fn run(seed: u64) -> usize {
 fn reads_follow_acknowledged_writes() {
     for seed in 0..6 {
         let responses = run(seed);
-        assert!(responses > 100, "seed {seed}: only {responses} answers");
+        assert!(responses > 100, "seed {seed}: only {responses} responses");
     }
 }

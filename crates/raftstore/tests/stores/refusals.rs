@@ -1,5 +1,5 @@
-//! Requests that are not served: each gets the answer that lets its sender go on, and
-//! changes nothing.
+//! Refused requests: each one has no effect and returns an error that tells the client how to
+//! proceed.
 
 use crate::common::*;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use strata_raftstore::{
 };
 
 #[test]
-fn request_for_another_store_comes_first() {
+fn wrong_store_is_reported_before_other_errors() {
     let mut cluster = elected(1);
     let mut header = cluster.header(4711);
     header.peer = Some(Peer {
@@ -79,7 +79,7 @@ fn follower_names_the_leader() {
             other => panic!("{other:?}"),
         }
     }
-    // Even to a follower the leader matters more than a wrong peer or epoch.
+    // On a follower, `NotLeader` takes precedence over a wrong peer or epoch.
     let mut header = cluster.header(region_id);
     header.peer = Some(Peer {
         id: 77,
@@ -97,10 +97,10 @@ fn follower_names_the_leader() {
     ));
 }
 
-/// Clients read the first region's start key to find its leader, and take any answer without a
-/// region error for a yes.
+/// Clients find the first region's leader by reading its empty start key. They assume that any
+/// store that responds without a region error is the leader.
 #[test]
-fn empty_key_is_absent_at_the_leader_of_the_first_region_alone() {
+fn only_the_first_regions_leader_serves_reads_of_the_empty_key() {
     let mut cluster = elected(3);
     let first = cluster.region_of(b"");
     let leader = cluster.leader(first).unwrap();
@@ -138,7 +138,7 @@ fn empty_key_is_absent_at_the_leader_of_the_first_region_alone() {
 }
 
 #[test]
-fn wrong_peer_term_and_epoch_are_told_in_this_order() {
+fn peer_term_and_epoch_are_checked_in_that_order() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"a");
     let entry = cluster.nodes[&1]
@@ -180,7 +180,7 @@ fn wrong_peer_term_and_epoch_are_told_in_this_order() {
         refused(ask(&mut cluster, &header)),
         Error::StaleCommand { region_id }
     );
-    // The version alone counts.
+    // Only `version` is compared, not `conf_ver`.
     header.term = 0;
     header.epoch = Some(RegionEpoch {
         conf_ver: 9,
@@ -193,7 +193,7 @@ fn wrong_peer_term_and_epoch_are_told_in_this_order() {
 }
 
 #[test]
-fn key_outside_the_region_is_told_with_its_boundaries() {
+fn key_outside_the_region_is_refused_with_the_region_bounds() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"a");
     let other = cluster.region_of(b"z");
@@ -213,10 +213,10 @@ fn key_outside_the_region_is_told_with_its_boundaries() {
     }
 }
 
-/// A scan from a bound in another region would leave out what lies between them: its first pairs would
-/// be wrong, without an error.
+/// A scan that starts in another region would skip the keys up to this region's boundary, and
+/// silently return the wrong pairs.
 #[test]
-fn scan_that_begins_in_another_region_is_told_with_its_boundaries() {
+fn scan_that_starts_in_another_region_is_refused() {
     let mut cluster = elected(1);
     let (low, last) = (
         cluster.region_of(b"a"),
@@ -254,8 +254,9 @@ fn scan_that_begins_in_another_region_is_told_with_its_boundaries() {
         match of_one {
             Ok(RegionResponse::Pairs(_)) => true,
             Err(Error::KeyNotInRegion {
-                region_id: told, ..
-            }) if told == region_id => false,
+                region_id: reported,
+                ..
+            }) if reported == region_id => false,
             other => panic!("{other:?}"),
         }
     };
@@ -279,7 +280,7 @@ fn scan_that_begins_in_another_region_is_told_with_its_boundaries() {
 }
 
 #[test]
-fn malformed_requests_are_refused_at_the_edge() {
+fn malformed_requests_are_refused_by_the_gate() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"a");
     let mut refuse = |body: RequestBody| match refused(cluster.call(region_id, body)) {
@@ -382,10 +383,10 @@ fn entry_over_the_limit_is_refused() {
     assert_eq!(cluster.get("a"), Some(fits));
 }
 
-/// Three pairs of 11 bytes against a limit of 22: scans, batch scans and batch gets, served
-/// at the gate and by a reader, are whole or refused.
+/// Three pairs of 11 bytes exceed a limit of 22. Scans, batch scans and batch gets are either
+/// complete or refused, whether the gate or a reader serves them.
 #[test]
-fn answer_over_the_limit_is_refused_and_never_shortened() {
+fn oversized_response_is_refused_instead_of_truncated() {
     let options = StoreOptions {
         max_response_bytes: 22,
         ..StoreOptions::default()
@@ -448,7 +449,7 @@ fn answer_over_the_limit_is_refused_and_never_shortened() {
             (response, _) => panic!("{shown}: {response:?}"),
         }
     }
-    // What could be written can be read: one pair always goes.
+    // A single pair is always returned, so that every value that was written can be read.
     let long = "v".repeat(100);
     written(cluster.put("b", &long));
     let one = cluster.call(region_id, RequestBody::Read(batch_get(&["b"])));
@@ -458,9 +459,7 @@ fn answer_over_the_limit_is_refused_and_never_shortened() {
     assert_eq!(pairs, [(bytes("b"), bytes(&long))]);
 }
 
-/// Without a quorum nothing is proposed once the leader has noticed: requests park, and
-/// are told that there is no leader.
-/// Clock and time to live must have a sum.
+/// The sum of the region clock and the TTL must not overflow.
 #[test]
 fn bad_input_ttl_overflow() {
     let mut cluster = elected(1);
@@ -486,14 +485,14 @@ fn bad_input_ttl_overflow() {
         }
     }
     assert_eq!(cluster.get("a"), None);
-    // The longest that is allowed is a very long life, not none.
+    // The largest allowed TTL does not wrap around and expire the key.
     written(cluster.call(region_id, write(&[("a", Some("1"), longest)])));
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
-/// Stores of the first release refuse the empty key when they apply, and would differ from the others.
+/// Stores of the first release refuse to apply the empty key, so their replicas would diverge.
 #[test]
-fn empty_key_is_written_from_the_level_on_that_knows_it() {
+fn writing_the_empty_key_requires_its_cluster_level() {
     let level = ClusterLevel::default();
     let options = StoreOptions {
         cluster_level: level.clone(),

@@ -1,5 +1,5 @@
-//! Exactly-once operations on stepped stores: one entry for many clients, lost answers,
-//! lost leaders, restarts.
+//! Exactly-once operations on stepped stores, with lost responses, leader changes, restarts and
+//! session limits.
 
 use std::time::Duration;
 
@@ -38,10 +38,10 @@ fn opened(result: Outcome) -> Bytes {
     }
 }
 
-/// The answer of an operation is lost with its leader. Its repetition reaches the next one
-/// and gets that answer; the value holds the word once.
+/// The leader fails and its response is lost. The retry gets the same response from the next
+/// leader, and the value is appended only once.
 #[test]
-fn operation_repeated_at_the_next_leader_is_executed_once() {
+fn operation_retried_on_the_next_leader_is_executed_once() {
     let mut cluster = Cluster::new(3, StoreOptions::default());
     cluster.elect_all();
     let region_id = cluster.region_of(b"a");
@@ -60,9 +60,9 @@ fn operation_repeated_at_the_next_leader_is_executed_once() {
     assert_eq!(cluster.get("a").as_deref(), Some("xy"));
 }
 
-/// Both limits are those of the leader that proposes the opening.
+/// The TTL and the session limit come from the leader that proposes `OpenSession`.
 #[test]
-fn session_limits_are_the_leaders() {
+fn session_limits_come_from_the_leader() {
     let options = StoreOptions {
         session_ttl: Duration::from_secs(5),
         max_sessions_per_region: 2,
@@ -89,7 +89,7 @@ fn session_limits_are_the_leaders() {
         CommandOutcome::SessionExpired
     );
     assert_eq!(outcome(&sessions[1], 1, short / 2), CommandOutcome::Done);
-    // Used in between, it lives longer than its first five seconds.
+    // Using the session extends its life beyond the initial five seconds.
     assert_eq!(outcome(&sessions[1], 2, short), CommandOutcome::Done);
     assert_eq!(
         outcome(&sessions[2], 1, short),
@@ -102,8 +102,8 @@ fn session_limits_are_the_leaders() {
     assert_eq!(cluster.get("a").as_deref(), Some("xx"));
 }
 
-/// A restart replays the log from the last applied index: what was executed before and
-/// what is executed now meet in the same table.
+/// A restart replays the log from the applied index. Operations from before and after the restart
+/// are deduplicated in the same session table.
 #[test]
 fn sessions_survive_a_restart() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
@@ -172,7 +172,7 @@ fn bad_input_replayed_session() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
     let (region_id, session) = single(&mut cluster);
     for value in ["x", "y", "z"] {
-        // Whatever the repetition asks for, it is the operation that was executed.
+        // A repeated sequence number counts as the original operation, even with a different value.
         let outcomes = written(cluster.call(region_id, append(&session, 1, value)));
         assert_eq!(outcomes, [CommandOutcome::Done]);
     }

@@ -1,4 +1,5 @@
-//! Splits on whole stores: what clients see, what each replica holds, and what a power cut leaves.
+//! Splits on complete stores: what clients see, what each replica stores, and recovery from power
+//! cuts.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -40,7 +41,7 @@ fn at(keys: &[&str], ids: Range<u64>) -> RequestBody {
     }
 }
 
-/// Splits the region of the first key; the cluster's clients know the parts from then on.
+/// Splits the region of the first key, and updates the region list that test clients use.
 fn split(cluster: &mut Cluster, keys: &[&str]) -> Vec<Region> {
     let region_id = cluster.region_of(keys[0].as_bytes());
     let parts = match cluster.call(region_id, at(keys, IDS)) {
@@ -62,7 +63,7 @@ fn regions_on(cluster: &Cluster, store: u64, parts: &[Region]) -> Vec<Option<Reg
     parts.iter().map(region).collect()
 }
 
-fn everywhere(cluster: &mut Cluster, parts: &[Region]) {
+fn wait_for_parts(cluster: &mut Cluster, parts: &[Region]) {
     let expected: Vec<_> = parts.iter().cloned().map(Some).collect();
     cluster.until("every store has all parts", |cluster| {
         let mut stores = cluster.nodes.keys();
@@ -71,7 +72,7 @@ fn everywhere(cluster: &mut Cluster, parts: &[Region]) {
 }
 
 #[test]
-fn split_region_serves_all_its_keys_in_parts() {
+fn all_keys_are_still_served_after_a_split() {
     let mut cluster = cluster_with(3, options());
     for key in ["a", "d", "g", "k"] {
         written(cluster.put(key, key));
@@ -82,7 +83,7 @@ fn split_region_serves_all_its_keys_in_parts() {
     let parts = split(&mut cluster, &["d", "g"]);
     let ids: Vec<u64> = parts.iter().map(|part| part.id).collect();
     assert_eq!(ids, [IDS.start, IDS.start + 4, old]);
-    everywhere(&mut cluster, &parts);
+    wait_for_parts(&mut cluster, &parts);
     for part in &parts {
         assert_eq!(
             cluster.leader(part.id),
@@ -95,7 +96,7 @@ fn split_region_serves_all_its_keys_in_parts() {
         written(cluster.put(key, "new"));
         assert_eq!(cluster.get(key).as_deref(), Some("new"));
     }
-    // Who does not know it yet learns of all parts.
+    // A request with the old epoch gets an error that lists all parts.
     let mut header = header;
     header.epoch = parts[2].region_epoch.map(|mut epoch| {
         epoch.version -= 2;
@@ -107,7 +108,7 @@ fn split_region_serves_all_its_keys_in_parts() {
     };
     assert_eq!(region_id, old);
     assert_eq!(current, [&parts[2..], &parts[..2]].concat());
-    // The scheduler hears of all parts together.
+    // All parts are reported to the scheduler together.
     let reported: Vec<u64> = cluster
         .reports
         .iter()
@@ -172,7 +173,7 @@ fn bad_input_splits_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn split_waits_for_the_level_of_the_cluster() {
+fn split_requires_its_cluster_level() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"d");
     let error = refused(cluster.call(region_id, at(&["d"], IDS)));
@@ -180,8 +181,8 @@ fn split_waits_for_the_level_of_the_cluster() {
     assert_eq!(error, InvalidRequest::Split { region_id, fault }.into());
 }
 
-/// Writes that come behind the split wait for it, and are executed where their keys are then, or refused
-/// without effect: none is lost, and none is executed in a region that has given its key up.
+/// Writes that arrive after the split request wait for it. They are then executed or refused
+/// without effect: none is lost, and none is executed by a region that no longer owns its key.
 #[test]
 fn writes_wait_while_their_region_is_split() {
     let mut cluster = cluster_with(3, options());
@@ -204,7 +205,7 @@ fn writes_wait_while_their_region_is_split() {
     assert_eq!(cluster.stored(leader, "a"), None);
 }
 
-/// What a store has after a power cut: without what was not synced, or with everything.
+/// Returns a store's engines after a power cut, with or without their unsynced writes.
 fn restart(cluster: &mut Cluster, id: u64, kv_is_flushed: bool) {
     let node = cluster.nodes.remove(&id).unwrap();
     let kept = if kv_is_flushed { usize::MAX } else { 0 };
@@ -220,10 +221,10 @@ fn state_on(engines: &Engines<MemEngine>, region_id: u64) -> Option<PeerState> {
     state.map(|state| state.state())
 }
 
-/// The leader's power fails when it has synced the split's entry, and before anybody knows it to be
+/// The leader loses power after it has synced the split entry, but before the entry is known to be
 /// committed.
 #[test]
-fn crash_rule_split_that_is_synced_is_decided_by_a_later_leader() {
+fn crash_rule_uncommitted_split_is_decided_by_the_next_leader() {
     for reaches_another in [false, true] {
         let mut cluster = cluster_with(3, options());
         let region_id = cluster.region_of(b"d");
@@ -232,7 +233,7 @@ fn crash_rule_split_that_is_synced_is_decided_by_a_later_leader() {
         let (follower, other) = (others.next().unwrap(), others.next().unwrap());
         cluster.no_entries_to.insert(other);
         if reaches_another {
-            // It is asked, and its answer comes too late.
+            // The follower receives the entry, but its acknowledgement arrives too late.
             cluster.nodes.get_mut(&follower).unwrap().disk_works = false;
         } else {
             cluster.cut.insert(leader);
@@ -248,7 +249,7 @@ fn crash_rule_split_that_is_synced_is_decided_by_a_later_leader() {
         );
         cluster.cut.insert(leader);
         cluster.release_disk(follower);
-        assert!(response.try_recv().is_err(), "nobody has heard of its end");
+        assert!(response.try_recv().is_err(), "the outcome is not known yet");
         cluster.no_entries_to.clear();
         let engines = cluster.power_cut(leader);
         cluster.until("another store leads", |cluster| {
@@ -271,23 +272,23 @@ fn crash_rule_split_that_is_synced_is_decided_by_a_later_leader() {
     }
 }
 
-/// The commit index is synced before the split is applied, so a store that is alone applies it again.
+/// The commit index is synced before the split is applied, so even an isolated store reapplies it.
 #[test]
-fn crash_rule_split_comes_again_by_the_stores_own_log() {
+fn crash_rule_lost_split_is_reapplied_from_the_local_log() {
     let mut cluster = cluster_with(3, options());
     written(cluster.put("a", "1"));
     for id in 1..=3 {
         cluster.nodes[&id].engines.kv.make_durable().unwrap();
     }
     let parts = split(&mut cluster, &["d"]);
-    everywhere(&mut cluster, &parts);
+    wait_for_parts(&mut cluster, &parts);
     let new = parts[0].id;
     written(cluster.put("a", "2"));
     cluster.run(Duration::from_secs(1));
     let follower = (1..=3).find(|id| cluster.leader(new) != Some(*id)).unwrap();
     let last = read_raft_state(&cluster.nodes[&follower].engines.raft, new);
     let last = last.unwrap().unwrap();
-    assert!(last.last_index > 6, "it has taken entries: {last:?}");
+    assert!(last.last_index > 6, "the new peer has entries: {last:?}");
     cluster.cut.insert(follower);
     restart(&mut cluster, follower, false);
     let engines = cluster.nodes[&follower].engines.clone();
@@ -309,17 +310,18 @@ fn crash_rule_split_comes_again_by_the_stores_own_log() {
     );
     cluster.cut.clear();
     written(cluster.put("a", "3"));
-    cluster.until("the new region goes on", |cluster| {
+    cluster.until("the new region replicates again", |cluster| {
         cluster.stored(follower, "a").as_deref() == Some("3")
     });
 }
 
-/// The kv engine is flushed and the new peer has said nothing yet: it begins like one of the bootstrap.
+/// The data engine is flushed, but the new peer has not written its Raft state. It starts like a
+/// bootstrap peer.
 #[test]
-fn crash_rule_split_region_without_raft_state_begins_at_the_bootstraps_index() {
+fn crash_rule_split_region_without_raft_state_starts_at_the_initial_index() {
     let mut cluster = cluster_with(1, options());
     let region_id = cluster.region_of(b"d");
-    // The new peer's candidacy does not reach the disk.
+    // The new peer's vote for itself does not reach the disk.
     let node = cluster.nodes.get_mut(&1).unwrap();
     node.data_works = false;
     let response = cluster.send(1, region_id, at(&["d"], IDS));
@@ -339,9 +341,10 @@ fn crash_rule_split_region_without_raft_state_begins_at_the_bootstraps_index() {
     written(cluster.call(new, write(&[("a", Some("1"), 0)])));
 }
 
-/// The old region's log is compacted behind the split: all that it did is in the kv engine by then.
+/// The old region's log is compacted past the split only after the split is durable in the data
+/// engine.
 #[test]
-fn crash_rule_log_of_a_split_goes_when_the_split_is_durable() {
+fn crash_rule_split_is_durable_before_its_log_is_deleted() {
     let mut cluster = cluster_with(
         1,
         StoreOptions {
@@ -357,7 +360,7 @@ fn crash_rule_log_of_a_split_goes_when_the_split_is_durable() {
     for n in 0..20 {
         written(cluster.put("k", &n.to_string()));
     }
-    cluster.until("the log behind the split is gone", |cluster| {
+    cluster.until("the log is compacted past the split", |cluster| {
         let engines = &cluster.nodes[&1].engines;
         let durable = read_apply_state(&engines.kv.durable(), old).unwrap();
         durable.is_some_and(|state| state.truncated_index > 10)
@@ -372,7 +375,7 @@ fn crash_rule_log_of_a_split_goes_when_the_split_is_durable() {
     assert_eq!(cluster.get("k").as_deref(), Some("19"));
 }
 
-/// As options, but followers soon need snapshots.
+/// Like `options`, but with logs so short that lagging followers soon need snapshots.
 fn short_logs() -> StoreOptions {
     StoreOptions {
         log_gc_count_limit: 5,
@@ -382,9 +385,10 @@ fn short_logs() -> StoreOptions {
     }
 }
 
-/// A snapshot that was made before the split arrives behind it, and brings no keys that are another region's.
+/// A snapshot that was generated before the split arrives after it. It must not overwrite keys that
+/// now belong to another region.
 #[test]
-fn snapshot_from_before_the_split_arrives_late() {
+fn follower_converges_after_a_late_snapshot_from_before_a_split() {
     let mut cluster = cluster_with(3, short_logs());
     let region_id = cluster.region_of(b"d");
     let leader = cluster.leader(region_id).unwrap();
@@ -399,20 +403,20 @@ fn snapshot_from_before_the_split_arrives_late() {
     };
     write(&mut cluster, "before");
     cluster.run(Duration::from_secs(1));
-    cluster.answer_snapshots = false;
+    cluster.deliver_snapshots = false;
     cluster.cut.clear();
     cluster.until("a snapshot to be sent", |cluster| {
-        !cluster.late_snapshots.is_empty()
+        !cluster.undelivered_snapshots.is_empty()
     });
-    let (from, to, late) = cluster.late_snapshots.remove(0);
+    let (from, to, late) = cluster.undelivered_snapshots.remove(0);
     assert_eq!((late.region_id, to), (region_id, away));
     assert!(cluster.copy_snapshot(from, to, &late));
     let parts = split(&mut cluster, &["d"]);
-    write(&mut cluster, "behind");
+    write(&mut cluster, "after");
     cluster.event(away, StoreEvent::Message(late));
     cluster.run(Duration::from_secs(1));
-    cluster.answer_snapshots = true;
-    // The sender learns by its own time limit that the first one came to nothing.
+    cluster.deliver_snapshots = true;
+    // The first transfer times out on the sender.
     let to_peer_id = parts[1]
         .peers
         .iter()
@@ -427,14 +431,14 @@ fn snapshot_from_before_the_split_arrives_late() {
             ok: false,
         },
     );
-    everywhere(&mut cluster, &parts);
-    cluster.until("both parts are whole", |cluster| {
+    wait_for_parts(&mut cluster, &parts);
+    cluster.until("both parts have caught up", |cluster| {
         ["a", "k"].map(|key| cluster.stored(away, key))
-            == [Some("behind".into()), Some("behind".into())]
+            == [Some("after".into()), Some("after".into())]
     });
 }
 
-/// A follower that was away during the split gets all parts by snapshots.
+/// A follower that was partitioned during the split receives all parts as snapshots.
 #[test]
 fn follower_that_missed_the_split_gets_its_parts_by_snapshots() {
     let mut cluster = cluster_with(3, short_logs());
@@ -443,7 +447,7 @@ fn follower_that_missed_the_split_gets_its_parts_by_snapshots() {
     let leader = cluster.leader(region_id).unwrap();
     let away = (1..=3).find(|id| *id != leader).unwrap();
     cluster.cut.insert(away);
-    // Not for the sake of one that is silent.
+    // Wait until the follower counts as silent, so that the leader does not keep its log for it.
     cluster.run(Duration::from_secs(3));
     let parts = split(&mut cluster, &["d"]);
     for n in 0..20 {
@@ -452,8 +456,8 @@ fn follower_that_missed_the_split_gets_its_parts_by_snapshots() {
     }
     cluster.run(Duration::from_secs(1));
     cluster.cut.clear();
-    everywhere(&mut cluster, &parts);
-    cluster.until("both parts are whole", |cluster| {
+    wait_for_parts(&mut cluster, &parts);
+    cluster.until("both parts have caught up", |cluster| {
         ["a", "k"].map(|key| cluster.stored(away, key)) == [Some("19".into()), Some("19".into())]
     });
 }
@@ -474,9 +478,9 @@ fn append(session: &Bytes, sequence: u64, key: &str) -> RequestBody {
     }])
 }
 
-/// An operation whose answer was lost is repeated behind the split, in whichever part has its key.
+/// An operation whose response was lost is retried after the split, in the part that owns its key.
 #[test]
-fn session_goes_on_in_every_part() {
+fn session_continues_in_every_part_of_a_split() {
     let mut cluster = cluster_with(3, options());
     let old = cluster.region_of(b"d");
     let open = command(Body::OpenSession(OpenSessionCommand::default()));
@@ -498,7 +502,7 @@ fn session_goes_on_in_every_part() {
     }
 }
 
-/// A region that grows asks for a split; its parts are measured again, and small enough.
+/// A growing region requests splits until every part is small enough.
 #[test]
 fn region_that_grows_is_split_into_parts_that_are_small_enough() {
     let limit = 10_000;

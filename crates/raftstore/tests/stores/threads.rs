@@ -1,4 +1,4 @@
-//! Stores on their threads, over RocksDB, joined by a transport within the process.
+//! Stores on real threads and RocksDB, connected by an in-process transport.
 
 // Real threads run on real time.
 #![allow(clippy::disallowed_methods)]
@@ -23,11 +23,11 @@ use strata_storage::{DiskEngine, EngineKind, EngineOptions, Engines, Fault, MemE
 
 use crate::wires::{Direct, Wires};
 
-/// Only detects a hang.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A generous timeout that only detects hangs.
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + HANG_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < end, "not within a minute: {what}");
         std::thread::sleep(Duration::from_millis(20));
@@ -61,7 +61,7 @@ struct Cluster {
     regions: Vec<Region>,
     wires: Arc<Wires>,
     _dir: tempfile::TempDir,
-    /// Goes last: the stores' shards are its tasks.
+    /// Dropped last, because the stores' shards run on it.
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -145,18 +145,18 @@ impl Cluster {
         leader.unwrap().store_id
     }
 
-    /// Asks the leader until there is one that answers.
+    /// Tries each store in turn until the leader responds.
     fn call(&self, region_id: u64, body: &RequestBody) -> RegionResponse {
         self.try_call(region_id, body).unwrap()
     }
 
-    /// As [`Self::call`], but returns the reason if a membership change is refused.
+    /// Like [`Self::call`], but returns the reason if a membership change is refused.
     fn try_call(
         &self,
         region_id: u64,
         body: &RequestBody,
     ) -> Result<RegionResponse, PeerChangeFault> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + HANG_TIMEOUT;
         let mut last = None;
         while Instant::now() < end {
             for store in &self.stores {
@@ -164,7 +164,7 @@ impl Cluster {
                 let (sender, receiver) = channel();
                 let header = RequestHeader {
                     region_id,
-                    deadline: handle.now() + PATIENCE / 2,
+                    deadline: handle.now() + HANG_TIMEOUT / 2,
                     ..RequestHeader::default()
                 };
                 let request = Request {
@@ -173,7 +173,7 @@ impl Cluster {
                 };
                 let token =
                     handle.execute(request, Box::new(move |result| drop(sender.send(result))));
-                let result = receiver.recv_timeout(PATIENCE).unwrap();
+                let result = receiver.recv_timeout(HANG_TIMEOUT).unwrap();
                 token.detach();
                 match result {
                     Ok(response) => return Ok(response),
@@ -185,7 +185,7 @@ impl Cluster {
                 }
             }
         }
-        panic!("no answer: {last:?}");
+        panic!("no response: {last:?}");
     }
 
     fn shutdown(self) {
@@ -241,17 +241,17 @@ fn put_and_get(stores: u64) {
 }
 
 #[test]
-fn one_store_on_threads() {
+fn one_store_serves_puts_and_gets_on_real_threads() {
     put_and_get(1);
 }
 
 #[test]
-fn three_stores_on_threads() {
+fn three_stores_serve_puts_and_gets_on_real_threads() {
     put_and_get(3);
 }
 
-/// Small batches are applied by the shard, large ones by a thread. What one writer writes after
-/// the other comes after it either way, in one region.
+/// The shard applies small batches and the apply thread applies large ones. Either way, a writer's
+/// writes to one region are applied in order.
 #[test]
 fn small_and_large_batches_of_a_region_are_applied_in_order() {
     const WRITES: usize = 100;
@@ -271,7 +271,7 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
         }
     };
     cluster.call(region_id, &put("k", "first"));
-    // Batches that the shard and that the thread has applied.
+    // Returns the number of batches applied by the shard and by the apply thread.
     let batches = |store: &Store| {
         let metrics = store.handle().metrics();
         let on_threads = metrics.apply_batches_on_threads.get();
@@ -306,21 +306,23 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
         writers = 2;
         cluster.stores.iter().zip(&before).all(|(store, before)| {
             let after = batches(store);
-            // Empty entries of new leaders are few: as many as there are regions.
+            // The margin excludes the empty entries of new leaders, of which there is one per
+            // region.
             after.0 > before.0 + 20 && after.1 > before.1 + 20
         })
     });
     cluster.shutdown();
 }
 
-/// The machine's wall clock is an hour ahead of most stores': the region's clock does not go there.
+/// If this machine's wall clock is an hour ahead of the majority's, the region clock does not
+/// follow it.
 #[test]
-fn wall_clock_that_most_stores_do_not_have_is_not_stamped() {
+fn region_clock_ignores_a_wall_clock_ahead_of_the_majority() {
     const HOUR_MS: u64 = 3_600_000;
     let cluster = Cluster::start(1);
     let region_id = cluster.region_of(b"k");
     let handle = cluster.stores[0].handle();
-    // What is applied is published soon after the answer.
+    // The new region clock is published shortly after the response.
     let clock_from = |least_ms: u64| {
         loop {
             cluster.call(region_id, &put("k", "v"));
@@ -343,9 +345,9 @@ fn wall_clock_that_most_stores_do_not_have_is_not_stamped() {
     cluster.shutdown();
 }
 
-/// Where the engine would hold the shard up, a thread waits in its place.
+/// If the engine would stall the shard's write, the apply thread performs the write instead.
 #[test]
-fn an_engine_that_holds_writers_up_is_left_to_the_thread() {
+fn stalled_engine_write_is_left_to_the_apply_thread() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_time()
@@ -391,7 +393,7 @@ fn an_engine_that_holds_writers_up_is_left_to_the_thread() {
     }
     let on_threads = || metrics.apply_batches_on_threads.get() - before;
     assert!(on_threads() >= 25, "{} of 50", on_threads());
-    // A thread that has not finished a batch also takes the next one, so a slow one may have taken all.
+    // A busy apply thread also takes the next batch, so a slow thread may have applied all of them.
     until("the shard applies a batch itself again", || {
         let earlier = on_threads();
         cluster.call(region_id, &put("k", "last"));
@@ -406,10 +408,10 @@ fn an_engine_that_holds_writers_up_is_left_to_the_thread() {
     );
 }
 
-/// A peer is removed and destroyed, with its log and its data in RocksDB, while its store
-/// serves its other regions.
+/// A peer is removed and destroyed, including its log and data in RocksDB, while its store
+/// continues to serve other regions.
 #[test]
-fn peer_destroyed_on_threads() {
+fn removed_peer_is_destroyed_on_real_threads() {
     let cluster = Cluster::start(3);
     let region_id = cluster.region_of(b"k");
     let RegionResponse::Written(_) = cluster.call(region_id, &put("k", "v")) else {
@@ -447,10 +449,10 @@ fn peer_destroyed_on_threads() {
     cluster.shutdown();
 }
 
-/// A store that was away until the log it needs was deleted comes back by a snapshot of
-/// RocksDB's tables, on real threads, and serves from it.
+/// A store is partitioned until the entries that it needs are deleted. It then catches up from an
+/// SST snapshot and serves reads from that data.
 #[test]
-fn a_store_that_was_away_comes_back_by_a_snapshot() {
+fn partitioned_store_catches_up_from_a_snapshot() {
     let options = StoreOptions {
         log_gc_count_limit: 20,
         log_gc_threshold: 10,
@@ -471,7 +473,7 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
         cluster.call(region_id, &put(&format!("a{number}"), "value"));
     }
     let last_here = state(away).last_index;
-    // On both other stores, because either may be the leader when the third returns.
+    // Wait for both other stores, because either may be the leader when the third returns.
     until("the log is compacted", || {
         (1..=3).all(|store| store == away || state(store).truncated_index > last_here)
     });
@@ -481,10 +483,10 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
     until("a snapshot is installed", || {
         metrics.snapshots_installed.get() > 0
     });
-    until("it has all that the others have", || {
+    until("the follower has applied all writes", || {
         state(away).applied_index >= last_here + 60
     });
-    // The others may be away now: it holds the data.
+    // Both the leader and the returned store now serve the data.
     cluster.call(region_id, &put("b", "after"));
     match cluster.call(region_id, &get("a59")) {
         RegionResponse::Value(Some(value)) => assert_eq!(&value[..], b"value"),
@@ -496,7 +498,7 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
         let header = RequestHeader {
             region_id,
             replica_read: true,
-            deadline: handle.now() + PATIENCE / 2,
+            deadline: handle.now() + HANG_TIMEOUT / 2,
             ..RequestHeader::default()
         };
         let request = Request {
@@ -505,7 +507,7 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
         };
         let reply = Box::new(move |result| drop(sender.send(result)));
         handle.execute(request, reply).detach();
-        let response = receiver.recv_timeout(PATIENCE).unwrap();
+        let response = receiver.recv_timeout(HANG_TIMEOUT).unwrap();
         match &response {
             Ok(RegionResponse::Value(Some(value))) => assert_eq!(&value[..], b"value"),
             // An election is in progress.
@@ -517,9 +519,10 @@ fn a_store_that_was_away_comes_back_by_a_snapshot() {
     cluster.shutdown();
 }
 
-/// Many writers at once; prints what they reach, asserts only that all are answered.
+/// Runs many concurrent writers. Prints the throughput, but asserts only that every write gets a
+/// response.
 #[test]
-fn many_writers_are_all_answered() {
+fn concurrent_writers_all_get_a_response() {
     let cluster = Cluster::start(3);
     let region_id = cluster.region_of(b"a");
     cluster.call(region_id, &put("a", "0"));
@@ -528,12 +531,12 @@ fn many_writers_are_all_answered() {
     let (sender, receiver) = channel();
     let (writers, writes) = (256, 20_000);
     let begin = Instant::now();
-    let (mut sent, mut answered, mut failed) = (0, 0, 0);
-    while answered < writes {
-        while sent < writes && sent - answered < writers {
+    let (mut sent, mut completed, mut failed) = (0, 0, 0);
+    while completed < writes {
+        while sent < writes && sent - completed < writers {
             let header = RequestHeader {
                 region_id,
-                deadline: leader.now() + PATIENCE / 2,
+                deadline: leader.now() + HANG_TIMEOUT / 2,
                 ..RequestHeader::default()
             };
             let sender = sender.clone();
@@ -551,8 +554,8 @@ fn many_writers_are_all_answered() {
                 .detach();
             sent += 1;
         }
-        let done = receiver.recv_timeout(PATIENCE).unwrap();
-        answered += 1;
+        let done = receiver.recv_timeout(HANG_TIMEOUT).unwrap();
+        completed += 1;
         failed += usize::from(!done);
     }
     let seconds = begin.elapsed().as_secs_f64();
@@ -560,6 +563,6 @@ fn many_writers_are_all_answered() {
         "{writes} writes, {failed} refused, {:.0} a second",
         writes as f64 / seconds
     );
-    assert_eq!(answered, writes);
+    assert_eq!(completed, writes);
     cluster.shutdown();
 }

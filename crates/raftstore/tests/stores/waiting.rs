@@ -1,8 +1,8 @@
-//! Requests that wait for a leader, a quorum or room: each is answered by its deadline, and with
-//! what may have become of it.
+//! Requests that wait for a leader, a quorum or capacity. Each gets a response by its deadline,
+//! which says whether it may have been executed.
 //!
-//! A cluster in memory is cut apart, filled up or stopped while requests are under way; what is
-//! looked at is the answer of each, and what the cluster holds once it is whole again.
+//! The tests partition, overload or stop an in-memory cluster while requests are in flight. They
+//! check each response, and the cluster's data after it has recovered.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn request_without_a_leader_parks_and_is_refused() {
     let response = cluster.send(old, region_id, body);
     assert!(
         response.try_recv().is_err(),
-        "answered without waiting for a leader"
+        "responded without waiting for a leader"
     );
     let error = refused(cluster.wait(&response));
     assert_eq!(
@@ -58,7 +58,7 @@ fn parked_request_is_served_when_a_leader_comes_up() {
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
-/// A write that was proposed and cannot be committed is not called failed.
+/// A proposed write that cannot be committed is not reported as failed.
 #[test]
 fn proposed_write_without_a_quorum_is_undetermined() {
     let mut cluster = elected(3);
@@ -70,9 +70,9 @@ fn proposed_write_without_a_quorum_is_undetermined() {
     assert!(matches!(error, Error::Undetermined { .. }), "{error:?}");
 }
 
-/// The deadline answers a proposed write even while its leader goes on leading.
+/// A proposed write times out at its deadline, even if the leader does not change.
 #[test]
-fn proposed_write_is_answered_at_its_deadline() {
+fn proposed_write_is_undetermined_at_its_deadline() {
     let mut cluster = elected(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -96,7 +96,7 @@ fn proposed_write_is_answered_at_its_deadline() {
 }
 
 #[test]
-fn passed_deadline_and_cancellation_are_refused_before_they_propose() {
+fn expired_and_cancelled_requests_are_never_proposed() {
     let mut cluster = elected(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -105,7 +105,7 @@ fn passed_deadline_and_cancellation_are_refused_before_they_propose() {
     let response = cluster.send_with(leader, header, write(&[("a", Some("1"), 0)]));
     assert_eq!(refused(cluster.wait(&response)), Error::DeadlineExceeded);
 
-    // A request that is parked, and given up meanwhile.
+    // Cancel a request while it is parked.
     cluster.cut.insert(leader);
     cluster.run(Duration::from_secs(2));
     let (sender, receiver) = channel();
@@ -125,9 +125,9 @@ fn passed_deadline_and_cancellation_are_refused_before_they_propose() {
     assert_eq!(cluster.get("a"), None);
 }
 
-/// Writes for which there is no room wait for it, and are refused as busy in vain.
+/// Writes beyond the limit wait for capacity, and are refused as busy if none becomes free in time.
 #[test]
-fn writes_beyond_the_uncommitted_limit_are_busy() {
+fn writes_beyond_the_uncommitted_limit_are_refused_as_busy() {
     let options = StoreOptions {
         max_uncommitted_bytes: 2000,
         max_write_wait: Duration::from_millis(300),
@@ -225,10 +225,10 @@ fn queued_write_is_refused_after_max_write_wait_and_never_executed() {
     assert_eq!(cluster.get("a2"), None);
 }
 
-/// Whatever happens to a store, each request gets one answer: dropping it answers too. A
-/// write that was proposed may still be executed, and only its answer may say so.
+/// Every request gets exactly one response, even if its store is dropped. A proposed write may
+/// still be executed, so it is reported as undetermined; a read is not.
 #[test]
-fn dropped_store_answers_what_waits() {
+fn dropped_store_responds_to_all_pending_requests() {
     let mut cluster = elected(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -250,12 +250,12 @@ fn dropped_store_answers_what_waits() {
     assert!(matches!(read.try_recv(), Ok(Err(Error::Stopping(_)))));
 }
 
-/// A leader whose log holds other entries where an older proposal of its own stood does
-/// not know that the proposal is dead: a replica that kept it may yet win and commit it.
+/// A leader whose earlier proposal was overwritten in its log cannot assume that the proposal is
+/// lost. A replica that kept it may still be elected and commit it.
 #[test]
 fn overwritten_proposal_is_undetermined_and_may_be_executed() {
     let options = StoreOptions {
-        // Nobody gives up before the logs have changed.
+        // Keep requests from timing out before the logs have changed.
         park_time: Duration::from_secs(10),
         ..StoreOptions::default()
     };
@@ -265,7 +265,7 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
     let old = cluster.leader(region_id).unwrap();
     let others: Vec<u64> = (1..=5).filter(|id| *id != old).collect();
     let (keeper, elsewhere) = (others[0], others[1..].to_vec());
-    // Three writes reach the leader's own log and one other, which is no quorum.
+    // Three writes reach the leader and one follower, which is not a quorum.
     cluster.cut.extend(&elsewhere);
     let put = |cluster: &mut Cluster, value: usize| {
         let mut header = cluster.header(region_id);
@@ -274,7 +274,7 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
         cluster.send_with(old, header, body)
     };
     let responses: Vec<_> = (1..=3).map(|value| put(&mut cluster, value)).collect();
-    // The rest elects a leader, whose first entry reaches the old one alone.
+    // The other three stores elect a leader, whose first entry reaches only the old leader.
     cluster.cut = [old, keeper].into();
     cluster.no_entries_to.extend(&elsewhere);
     cluster.until("another leader", |cluster| {
@@ -286,8 +286,8 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
         let local_regions = cluster.nodes[&id].core.local_regions();
         local_regions.entry(region_id).unwrap().view.term()
     };
-    let behind = |cluster: &Cluster| term(cluster, old) < term(cluster, new);
-    while behind(&cluster) {
+    let has_older_term = |cluster: &Cluster| term(cluster, old) < term(cluster, new);
+    while has_older_term(&cluster) {
         cluster.tick();
     }
     for response in &responses {
@@ -297,11 +297,11 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
             "before the old leader leads again: {early:?}"
         );
     }
-    // The old leader leads again, and its new entries take the place of its old ones.
+    // The old leader is re-elected, and its new entries reuse the indexes of its old ones.
     cluster.cut = [keeper].into();
-    let hand_over = RequestBody::TransferLeader { to_store_id: old };
-    let handed_over = cluster.send(new, region_id, hand_over);
-    cluster.wait(&handed_over).unwrap();
+    let transfer = RequestBody::TransferLeader { to_store_id: old };
+    let transferred = cluster.send(new, region_id, transfer);
+    cluster.wait(&transferred).unwrap();
     cluster.cut = others.iter().copied().collect();
     let late: Vec<_> = (4..=6).map(|value| put(&mut cluster, value)).collect();
     let overwritten = refused(responses[2].try_recv().unwrap());
@@ -310,7 +310,7 @@ fn overwritten_proposal_is_undetermined_and_may_be_executed() {
         "{overwritten:?}"
     );
     assert!(late.iter().all(|response| response.try_recv().is_err()));
-    // The one that kept the old entries wins and commits them.
+    // The follower that kept the old entries is elected and commits them.
     cluster.cut = [old, new].into();
     cluster.no_entries_to.clear();
     cluster.until("the keeper leads", |cluster| {

@@ -1,4 +1,4 @@
-//! What joins stores on their threads within a process.
+//! An in-process transport for stores that run on real threads.
 
 // Real threads run on real time.
 #![allow(clippy::disallowed_methods)]
@@ -11,12 +11,12 @@ use strata_proto::stratapb::SnapshotForm;
 use strata_raftstore::{StoreHandle, Transport};
 use strata_storage::snapshot::{DiskFiles, Offered, SnapshotError, SnapshotManager, from_raft};
 
-/// What stores reach each other by.
+/// The handles and snapshot managers through which stores reach each other.
 #[derive(Default)]
 pub struct Wires {
     pub handles: OnceLock<Vec<StoreHandle>>,
     pub managers: OnceLock<Vec<SnapshotManager<DiskFiles>>>,
-    /// Messages to and from this store are lost; 0: none.
+    /// The store whose messages are dropped in both directions, or 0 for none.
     pub cut: AtomicU64,
 }
 
@@ -32,7 +32,7 @@ impl Direct {
     }
 }
 
-/// Takes the files of a snapshot from one manager to another.
+/// Copies a snapshot's files from one manager to another.
 fn copy_files(
     from: &SnapshotManager<DiskFiles>,
     to: &SnapshotManager<DiskFiles>,
@@ -40,8 +40,8 @@ fn copy_files(
 ) -> Result<(), SnapshotError> {
     let snapshot = message.message.as_ref().and_then(|m| m.snapshot.clone());
     let meta = from_raft(&snapshot.unwrap_or_default(), SnapshotForm::Sst)?;
-    let made = from.list().into_iter().find(|info| info.key.id == meta.id);
-    let Some(files) = made.and_then(|info| from.get(&info.key)) else {
+    let generated = from.list().into_iter().find(|info| info.key.id == meta.id);
+    let Some(files) = generated.and_then(|info| from.get(&info.key)) else {
         return Err(SnapshotError::NoSuchRegion { region_id: 0 });
     };
     let Offered::Receive(mut receiver) = to.receive(&meta)? else {

@@ -1,10 +1,10 @@
-//! What the leader replicates for reports and failed writes.
+//! The updates that the leader replicates after reports and after failed writes.
 
 use super::*;
 use crate::directory::tests::region;
 use crate::level::set_level;
 use crate::machine::tests::Records;
-use crate::stores::LeaveOutRefused;
+use crate::stores::ForgetRefused;
 
 impl LeaderState {
     fn written(&mut self, update: Update, is_done: bool) -> UpdateOutcome {
@@ -14,7 +14,7 @@ impl LeaderState {
 
 const NOW: Duration = Duration::from_secs(5);
 
-/// Over regions 2 and 3, with the cut at `m`, on stores 1 to 3.
+/// Creates the state for regions 2 and 3, split at `m`, on stores 1 to 3.
 pub(crate) fn leader_state() -> LeaderState {
     let layout = [
         region(1, "", "", 1, 1),
@@ -47,15 +47,15 @@ fn reports(store_id: u64, regions: Vec<Region>) -> RegionReports {
     }
 }
 
-fn hear(leader_state: &mut LeaderState, told: RegionReports) -> ReportOutcome {
-    leader_state.on_reports(NOW, told, [1, 2, 3], &ClusterDecisions::default())
+fn receive(leader_state: &mut LeaderState, message: RegionReports) -> ReportOutcome {
+    leader_state.on_reports(NOW, message, [1, 2, 3], &ClusterDecisions::default())
 }
 
-/// All stores are recorded and follow the level of splits.
+/// Creates a state in which all stores are recorded and follow `SPLIT_LEVEL`.
 pub(crate) fn at_split_level() -> LeaderState {
     let mut leader_state = leader_state();
     for store_id in 1..=3 {
-        for update in hear(&mut leader_state, reports(store_id, Vec::new())).updates {
+        for update in receive(&mut leader_state, reports(store_id, Vec::new())).updates {
             assert_eq!(leader_state.written(update, true), UpdateOutcome::default());
         }
     }
@@ -67,15 +67,15 @@ fn parts() -> Vec<Region> {
 }
 
 #[test]
-fn all_parts_of_a_split_are_written_once_and_then_found() {
+fn split_is_replicated_once_before_lookups_see_it() {
     let mut leader_state = at_split_level();
-    let heard = hear(&mut leader_state, reports(1, parts()));
-    assert_eq!(heard.updates, [Update::Regions(parts())]);
-    assert_eq!(heard.fresh.len(), 2);
+    let outcome = receive(&mut leader_state, reports(1, parts()));
+    assert_eq!(outcome.updates, [Update::Regions(parts())]);
+    assert_eq!(outcome.fresh.len(), 2);
     assert_eq!(
-        hear(&mut leader_state, reports(1, parts())).updates,
+        receive(&mut leader_state, reports(1, parts())).updates,
         [],
-        "under way"
+        "in flight"
     );
     assert_eq!(
         leader_state.directory().find(b"a").unwrap().id,
@@ -83,11 +83,11 @@ fn all_parts_of_a_split_are_written_once_and_then_found() {
         "not replicated yet"
     );
     assert_eq!(
-        leader_state.written(heard.updates[0].clone(), false),
+        leader_state.written(outcome.updates[0].clone(), false),
         UpdateOutcome::default()
     );
-    let again = hear(&mut leader_state, reports(1, parts())).updates;
-    assert_eq!(again, heard.updates, "it failed");
+    let again = receive(&mut leader_state, reports(1, parts())).updates;
+    assert_eq!(again, outcome.updates, "it failed");
     assert_eq!(
         leader_state.written(again[0].clone(), true),
         UpdateOutcome::default()
@@ -95,22 +95,22 @@ fn all_parts_of_a_split_are_written_once_and_then_found() {
     assert_eq!(leader_state.directory().find(b"a").unwrap().id, 9);
     assert_eq!(leader_state.directory().find(b"g").unwrap().id, 2);
     assert_eq!(
-        hear(&mut leader_state, reports(1, parts())).updates,
+        receive(&mut leader_state, reports(1, parts())).updates,
         [],
         "known"
     );
 }
 
 #[test]
-fn region_that_is_split_again_while_it_is_written_is_written_again() {
+fn region_split_again_during_its_write_is_rewritten() {
     let mut leader_state = at_split_level();
-    let first = hear(&mut leader_state, reports(1, parts())).updates;
+    let first = receive(&mut leader_state, reports(1, parts())).updates;
     let again = vec![region(10, "f", "h", 1, 3), region(2, "h", "m", 1, 3)];
-    let second = hear(&mut leader_state, reports(1, again.clone())).updates;
+    let second = receive(&mut leader_state, reports(1, again.clone())).updates;
     assert_eq!(
         second,
         [Update::Regions(again[..1].to_vec())],
-        "2 is under way"
+        "2 is in flight"
     );
     assert_eq!(
         leader_state.written(second[0].clone(), true),
@@ -127,9 +127,9 @@ fn region_that_is_split_again_while_it_is_written_is_written_again() {
 }
 
 #[test]
-fn regions_are_written_one_by_one_while_a_store_may_not_know_more() {
+fn regions_are_replicated_singly_below_the_split_level() {
     let mut leader_state = leader_state();
-    let updates = hear(&mut leader_state, reports(1, parts())).updates;
+    let updates = receive(&mut leader_state, reports(1, parts())).updates;
     let regions = updates.iter().filter_map(|update| match update {
         Update::Regions(regions) => Some(regions.len()),
         _ => None,
@@ -145,100 +145,105 @@ fn regions_are_written_one_by_one_while_a_store_may_not_know_more() {
 }
 
 #[test]
-fn first_wish_decides_what_keys_of_version_1_are() {
-    let wishing = |store_id, wish: Version1Use| RegionReports {
-        wished_v1: wish.into(),
+fn first_request_decides_the_api_v1_mode() {
+    let requesting = |store_id, mode: Version1Use| RegionReports {
+        wished_v1: mode.into(),
         ..reports(store_id, Vec::new())
     };
     let (raw, other) = (Version1Use::Raw, Version1Use::Transactional);
     assert_eq!(
-        hear(&mut leader_state(), wishing(1, raw)).updates.len(),
+        receive(&mut leader_state(), requesting(1, raw))
+            .updates
+            .len(),
         1,
         "too early"
     );
     let mut leader_state = at_split_level();
     assert_eq!(
-        hear(&mut leader_state, wishing(1, raw)).updates,
-        [Update::Version1(raw)]
+        receive(&mut leader_state, requesting(1, raw)).updates,
+        [Update::V1Mode(raw)]
     );
     assert_eq!(
-        hear(&mut leader_state, wishing(2, other)).updates,
+        receive(&mut leader_state, requesting(2, other)).updates,
         [],
-        "under way"
+        "in flight"
     );
-    // It may have been replicated all the same.
+    // The failed write may still have been replicated.
     assert_eq!(
-        leader_state.written(Update::Version1(raw), false),
+        leader_state.written(Update::V1Mode(raw), false),
         UpdateOutcome::default()
     );
     assert_eq!(
-        hear(&mut leader_state, wishing(2, other)).updates,
-        [Update::Version1(raw)]
+        receive(&mut leader_state, requesting(2, other)).updates,
+        [Update::V1Mode(raw)]
     );
     assert_eq!(
-        leader_state.written(Update::Version1(raw), true),
+        leader_state.written(Update::V1Mode(raw), true),
         UpdateOutcome::default()
     );
-    let heard = hear(&mut leader_state, wishing(2, other));
-    assert_eq!((heard.updates, heard.decisions.v1()), (vec![], raw));
+    let outcome = receive(&mut leader_state, requesting(2, other));
+    assert_eq!((outcome.updates, outcome.decisions.v1()), (vec![], raw));
 }
 
-/// Nobody knows whether the last write was replicated.
+/// The outcome of the write that removes the store is unknown.
 #[test]
-fn store_that_may_have_been_left_out_counts_as_gone_and_is_written_when_it_reports() {
+fn possibly_removed_store_counts_as_removed_until_it_reports() {
     let mut leader_state = at_split_level();
     let later = NOW * 100;
     let update = leader_state
-        .leave_out(later, 2, None, None)
+        .forget_store(later, 2, None, None)
         .unwrap()
         .unwrap();
     assert_eq!(
         leader_state.written(update, false),
         UpdateOutcome::default()
     );
-    let needed = leader_state.leave_out(later, 3, None, None);
+    let needed = leader_state.forget_store(later, 3, None, None);
     assert!(
-        matches!(needed, Err(LeaveOutRefused::Needed { .. })),
+        matches!(needed, Err(ForgetRefused::Needed { .. })),
         "{needed:?}"
     );
-    let updates = hear(&mut leader_state, reports(2, Vec::new())).updates;
+    let updates = receive(&mut leader_state, reports(2, Vec::new())).updates;
     let [Update::Store(record)] = &updates[..] else {
         panic!("{updates:?}");
     };
-    assert!(record.id == 2 && !is_left_out(record));
+    assert!(record.id == 2 && !is_removed_store(record));
     assert_eq!(
         leader_state.written(updates[0].clone(), true),
         UpdateOutcome::default()
     );
-    assert_eq!(hear(&mut leader_state, reports(2, Vec::new())).updates, []);
+    assert_eq!(
+        receive(&mut leader_state, reports(2, Vec::new())).updates,
+        []
+    );
     assert!(
         leader_state
-            .leave_out(later * 2, 3, None, None)
+            .forget_store(later * 2, 3, None, None)
             .unwrap()
             .is_some()
     );
 }
 
-/// Either could go alone; together they are the majority of each region.
+/// Either store could be removed alone, but together they are a majority of each region.
 #[test]
-fn store_that_is_being_left_out_counts_as_gone() {
+fn store_counts_as_removed_while_its_removal_is_in_flight() {
     let mut leader_state = at_split_level();
     let later = NOW * 100;
     assert!(
         leader_state
-            .leave_out(later, 2, None, None)
+            .forget_store(later, 2, None, None)
             .unwrap()
             .is_some()
     );
-    let needed = leader_state.leave_out(later, 3, None, None);
+    let needed = leader_state.forget_store(later, 3, None, None);
     assert!(
-        matches!(needed, Err(LeaveOutRefused::Needed { .. })),
+        matches!(needed, Err(ForgetRefused::Needed { .. })),
         "{needed:?}"
     );
 }
 
 #[test]
-fn own_store_leads_whatever_reports_say() {
+fn leader_on_this_store_is_never_considered_down() {
     let mut leader_state = leader_state();
     let region = region(2, "", "m", 1, 1);
     let peer = |store_id| region.peers.iter().find(|peer| peer.store_id == store_id);

@@ -1,7 +1,8 @@
 //! Replicas that a user adds, removes or moves.
 //!
-//! A request names the result, and the caller repeats it until that is reached. So it survives a cancelled
-//! operator and a new leader of region 1. Its steps obey the same rules as those of a repair.
+//! A request describes the desired result, and the caller repeats it until that result is reached.
+//! It therefore survives a cancelled operator and a new leader of region 1. Its steps follow the
+//! same rules as a repair.
 
 use std::time::Duration;
 
@@ -14,12 +15,12 @@ use crate::leader_state::{LeaderState, Update};
 use crate::records::SYSTEM_REGION_ID;
 use crate::stores::ChangeRefused;
 
-/// How far a requested move is.
+/// The progress of a requested move.
 #[derive(Debug, Default, PartialEq)]
 pub struct MoveProgress {
-    /// Empty once the region is as requested.
+    /// What the move is waiting for. Empty once the move is complete.
     pub waits_for: String,
-    /// To be replicated.
+    /// The update to replicate, if any.
     pub update: Option<Update>,
 }
 
@@ -34,7 +35,7 @@ impl LeaderState {
     /// Starts an operator for the request if it needs one, even while scheduling is paused.
     ///
     /// # Errors
-    /// [`ChangeRefused`].
+    /// Returns [`ChangeRefused`] if the request is invalid or cannot be carried out now.
     pub fn move_peer(
         &mut self,
         now: Duration,
@@ -112,8 +113,8 @@ impl super::Schedule {
         if !self.is_free(&view, &region) {
             return Ok(waiting("a report of the region's leader"));
         }
-        let rest = self.resting.get(&request.region_id);
-        let failed = rest.map_or(&[][..], |rest| &rest.failed);
+        let cooldown = self.cooldowns.get(&request.region_id);
+        let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
         let Some(plan) = plan(&view, &region, request, failed)? else {
             return Ok(MoveProgress::default());
         };
@@ -136,7 +137,8 @@ impl super::Schedule {
     }
 }
 
-/// What remains of a request, or why the region cannot follow it. `failed`: targets that have timed out.
+/// Plans the remaining part of a request, or returns why it is impossible. `failed` lists targets
+/// that have timed out.
 fn plan(
     view: &View,
     region: &RegionView,
@@ -161,7 +163,7 @@ fn plan(
         (Some(from), Some(_)) if !votes(from) => {
             return Err(format!("has no replica on store {from}"));
         }
-        // Two voters fail twice as often as one.
+        // A group of two voters is twice as likely to become unavailable as a single voter.
         (None, Some(_)) if voters == 1 => {
             return Err("would need both of its two replicas: use `strata region move-peer` or `strata cluster set replicas 3`".into());
         }
@@ -175,7 +177,7 @@ fn plan(
                 "did not catch up on store {to} in time: check that store's log, and retry in ten minutes"
             ));
         }
-        (_, Some(to)) if !view.store(to).has_room_for(region) => {
+        (_, Some(to)) if !view.store(to).has_space_for(region) => {
             return Err(format!(
                 "cannot get a replica on store {to}, which must be up and have free disk space: see `strata store show {to}`"
             ));

@@ -1,11 +1,12 @@
 //! Scheduling rounds.
 //!
-//! Advance  Running operators follow the reports; finished and impossible ones end.
-//! Plan     Repair, drain and cleanup, with region 1 first; then scattering and balancing. Each new operator
-//!          counts as done for the plans after it.
-//! Send     A store gets the steps for the regions that it leads in the response to its next report.
+//! 1. Advance: running operators are updated from the reports. Finished and impossible ones end.
+//! 2. Plan: first repairs, drains and cleanup, starting with region 1; then scattering and
+//!    balancing. Later plans treat each new operator as already complete.
+//! 3. Send: a store receives the steps for the regions that it leads in the response to its next
+//!    report.
 //!
-//! Operators exist only in the memory of one term. Invariant: a region has at most one.
+//! Operators are kept only in memory, for one term. Invariant: a region has at most one operator.
 
 mod manual;
 mod operator;
@@ -24,7 +25,7 @@ use strata_raftstore::is_joint;
 
 use crate::agent::PIN_TIME;
 use crate::leader_state::{LeaderState, Update};
-use crate::level::is_left_out;
+use crate::level::is_removed_store;
 use crate::stores::find_record;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
@@ -34,50 +35,51 @@ use view::{RegionView, View};
 pub use manual::MoveProgress;
 pub use policy::leaders::spread_leaders;
 
-/// Snapshots that a store sends at a time, and as many that it receives. Balancing may use half of them.
+/// Maximum concurrent snapshots per store, in each direction. Balancing may use half of them.
 const SNAPSHOTS_MAX: usize = 8;
-/// Leader transfers to one store at a time.
+/// Maximum concurrent leader transfers to one store.
 const TRANSFERS_MAX: usize = 32;
 const OPERATORS_MAX: usize = 1024;
-/// Regions for which one round looks for a repair, and as many for balancing.
+/// Maximum regions that one round examines for repair, and separately for balancing.
 const SEARCHES_MAX: usize = 4096;
-/// Balancing leaves the replicas of a moved region alone for so long.
-const MOVE_REST: Duration = Duration::from_secs(600);
-/// The same for a region whose operator was cancelled, and for its leader.
-const FAILURE_REST: Duration = Duration::from_secs(10);
-/// Age from which an operator is pointed out.
+/// How long balancing leaves a region's replicas alone after a move.
+const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
+/// How long balancing leaves a region's replicas and leader alone after a cancelled operator.
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
+/// An operator that runs for longer than this is reported as slow.
 const SLOW_OPERATOR: Duration = Duration::from_secs(120);
-/// Pause between rounds for each region of the cluster, which bounds their share of a processor.
+/// Pause between rounds, per region in the cluster. This bounds the CPU share of scheduling.
 const PAUSE_PER_REGION: Duration = Duration::from_micros(20);
-/// Further pause after a round without operators.
+/// Additional pause after a round without operators.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
-/// Ended operators that are kept until the driver logs them.
+/// Maximum number of ended operators that are kept until the driver logs them.
 const ENDED_MAX: usize = OPERATORS_MAX;
 
 /// Settings of the scheduler's leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// Silence after which a store's replicas are rebuilt elsewhere.
+    /// How long a store may be silent before its replicas are rebuilt elsewhere.
     pub max_store_down_time: Duration,
     /// How long a store must be healthy before balancing moves anything to it.
     pub balance_delay: Duration,
-    /// Replicas of a region, until a user changes that.
+    /// The number of replicas per region, until a user changes it.
     pub bootstrap_replicas: u32,
     /// A random number, which becomes the ID that clients see if this leader bootstraps a new cluster.
     pub random_cluster_id: u64,
 }
 
-/// Until when balancing leaves a region alone.
+/// The times until which balancing leaves a region alone.
 #[derive(Debug, Default)]
-struct Rest {
+struct Cooldown {
     replicas: Duration,
     leader: Duration,
-    /// Applies only to transfers by load.
+    /// Applies only to leader transfers that balance load.
     load: Duration,
-    /// Applies only to transfers by number, while the store that it was scattered to leads it.
+    /// Applies only to transfers that balance leader counts, and only while `scattered_to` leads
+    /// the region.
     scattered: Duration,
     scattered_to: u64,
-    /// A peer that a user has added does not count as surplus before this.
+    /// A peer that a user has added does not count as surplus before this time.
     surplus: Duration,
     /// Targets of a move that timed out.
     failed: Vec<u64>,
@@ -87,7 +89,7 @@ struct Rest {
 pub(crate) struct Schedule {
     operators: BTreeMap<u64, Operator>,
     started: u64,
-    resting: BTreeMap<u64, Rest>,
+    cooldowns: BTreeMap<u64, Cooldown>,
     scatter: Scatter,
     next_round: Duration,
     /// Where the next round's searches begin.
@@ -97,7 +99,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// The steps that are due for a store, and whether more may follow.
+    /// Returns the steps that are due for a store, and whether more may follow.
     pub(crate) fn take_steps(&mut self, now: Duration, store_id: u64) -> (Vec<RegionStep>, bool) {
         let led = self
             .operators
@@ -111,7 +113,8 @@ impl Schedule {
         )
     }
 
-    /// The request for the peer ids of the operators that were started after the one with this number.
+    /// Returns the update that allocates peer IDs for all operators started after operator
+    /// `number`.
     fn ids_since(&self, number: u64) -> Option<Update> {
         let new = self
             .operators
@@ -139,7 +142,7 @@ impl Schedule {
 
     pub(crate) fn pin(&mut self, now: Duration, pin: PinnedLeader) {
         let until = now + Duration::from_millis(pin.remaining_ms).min(PIN_TIME);
-        self.rest(pin.region_id, until, until);
+        self.extend_cooldown(pin.region_id, until, until);
         if self
             .operators
             .get(&pin.region_id)
@@ -155,26 +158,26 @@ impl Schedule {
             .any(|operator| operator.plan.to.contains(&store_id))
     }
 
-    fn rest(&mut self, region_id: u64, replicas: Duration, leader: Duration) {
-        let rest = self.resting.entry(region_id).or_default();
-        rest.replicas = rest.replicas.max(replicas);
-        rest.leader = rest.leader.max(leader);
+    fn extend_cooldown(&mut self, region_id: u64, replicas: Duration, leader: Duration) {
+        let cooldown = self.cooldowns.entry(region_id).or_default();
+        cooldown.replicas = cooldown.replicas.max(replicas);
+        cooldown.leader = cooldown.leader.max(leader);
     }
 
     fn advance(&mut self, now: Duration, view: &mut View, regions: &[RegionView]) {
-        self.resting.retain(|_, rest| {
-            now < rest
+        self.cooldowns.retain(|_, cooldown| {
+            now < cooldown
                 .replicas
-                .max(rest.leader)
-                .max(rest.load)
-                .max(rest.scattered)
+                .max(cooldown.leader)
+                .max(cooldown.load)
+                .max(cooldown.scattered)
         });
         for (id, mut operator) in std::mem::take(&mut self.operators) {
             let Ok(index) = regions.binary_search_by_key(&id, |region| region.region.id) else {
                 continue;
             };
             match operator.advance(now, view, &regions[index]) {
-                // The repair takes over the learner, if that is of use.
+                // Drop the operator. The repair reuses its learner if it can.
                 Progress::Running
                     if operator.plan.reason > Reason::Surplus
                         && !operator.plan.moves_leader()
@@ -185,27 +188,27 @@ impl Schedule {
                     continue;
                 }
                 Progress::Done if operator.plan.reason == Reason::BalanceLoad => {
-                    self.resting.entry(id).or_default().load = now + MOVE_REST;
+                    self.cooldowns.entry(id).or_default().load = now + MOVE_COOLDOWN;
                 }
                 Progress::Done if operator.plan.moves_leader() => continue,
                 Progress::Done if operator.plan.reason == Reason::Manual => {
-                    self.rest(id, now + MOVE_REST, now);
+                    self.extend_cooldown(id, now + MOVE_COOLDOWN, now);
                     let is_added = operator.plan.from.is_none();
-                    self.resting.entry(id).or_default().surplus =
-                        now + MOVE_REST * u32::from(is_added);
+                    self.cooldowns.entry(id).or_default().surplus =
+                        now + MOVE_COOLDOWN * u32::from(is_added);
                 }
                 Progress::Done if operator.plan.to.is_empty() || operator.plan.from.is_none() => {}
-                Progress::Done => self.rest(id, now + MOVE_REST, now),
+                Progress::Done => self.extend_cooldown(id, now + MOVE_COOLDOWN, now),
                 Progress::TimedOut if !operator.plan.moves_leader() => {
-                    self.rest(id, now + MOVE_REST, now);
-                    self.resting.entry(id).or_default().failed = operator.plan.to.clone();
+                    self.extend_cooldown(id, now + MOVE_COOLDOWN, now);
+                    self.cooldowns.entry(id).or_default().failed = operator.plan.to.clone();
                 }
                 Progress::Cancelled | Progress::TimedOut => {
-                    self.rest(id, now + FAILURE_REST, now + FAILURE_REST);
+                    self.extend_cooldown(id, now + FAILURE_COOLDOWN, now + FAILURE_COOLDOWN);
                     if operator.plan.reason == Reason::Manual {
-                        // The repeated request takes over the learner.
-                        let rest = self.resting.entry(id).or_default();
-                        rest.surplus = rest.surplus.max(now + FAILURE_REST);
+                        // Keep the learner, so that the retried request can reuse it.
+                        let cooldown = self.cooldowns.entry(id).or_default();
+                        cooldown.surplus = cooldown.surplus.max(now + FAILURE_COOLDOWN);
                     }
                 }
             }
@@ -222,11 +225,13 @@ impl Schedule {
             && !self.operators.contains_key(&region.region.id)
     }
 
-    /// As [`repair::need`], except for an extra peer that a user has asked for.
+    /// Like [`repair::need`], but ignores an extra peer that a user has requested.
     fn need(&self, now: Duration, view: &View, region: &RegionView) -> Option<Reason> {
         let id = &region.region.id;
         let is_requested = || {
-            self.resting.get(id).is_some_and(|rest| now < rest.surplus)
+            self.cooldowns
+                .get(id)
+                .is_some_and(|cooldown| now < cooldown.surplus)
                 || self
                     .operators
                     .get(id)
@@ -244,7 +249,8 @@ impl Schedule {
         let mut needs: Vec<_> = regions
             .filter_map(|region| Some((self.need(now, view, region)?, region)))
             .collect();
-        // Snapshots that a lost operator has started keep their place within the limits.
+        // Regions with a learner go first, so that snapshots started by a lost operator keep their
+        // slots within the limits.
         needs.sort_by_key(|(reason, region)| {
             (
                 !region.is_system(),
@@ -253,8 +259,8 @@ impl Schedule {
             )
         });
         for (reason, region) in needs.into_iter().take(SEARCHES_MAX) {
-            let rest = self.resting.get(&region.region.id);
-            let failed = rest.map_or(&[][..], |rest| &rest.failed);
+            let cooldown = self.cooldowns.get(&region.region.id);
+            let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
             let plan = match region.leader {
                 0 => Err("has no leader: start a majority of its stores"),
                 _ if self.is_free(view, region) => repair::plan(view, region, reason, failed),
@@ -277,7 +283,8 @@ impl Schedule {
         view: &mut View,
         regions: impl Iterator<Item = &'a RegionView<'a>>,
     ) {
-        // Repairs change the sizes anyway, and have a better use for the bandwidth.
+        // Do not move replicas during repairs, which change store sizes anyway and need the
+        // bandwidth.
         let is_repairing = self
             .operators
             .values()
@@ -288,12 +295,15 @@ impl Schedule {
             if !self.is_free(view, region) || self.scatter.is_waiting(region.region.id) {
                 continue;
             }
-            let rest = self.resting.get(&region.region.id);
-            let is_scattered =
-                rest.is_some_and(|rest| now < rest.scattered && rest.scattered_to == region.leader);
-            let rest = rest.map(|rest| (rest.replicas, rest.leader, rest.load));
-            let (replicas_at, leader_at, load_at) = rest.unwrap_or_default();
-            // Searching for a target is the largest cost of a round, and in vain while the leader is busy.
+            let cooldown = self.cooldowns.get(&region.region.id);
+            let is_scattered = cooldown.is_some_and(|cooldown| {
+                now < cooldown.scattered && cooldown.scattered_to == region.leader
+            });
+            let cooldown =
+                cooldown.map(|cooldown| (cooldown.replicas, cooldown.leader, cooldown.load));
+            let (replicas_at, leader_at, load_at) = cooldown.unwrap_or_default();
+            // Searching for a target is the most expensive part of a round, so skip it if the
+            // leader cannot send another snapshot.
             let can_send =
                 view.store(region.leader).snapshots_out < SNAPSHOTS_MAX / 2 || region.is_system();
             let may_move = can_send
@@ -315,7 +325,7 @@ impl Schedule {
         }
     }
 
-    /// False if a limit is reached.
+    /// Starts an operator for the plan. Returns false if a limit has been reached.
     fn start(&mut self, now: Duration, view: &mut View, region: &RegionView, plan: Plan) -> bool {
         let share = if plan.reason <= Reason::Surplus { 1 } else { 2 };
         let fits = |to: &u64| match plan.moves_leader() {
@@ -347,7 +357,8 @@ impl Schedule {
 }
 
 impl LeaderState {
-    /// Runs a round if one is due. Returns the request for the ids that its new operators need.
+    /// Runs a round if one is due. Returns the update that allocates peer IDs for its new
+    /// operators.
     pub(crate) fn run_round(&mut self, now: Duration, settings: &Settings) -> Option<Update> {
         if now < self.schedule.next_round {
             return None;
@@ -374,7 +385,7 @@ impl LeaderState {
         self.schedule.ids_since(earlier)
     }
 
-    /// By ascending id, region 1 included.
+    /// Iterates over all regions in ID order, including region 1.
     fn region_views(&self, now: Duration) -> impl Iterator<Item = RegionView<'_>> {
         self.system
             .iter()
@@ -386,7 +397,7 @@ impl LeaderState {
         self.stores.list().is_some_and(|list| list.paused)
     }
 
-    /// True once the live stores and their regions have reported in this term.
+    /// Returns whether all live stores and their regions have reported in this term.
     pub(crate) fn is_informed(&self, now: Duration) -> bool {
         let is_known = |id| {
             let record = self.stores.list().and_then(|list| find_record(list, id));
@@ -397,16 +408,18 @@ impl LeaderState {
         };
         self.stores()
             .values()
-            .all(|store| is_left_out(store) || is_known(store.id))
+            .all(|store| is_removed_store(store) || is_known(store.id))
             && self.unreported_region(now).is_none()
     }
 
-    /// The operators that have ended since the last call, except successful routine leader transfers.
+    /// Returns the operators that have ended since the last call, except successful routine leader
+    /// transfers.
     pub fn take_ended(&mut self) -> Vec<OperatorStatus> {
         std::mem::take(&mut self.schedule.ended)
     }
 
-    /// What is moving, how much is left, and what is stuck. `None` before the first tick.
+    /// Returns the running operators, the remaining work and any reason why it is stuck, or `None`
+    /// before the first tick.
     #[must_use]
     pub fn scheduling(&self, now: Duration, settings: &Settings) -> Option<SchedulingResponse> {
         self.system.as_ref()?;

@@ -20,15 +20,16 @@ use strata_raftstore::is_joint;
 use super::view::{RegionView, View};
 
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
-/// Each attempt stalls the region's writes, so a transfer that fails is not tried for long.
+/// Each attempt stalls the region's writes, so a failing transfer is abandoned quickly.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Transfers within a move, after which the leader is demoted in place if that is possible.
+/// Maximum leader transfers during a move. After that, the leader is demoted in place if possible.
 const TRANSFERS_MAX: u32 = 3;
-/// A move is cancelled after this time, plus that for its data at [`MOVE_BYTES_PER_SECOND`].
+/// A move is cancelled after this time, plus the time to copy its data at
+/// [`MOVE_BYTES_PER_SECOND`].
 const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 const MOVE_BYTES_PER_SECOND: u64 = 256 << 10;
 
-/// Why a region is changed, the most urgent first.
+/// Why a region is being changed, in order of decreasing urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
     Repair,
@@ -59,7 +60,7 @@ impl Reason {
     }
 }
 
-/// What a policy decides: replicas to add and one to remove, or the old and new leader.
+/// A policy's decision: the stores that gain and lose a replica, or the old and new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub reason: Reason,
@@ -84,7 +85,7 @@ impl Plan {
     }
 }
 
-/// Peers are named by their stores.
+/// One step of an operator. Peers are identified by their store IDs.
 #[derive(Clone, Debug)]
 enum Step {
     TransferLeader(u64),
@@ -114,7 +115,8 @@ impl Step {
         }
     }
 
-    /// By how much it raises `conf_ver`. A joint change counts when it is entered and when it is left.
+    /// Returns how much the step raises `conf_ver`. A joint change counts on both entering and
+    /// leaving.
     fn conf_changes(&self) -> u64 {
         match self {
             Step::TransferLeader(_) => 0,
@@ -140,20 +142,20 @@ pub(super) enum Progress {
 #[derive(Debug)]
 pub(super) struct Operator {
     pub plan: Plan,
-    /// Tells it from earlier operators of the region.
+    /// Distinguishes this operator from earlier operators of the region.
     pub number: u64,
-    /// For its new peers. They are allocated after the operator was planned, because a store accepts only
-    /// a higher id than its earlier peers of the region had.
+    /// IDs for the new peers. They are allocated after planning, because a store accepts a peer
+    /// only if its ID is higher than those of its earlier peers of the region.
     pub peer_ids: Vec<u64>,
-    /// The store to which its steps go.
+    /// The store that receives the steps.
     pub leader: u64,
     steps: VecDeque<Step>,
-    /// At which the first of them applies.
+    /// The epoch at which the first step applies.
     epoch: RegionEpoch,
     started: Duration,
     due: Option<RegionStep>,
     resend_at: Duration,
-    /// Leader transfers that were sent.
+    /// The number of leader transfers sent so far.
     transfers: u32,
 }
 
@@ -180,7 +182,7 @@ impl Operator {
             .count()
     }
 
-    /// Follows the region, and decides what its leader has to do now.
+    /// Updates the operator from the region's state, and decides what the leader must do next.
     pub fn advance(&mut self, now: Duration, view: &View, region: &RegionView) -> Progress {
         self.due = None;
         if std::mem::replace(&mut self.leader, region.leader) != region.leader {
@@ -220,7 +222,7 @@ impl Operator {
         Progress::Running
     }
 
-    /// The request for a step. `Err(Running)`: it has to wait.
+    /// Builds the request for a step. `Err(Running)` means that the step has to wait.
     fn request(
         &self,
         step: &Step,
@@ -355,7 +357,7 @@ fn steps_of(region: &RegionView, plan: &Plan) -> VecDeque<Step> {
     steps
 }
 
-/// Whether a voter can leave without a replacement.
+/// Returns whether a voter can be removed without a replacement.
 pub(super) fn can_spare(view: &View, region: &RegionView, store_id: u64) -> bool {
     let remaining = region.voters().filter(|voter| *voter != store_id);
     let healthy = remaining
@@ -369,7 +371,7 @@ pub(super) fn can_spare(view: &View, region: &RegionView, store_id: u64) -> bool
         && (healthy == remaining || !view.is_healthy(region, store_id))
 }
 
-/// The best follower to take over from a leader that has to leave.
+/// Returns the best follower to take over from a leader that is being removed.
 fn successor(view: &View, region: &RegionView) -> Option<u64> {
     let followers = region
         .voters()

@@ -1,17 +1,17 @@
 //! Spreads the leaders of regions that a client names, usually after it has split them for a bulk load.
 //!
-//! Balancing evens out the stores' totals, which may leave neighbouring regions on one store. Scattering gives
-//! them to their stores in turn. Replicas are left to balancing.
+//! Balancing evens out the stores' totals, which may leave neighbouring regions led by one store.
+//! Scattering assigns their leaders to stores round-robin. Replicas are left to balancing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::operator::{Plan, Reason};
 use super::view::{RegionView, View};
-use super::{FAILURE_REST, MOVE_REST, SEARCHES_MAX, Schedule};
+use super::{FAILURE_COOLDOWN, MOVE_COOLDOWN, SEARCHES_MAX, Schedule};
 use crate::leader_state::LeaderState;
 
-/// Most regions that wait to be scattered.
+/// Maximum number of regions waiting to be scattered.
 const WAITING_MAX: usize = 16_384;
 /// A region that cannot be scattered within this time is skipped. The Go client waits twice as long.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ pub(super) struct Scatter {
     /// Deadlines by region.
     waiting: BTreeMap<u64, Duration>,
     turn: u64,
-    /// By store.
+    /// The turn in which each store was last assigned a leader.
     last_turns: BTreeMap<u64, u64>,
 }
 
@@ -45,8 +45,14 @@ impl Schedule {
         });
         for region in Vec::from_iter(found.map(|index| &regions[index])) {
             let id = region.region.id;
-            let rests_until = self.resting.get(&id).map_or(now, |rest| rest.leader);
-            let (is_pinned, leader) = (rests_until > now + FAILURE_REST, view.store(region.leader));
+            let cooldown_end = self
+                .cooldowns
+                .get(&id)
+                .map_or(now, |cooldown| cooldown.leader);
+            let (is_pinned, leader) = (
+                cooldown_end > now + FAILURE_COOLDOWN,
+                view.store(region.leader),
+            );
             if is_pinned || (leader.is_live && !leader.executes_steps) {
                 self.scatter.waiting.remove(&id);
                 continue;
@@ -55,7 +61,7 @@ impl Schedule {
             let is_forming = region
                 .voters()
                 .any(|id| view.store(id).takes_leaders && !view.is_healthy(region, id));
-            if is_forming || now < rests_until || !self.is_free(view, region) {
+            if is_forming || now < cooldown_end || !self.is_free(view, region) {
                 continue;
             }
             let stores = view.leader_candidates(region).map(|store| store.id);
@@ -65,8 +71,8 @@ impl Schedule {
                 if to != region.leader && !self.start(now, view, region, plan) {
                     continue;
                 }
-                let rest = self.resting.entry(id).or_default();
-                (rest.scattered, rest.scattered_to) = (now + MOVE_REST, to);
+                let cooldown = self.cooldowns.entry(id).or_default();
+                (cooldown.scattered, cooldown.scattered_to) = (now + MOVE_COOLDOWN, to);
                 self.scatter.turn += 1;
                 self.scatter.last_turns.insert(to, self.scatter.turn);
             }
@@ -76,7 +82,8 @@ impl Schedule {
 }
 
 impl LeaderState {
-    /// Queues a region to be scattered. False if it is unknown, too many wait, or scheduling is paused.
+    /// Queues a region to be scattered. Returns false if it is unknown, the queue is full, or
+    /// scheduling is paused.
     pub fn scatter(&mut self, now: Duration, region_id: u64) -> bool {
         let is_accepted = self.directory.by_id(region_id).is_some()
             && self.schedule.scatter.waiting.len() < WAITING_MAX
@@ -90,7 +97,7 @@ impl LeaderState {
         is_accepted
     }
 
-    /// The reason of a region's waiting or running operator.
+    /// Returns the reason for a region's waiting or running operator.
     #[must_use]
     pub fn operator_reason(&self, region_id: u64) -> Option<&'static str> {
         let running = self.schedule.operators.get(&region_id);

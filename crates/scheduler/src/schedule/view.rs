@@ -8,37 +8,37 @@ use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
 use super::Settings;
 use super::operator::Plan;
 use crate::leader_state::LeaderState;
-use crate::level::is_left_out;
+use crate::level::is_removed_store;
 use crate::records::SYSTEM_REGION_ID;
 use crate::stores::{PLACEMENT_LABELS, find_record};
 
-/// Least weight of a region, so that empty regions spread by their number.
+/// Minimum size assumed for a region, so that empty regions are balanced by count.
 const REGION_BYTES_MIN: u64 = 1 << 20;
 /// Keeps sums of reported sizes from overflowing.
 const REGION_BYTES_MAX: u64 = 1 << 40;
 
-/// A store. Its figures count running operators as done.
+/// A store, with figures that treat running operators as complete.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreView {
     pub id: u64,
-    /// It is up and not lost, so its replicas stay.
+    /// The store is serving and not lost, so its replicas stay.
     pub stays: bool,
     pub is_draining: bool,
-    /// It reports.
+    /// The store has reported and is not down.
     pub is_live: bool,
     pub executes_steps: bool,
-    /// It is neither stopping nor lagging, and its disk is neither slow nor full.
+    /// The store is neither stopping nor lagging, and its disk is neither slow nor full.
     pub is_fit: bool,
     pub takes_replicas: bool,
     pub takes_leaders: bool,
-    /// It has been healthy for long enough to be a target of balancing.
+    /// The store has been healthy for long enough to be a balancing target.
     pub is_settled: bool,
-    /// Numbers of its zone and host; 0: not labelled.
+    /// Numeric IDs of the store's zone and host, or 0 if unlabelled.
     pub place: [usize; 2],
     pub spare_bytes: u64,
     pub bytes: u64,
     pub leaders: u64,
-    /// Of the regions that it leads.
+    /// The total load of the regions that the store leads.
     pub load: u64,
     pub snapshots_in: usize,
     pub snapshots_out: usize,
@@ -46,8 +46,8 @@ pub(super) struct StoreView {
 }
 
 impl StoreView {
-    /// Whether it can get a voter of the region.
-    pub fn has_room_for(&self, region: &RegionView) -> bool {
+    /// Returns whether the store can accept a voter of the region.
+    pub fn has_space_for(&self, region: &RegionView) -> bool {
         // A snapshot's files and the installed data may exist side by side.
         self.takes_replicas
             && (self.spare_bytes >= 2 * region.bytes || region.peer_on(self.id).is_some())
@@ -57,9 +57,9 @@ impl StoreView {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RegionView<'a> {
     pub region: &'a Region,
-    /// The store that leads it, by a recent report; 0: none.
+    /// The leader's store according to a recent report, or 0 if there is none.
     pub leader: u64,
-    /// That report is of the epoch that the directory has replicated.
+    /// Whether that report has the same epoch as the replicated directory.
     pub is_current: bool,
     pub pending: &'a [Peer],
     pub bytes: u64,
@@ -100,7 +100,7 @@ impl<'a> RegionView<'a> {
             .copied()
     }
 
-    /// The stores of its voters.
+    /// Iterates over the stores of the region's voters.
     pub fn voters(&self) -> impl Iterator<Item = u64> + Clone + use<'a> {
         self.region
             .peers
@@ -120,23 +120,24 @@ impl<'a> RegionView<'a> {
 
 #[derive(Debug, Default)]
 pub(super) struct View {
-    /// By ascending id, without removed stores.
+    /// All stores that have not been removed, in ID order.
     pub stores: Vec<StoreView>,
-    /// Stands for removed and unknown stores.
+    /// A placeholder for removed and unknown stores.
     absent: StoreView,
-    /// Voters of a user region, and of region 1. `None` below the level at which replicas move.
+    /// The desired number of voters for user regions and for region 1. `None` below the cluster
+    /// level at which replicas can move.
     replicas: Option<(usize, usize)>,
 }
 
 impl View {
-    /// The stores, without regions.
+    /// Creates a view of the stores, with no regions counted yet.
     pub fn new(leader_state: &LeaderState, now: Duration, settings: &Settings) -> Self {
         let list = leader_state.stores.list();
         let state = |store: &Store| list.map_or(NodeState::Serving, |_| store.node_state());
         let members = leader_state
             .stores()
             .values()
-            .filter(|store| !is_left_out(store));
+            .filter(|store| !is_removed_store(store));
         let mut places = BTreeMap::new();
         let view = |store: &Store| {
             let report = leader_state.reports.store(store.id);
@@ -204,7 +205,8 @@ impl View {
         }
     }
 
-    /// The number of voters that a region should have; `None` if replicas cannot move yet.
+    /// Returns the number of voters that a region should have, or `None` if replicas cannot move
+    /// yet.
     pub fn wanted_voters(&self, region: &RegionView) -> Option<usize> {
         self.replicas
             .map(|(user, system)| if region.is_system() { system } else { user })
@@ -214,13 +216,13 @@ impl View {
         self.store(store_id).is_live && region.pending.iter().all(|peer| peer.store_id != store_id)
     }
 
-    /// The stores of a region's voters that can take its leadership.
+    /// Iterates over the stores that have a voter of the region and can become its leader.
     pub fn leader_candidates(&self, region: &RegionView) -> impl Iterator<Item = &StoreView> {
         let stores = region.voters().map(|id| self.store(id));
         stores.filter(|store| store.takes_leaders && self.is_healthy(region, store.id))
     }
 
-    /// How many of `others` share a store's zone, and its host.
+    /// Returns how many of `others` share the store's zone, and how many share its host.
     pub fn neighbours(
         &self,
         store: &StoreView,
@@ -248,7 +250,7 @@ impl View {
         }
     }
 
-    /// Adds what remains of a plan for a region that is counted already.
+    /// Adds the remaining effects of a plan. The region must already have been counted.
     pub fn count_plan(&mut self, region: &RegionView, plan: &Plan) {
         let weight = if region.is_system() { 0 } else { region.bytes };
         for &to in &plan.to {

@@ -6,10 +6,11 @@
 //!
 //! A request counts once, at its first key. A split would only turn a large batch into several smaller ones.
 //!
-//! Some load cannot be split: that of a single key, and that of keys which move, as ascending keys do. So a
-//! split key counts only if both sides of it were busy in the first half of the time and in the second. Keys
-//! may also move more slowly, so that each split helps only for a while. As long as one split follows
-//! another, the pause between them doubles, because regions are never merged.
+//! Splitting does not help if the load is on a single key, or on a moving range such as ascending
+//! keys. A split key therefore qualifies only if both of its sides were busy in both halves of the
+//! observation window. The load may also move more slowly, so that each split helps only for a
+//! while. Because regions are never merged, the pause between splits doubles as long as one split
+//! follows another.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,38 +21,40 @@ use strata_storage::memcomparable::is_encoding;
 
 /// Successive calls of [`BusyRegions::observe`] in which the region must be too busy.
 const PERIODS: usize = 10;
-/// Most parts of a split. A part may have a bit more than its share.
+/// Maximum number of parts in a split. A part may get slightly more than its share.
 const PARTS: u64 = 4;
-/// Each part has at least the region's samples divided by this, in both halves of the time.
-const LEAST_PART: u64 = 16;
+/// Each part must have at least 1/`MIN_PART_DIVISOR` of the region's samples, in both halves of the
+/// window.
+const MIN_PART_DIVISOR: u64 = 16;
 
-/// Shortest pause between two splits, in periods.
+/// Minimum pause between two splits, in periods.
 const PAUSE: u64 = 60;
-/// Longest pause, in periods: a day, as each lasts a second.
+/// Maximum pause, in periods. A period is one second, so this is a day.
 const PAUSE_MAX: u64 = 86_400;
-/// After so many splits, each soon after the one before, another one would not help.
-const CUTS_IN_VAIN: u32 = 3;
+/// After this many splits in quick succession, another one is unlikely to help.
+const FUTILE_SPLITS: u32 = 3;
 
 /// A region that is busier than all others together.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BusyRegion {
-    /// The region.
+    /// The ID of the region.
     pub region_id: u64,
     /// Its share of the store's requests, from 0 to 1.
     pub share: f64,
     /// Approximate number of its requests in one period.
     pub requests: u64,
-    /// Split keys, ascending. Empty: it is not split.
+    /// The split keys in ascending order. Empty if the region is not to be split.
     pub cuts: Vec<Bytes>,
     /// A split would help, but only at plain keys, which are not allowed.
     pub needs_plain_keys: bool,
-    /// The key with the most requests, in the form of boundaries.
+    /// The key with the most requests, in the format of region boundaries.
     pub busiest_key: Bytes,
     /// Share of that key in the load of its region, from 0 to 1.
     pub busiest_share: f64,
 }
 
-/// Finds a region that is too busy. It must get all samples of a store, at regular intervals.
+/// Detects a region that is too busy. It must receive all of a store's samples, at regular
+/// intervals.
 #[derive(Debug, Default)]
 pub(super) struct BusyRegions {
     periods: VecDeque<Vec<KeySample>>,
@@ -59,14 +62,15 @@ pub(super) struct BusyRegions {
     now: u64,
     /// The last period in which a region was too busy.
     busy_at: u64,
-    /// Splits that followed each other closely.
+    /// The number of recent splits in quick succession.
     cuts: u32,
     /// No region is split before this period.
-    next_cut: u64,
+    next_split_at: u64,
 }
 
 impl BusyRegions {
-    /// Takes the samples of one period. A region is too busy with more than `requests_max` requests in each.
+    /// Handles the samples of one period. Returns a region that has exceeded `requests_max`
+    /// requests in every recent period.
     pub(super) fn observe(
         &mut self,
         samples: &[KeySample],
@@ -89,24 +93,24 @@ impl BusyRegions {
         if found.cuts.is_empty() {
             return Some(found);
         }
-        if self.now < self.next_cut {
+        if self.now < self.next_split_at {
             found.cuts.clear();
-            return Some(found).filter(|_| self.cuts >= CUTS_IN_VAIN);
+            return Some(found).filter(|_| self.cuts >= FUTILE_SPLITS);
         }
-        // Starts again with the parts, or with the whole region if it is not split.
+        // Restart the observation, whether or not the split succeeds.
         self.periods.clear();
         Some(found)
     }
 
-    /// A region was split as requested.
-    pub(super) fn was_cut(&mut self) {
-        self.next_cut = self.now + (PAUSE << self.cuts.min(32)).min(PAUSE_MAX);
+    /// Records that a region was split as requested.
+    pub(super) fn on_split(&mut self) {
+        self.next_split_at = self.now + (PAUSE << self.cuts.min(32)).min(PAUSE_MAX);
         self.cuts = self.cuts.saturating_add(1);
     }
 
-    /// The region that was too busy in all periods, with its split keys.
+    /// Returns the region that was too busy in all periods, with its split keys.
     fn busiest(&self, requests_max: u64, allows_plain_keys: bool) -> Option<BusyRegion> {
-        let region_id = most(self.periods.back()?)?;
+        let region_id = most_sampled_region(self.periods.back()?)?;
         let is_busy = |samples: &Vec<KeySample>| {
             let own = of(region_id, samples).count();
             own * 2 > samples.len() && own as u64 * SAMPLED_EVERY > requests_max
@@ -115,7 +119,7 @@ impl BusyRegions {
             return None;
         }
         let all: usize = self.periods.iter().map(Vec::len).sum();
-        // Samples of each key in the two halves of the time.
+        // Count each key's samples in the two halves of the window.
         let mut counts: BTreeMap<&Bytes, [u64; 2]> = BTreeMap::new();
         for (number, samples) in self.periods.iter().enumerate() {
             for sample in of(region_id, samples) {
@@ -137,8 +141,8 @@ impl BusyRegions {
     }
 }
 
-/// The region with the most samples.
-fn most(samples: &[KeySample]) -> Option<u64> {
+/// Returns the region with the most samples.
+fn most_sampled_region(samples: &[KeySample]) -> Option<u64> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for sample in samples {
         *counts.entry(sample.region_id).or_default() += 1;
@@ -159,7 +163,8 @@ fn sum(counts: [u64; 2]) -> u64 {
 fn cuts(counts: &BTreeMap<&Bytes, [u64; 2]>, allows_plain_keys: bool) -> Vec<Bytes> {
     let add = |one: [u64; 2], other: [u64; 2]| [one[0] + other[0], one[1] + other[1]];
     let all = counts.values().copied().fold([0, 0], add);
-    let is_busy = |part: [u64; 2]| (0..2).all(|half| part[half] * LEAST_PART >= all[half].max(1));
+    let is_busy =
+        |part: [u64; 2]| (0..2).all(|half| part[half] * MIN_PART_DIVISOR >= all[half].max(1));
     let (mut found, mut part, mut rest) = (Vec::new(), [0, 0], all);
     let mut before: Option<&Bytes> = None;
     for (key, count) in counts {
@@ -183,8 +188,9 @@ fn cuts(counts: &BTreeMap<&Bytes, [u64; 2]>, allows_plain_keys: bool) -> Vec<Byt
 mod tests {
     use super::*;
 
-    /// Looks `times` times at a hundred samples of region 7, and at some of region 8.
-    fn look(
+    /// Observes `times` periods, each with 100 samples of region 7 and `others` samples of region
+    /// 8.
+    fn observe_periods(
         busy: &mut BusyRegions,
         times: usize,
         others: usize,
@@ -206,18 +212,18 @@ mod tests {
     }
 
     #[test]
-    fn busy_region_is_cut_into_parts_of_about_the_same_load() {
+    fn hot_region_is_split_into_parts_of_similar_load() {
         let mut busy = BusyRegions::default();
         let spread = |_: usize, place: usize| format!("user{place:03}");
-        assert_eq!(look(&mut busy, PERIODS - 1, 20, spread), None);
-        let found = look(&mut busy, 1, 20, spread).unwrap();
+        assert_eq!(observe_periods(&mut busy, PERIODS - 1, 20, spread), None);
+        let found = observe_periods(&mut busy, 1, 20, spread).unwrap();
         assert_eq!((found.region_id, found.requests), (7, 6400));
         assert!((found.share - 0.83).abs() < 0.01, "{}", found.share);
-        // Each lies between two keys, as an encoding.
+        // Each split key is an encoded key between two sampled keys.
         let begins = found.cuts.iter().map(|cut| &cut[..7]);
         assert!(begins.eq(["user024", "user049", "user074"].map(str::as_bytes)));
         assert_eq!(
-            look(&mut busy, PERIODS - 1, 20, spread),
+            observe_periods(&mut busy, PERIODS - 1, 20, spread),
             None,
             "starts again"
         );
@@ -229,7 +235,7 @@ mod tests {
             0 => "m".to_owned(),
             _ => format!("{}{place:02}", if place < 50 { 'a' } else { 'x' }),
         };
-        let found = look(&mut BusyRegions::default(), PERIODS, 0, half).unwrap();
+        let found = observe_periods(&mut BusyRegions::default(), PERIODS, 0, half).unwrap();
         let holds = |key: &[u8]| found.cuts.iter().filter(|cut| &cut[..] <= key).count();
         assert_eq!((holds(b"a49"), holds(b"m"), holds(b"x51")), (0, 1, 2));
         assert_eq!(
@@ -239,9 +245,9 @@ mod tests {
     }
 
     #[test]
-    fn single_key_and_ascending_keys_are_not_cut() {
+    fn load_on_a_single_key_or_ascending_keys_causes_no_split() {
         let single = |_: usize, place: usize| format!("k{}", place / 97);
-        let found = look(&mut BusyRegions::default(), PERIODS, 0, single).unwrap();
+        let found = observe_periods(&mut BusyRegions::default(), PERIODS, 0, single).unwrap();
         assert_eq!(found.cuts, Vec::<Bytes>::new());
         assert_eq!(
             (&found.busiest_key[..], found.busiest_share),
@@ -249,58 +255,62 @@ mod tests {
         );
         let ascending = |time: usize, place: usize| format!("{time:03}{place:03}");
         let mut busy = BusyRegions::default();
-        let found = look(&mut busy, PERIODS, 0, ascending).unwrap();
+        let found = observe_periods(&mut busy, PERIODS, 0, ascending).unwrap();
         assert_eq!(found.cuts, Vec::<Bytes>::new());
         assert!(found.busiest_share < 0.01, "{}", found.busiest_share);
         assert!(
-            look(&mut busy, 1, 0, ascending).is_some(),
+            observe_periods(&mut busy, 1, 0, ascending).is_some(),
             "as long as it lasts"
         );
     }
 
     #[test]
-    fn region_that_was_not_cut_is_asked_for_again() {
+    fn split_is_proposed_again_if_it_did_not_happen() {
         let mut busy = BusyRegions::default();
         let spread = |_: usize, place: usize| format!("user{place:03}");
         for _ in 0..20 {
-            let found = look(&mut busy, PERIODS, 0, spread);
+            let found = observe_periods(&mut busy, PERIODS, 0, spread);
             assert!(found.is_some_and(|found| found.cuts.len() == 3));
         }
-        busy.was_cut();
+        busy.on_split();
         assert_eq!(
-            look(&mut busy, PERIODS, 0, spread),
+            observe_periods(&mut busy, PERIODS, 0, spread),
             None,
             "it may have helped"
         );
     }
 
-    /// Keys of the last minute are busy, and new ones come all the time: each cut helps for a while.
+    /// The last minute's keys are busy and new keys keep arriving, so each split helps only for a
+    /// while.
     #[test]
-    fn cuts_become_rare_where_each_is_followed_by_another() {
+    fn splits_back_off_when_the_load_keeps_moving() {
         let mut busy = BusyRegions::default();
-        let (mut cuts, mut in_vain) = (Vec::new(), 0);
+        let (mut cuts, mut futile) = (Vec::new(), 0);
         for second in 0..10_000_usize {
             let key = |_: usize, place: usize| format!("{:08}", second * 10 + place * 6);
-            match look(&mut busy, 1, 0, key) {
-                Some(found) if found.cuts.is_empty() => in_vain += 1,
+            match observe_periods(&mut busy, 1, 0, key) {
+                Some(found) if found.cuts.is_empty() => futile += 1,
                 Some(_) => {
                     cuts.push(second);
-                    busy.was_cut();
+                    busy.on_split();
                 }
                 None => {}
             }
         }
         assert!(cuts.len() < 10 && cuts.len() > 5, "{cuts:?}");
-        assert!(in_vain > 9_000, "{in_vain}");
-        // It was quiet for longer than that.
+        assert!(futile > 9_000, "{futile}");
+        // A quiet time longer than the maximum pause resets the backoff.
         let spread = |_: usize, place: usize| format!("user{place:03}");
         for _ in 0..PAUSE_MAX + 1 {
             busy.observe(&[], 3000, true);
         }
-        assert!(look(&mut busy, PERIODS, 0, spread).is_some_and(|found| found.cuts.len() == 3));
+        assert!(
+            observe_periods(&mut busy, PERIODS, 0, spread)
+                .is_some_and(|found| found.cuts.len() == 3)
+        );
     }
 
-    /// Ten periods of a hundred samples in region 7.
+    /// Observes ten periods with 100 samples each in region 7.
     fn observe(key: impl Fn(usize) -> String, is_first: bool, plain: bool) -> Option<BusyRegion> {
         let samples = Vec::from_iter((0..100).map(|place| KeySample {
             region_id: 7,
@@ -314,14 +324,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_large_batches_do_not_count() {
+    fn only_the_first_key_of_a_batch_counts_as_load() {
         let key = |place| format!("user{place:03}");
         assert!(observe(key, true, true).is_some());
         assert_eq!(observe(key, false, true), None);
     }
 
     #[test]
-    fn keys_with_a_long_common_prefix_are_separated_only_if_plain_keys_are_allowed() {
+    fn splitting_within_a_long_common_prefix_needs_plain_keys() {
         let key = |place| format!("usertable:{place:03}");
         let found = observe(key, true, true).unwrap();
         assert_eq!((found.cuts.len(), found.needs_plain_keys), (3, false));
@@ -335,9 +345,12 @@ mod tests {
     }
 
     #[test]
-    fn region_is_left_alone_if_others_take_as_much_or_it_has_little() {
+    fn region_is_not_split_if_its_load_is_low_or_not_dominant() {
         let spread = |_: usize, place: usize| format!("user{place:03}");
-        assert_eq!(look(&mut BusyRegions::default(), 20, 100, spread), None);
+        assert_eq!(
+            observe_periods(&mut BusyRegions::default(), 20, 100, spread),
+            None
+        );
         let mut busy = BusyRegions::default();
         for _ in 0..20 {
             let little = (0..40).map(|place| KeySample {

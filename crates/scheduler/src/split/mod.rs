@@ -1,10 +1,10 @@
 //! A store's decisions about splitting the regions that it leads.
 //!
-//! Request   Users and clients request splits directly. The store's own proposals, by size or by load (`load`),
-//!           wait in [`AutoSplits`], and the driver runs them one at a time.
-//! Filter    If API v1 is transactional, a proposal keeps only its encoded keys. A region that is left without any is
-//!           reported as oversized.
-//! Split     A [`Split`] tells the driver each step (`procedure`).
+//! 1. Request: users and clients request splits directly. The store's own proposals, by size or by
+//!    load (`load`), are queued in [`AutoSplits`], and the driver runs them one at a time.
+//! 2. Filter: if API v1 is transactional, a proposal keeps only its encoded keys. If none remain,
+//!    the region is reported as oversized.
+//! 3. Split: a [`Split`] guides the driver through each step (`procedure`).
 
 mod load;
 mod procedure;
@@ -22,34 +22,36 @@ pub use load::BusyRegion;
 use load::BusyRegions;
 pub use procedure::{IdBlock, Split, SplitStep};
 
-/// Deadline of a split that the store itself has proposed. It proposes it again while the cause lasts.
+/// Timeout of an automatic split. The store proposes the split again while its cause persists.
 const SPLIT_TIME: Duration = Duration::from_secs(8);
-/// Seconds for which a busy region that no split helps is still reported. After a quiet second it takes ten to
-/// find it again.
+/// How many seconds a busy region that cannot usefully be split is still reported. After one quiet
+/// second, detecting it again takes ten.
 const HOT_RANGE_SECONDS: u64 = 20;
-/// For how long a region that cannot be split is reported. Its leader proposes the split again every ten seconds.
+/// How long a region that cannot be split is reported. Its leader proposes the split again every
+/// ten seconds.
 const OVERSIZED_TIME: Duration = Duration::from_secs(30);
 
 /// The splits that a store proposes by itself.
 #[derive(Debug, Default)]
 pub struct AutoSplits {
-    /// At most one for each region.
+    /// Queued proposals, at most one per region.
     waiting: BTreeMap<u64, SplitProposal>,
     busy: BusyRegions,
-    /// With the seconds for which it is still reported.
+    /// The busy region that is not being split, and for how many more seconds it is reported.
     hot_range: Option<(BusyRegion, u64)>,
-    /// By region: until when it is reported, and one of its plain split keys.
+    /// For each oversized region: until when it is reported, and one of its plain split keys.
     oversized: BTreeMap<u64, (Duration, Bytes)>,
 }
 
 impl AutoSplits {
-    /// Queues a proposal, in place of an earlier one for its region.
+    /// Queues a proposal, replacing any earlier one for its region.
     pub fn propose(&mut self, proposal: SplitProposal) {
         self.waiting.insert(proposal.region_id, proposal);
     }
 
-    /// Takes the store's key samples, once a second. A region is too busy above `requests_max` requests per
-    /// second; 0: never. `led` returns a region if this store leads it: followers serve reads, too.
+    /// Handles the store's key samples, once a second. A region is too busy above `requests_max`
+    /// requests per second; 0 disables the check. `led` returns a region only if this store leads
+    /// it, because followers also serve reads.
     pub fn on_samples(
         &mut self,
         samples: &[KeySample],
@@ -57,7 +59,8 @@ impl AutoSplits {
         v1: Version1Use,
         led: impl Fn(u64) -> Option<Region>,
     ) {
-        // The decision is permanent, and a burst of load is no reason to lock transactions out.
+        // Never choose the API v1 mode here: it is permanent, and a burst of load is no reason to
+        // rule out transactions.
         let allows_plain_keys = v1 == Version1Use::Raw;
         let found = match requests_max {
             0 => None,
@@ -80,7 +83,7 @@ impl AutoSplits {
         }
     }
 
-    /// The next split to run. If it succeeds, the driver calls [`AutoSplits::on_split`].
+    /// Returns the next split to run. If it succeeds, the driver calls [`AutoSplits::on_split`].
     pub fn next_split(&mut self, now: Duration, v1: Version1Use) -> Option<(Split, SplitCause)> {
         self.oversized.retain(|_, (until, _)| now < *until);
         let proposal = loop {
@@ -108,20 +111,21 @@ impl AutoSplits {
         Some((split, proposal.cause))
     }
 
-    /// A proposed split has succeeded.
+    /// Records that a proposed split has succeeded.
     pub fn on_split(&mut self, cause: SplitCause) {
         if cause == SplitCause::Load {
-            self.busy.was_cut();
+            self.busy.on_split();
         }
     }
 
-    /// The busy region that is not split, if there is one.
+    /// Returns the busy region that is not being split, if any.
     #[must_use]
     pub fn hot_range(&self) -> Option<&BusyRegion> {
         self.hot_range.as_ref().map(|(region, _)| region)
     }
 
-    /// The regions that are too large and have only plain split keys, each with one of those.
+    /// Iterates over the regions that are too large but have only plain split keys, each with one
+    /// such key.
     pub fn oversized(&self, now: Duration) -> impl Iterator<Item = (u64, &Bytes)> {
         let current = self
             .oversized
@@ -150,7 +154,7 @@ mod tests {
         });
     }
 
-    /// The region and the keys of the next split.
+    /// Returns the region ID and keys of the next split.
     fn next(splits: &mut AutoSplits, v1: Version1Use) -> Option<(u64, Vec<Bytes>)> {
         let (mut split, _) = splits.next_split(NOW, v1)?;
         let step = split.step(NOW, &Region::default(), v1, &mut IdBlock::default());
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn region_with_only_plain_keys_is_reported_until_it_is_split_or_no_longer_proposed() {
+    fn region_with_only_plain_split_keys_is_reported_as_oversized() {
         let (mut splits, v1) = (AutoSplits::default(), Version1Use::Transactional);
         let encoded = vec![Bytes::from(encode(b"z"))];
         propose(&mut splits, 2, &[PLAIN]);

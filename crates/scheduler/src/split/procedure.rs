@@ -1,10 +1,11 @@
-//! One split from its keys to its parts.
+//! The steps of one split, from the requested keys to the resulting regions.
 //!
-//! Check     The store checks each group of keys in a request without ids. So a bad key splits nothing, uses no
-//!           ids, and has region 1 decide nothing.
-//! Decide    Transactional clients can decode only boundaries that are encoded keys. Before a split at any other
-//!           key, region 1 must have decided that API v1 keys are raw.
-//! Split     Each group gets its ids and is one atomic split. The last part is split again at the next group.
+//! 1. Check: the store validates each group of keys in a request without IDs. A bad key therefore
+//!    causes no split, uses no IDs, and does not set the API v1 mode.
+//! 2. Decide: transactional clients can decode only boundaries that are encoded keys. Before a
+//!    split at any other key, region 1 must have set the API v1 mode to raw.
+//! 3. Split: each group gets its IDs and is one atomic split. The last part is split again at the
+//!    next group.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,36 +19,37 @@ use strata_raftstore::{
 };
 use strata_storage::memcomparable::is_encoding;
 
-/// Ids that are allocated from region 1 at a time, so that a split rarely waits for it.
+/// Number of IDs allocated from region 1 at a time, so that a split rarely waits for an allocation.
 const ID_BLOCK: u32 = 4096;
-/// Pause between two checks whether region 1 has decided.
+/// Interval between checks of whether region 1 has set the API v1 mode.
 const DECISION_POLL: Duration = Duration::from_millis(50);
-/// Attempts for one group. It needs more ids if the region gains a member meanwhile.
+/// Maximum attempts per group. A retry with more IDs is needed if the region has gained a member.
 const ATTEMPTS: usize = 3;
 
-/// A store's unused ids. They are lost when its process ends.
+/// A store's unused IDs. They are lost when its process exits.
 #[derive(Debug, Default)]
 pub struct IdBlock(Range<u64>);
 
 /// What the driver does next for a [`Split`].
 #[derive(Debug)]
 pub enum SplitStep {
-    /// Have the store execute the request, and call [`Split::on_response`].
+    /// Execute the request on the store, then call [`Split::on_response`].
     Request(Request),
-    /// Allocate so many ids from region 1 before the deadline, and call [`Split::on_ids`].
+    /// Allocate this many IDs from region 1 before the deadline, then call [`Split::on_ids`].
     AllocateIds(u32),
-    /// Ask region 1 to decide that API v1 keys are raw, and continue after this pause.
+    /// Ask region 1 to set the API v1 mode to raw, and continue after this pause.
     RequestRawKeys(Duration),
-    /// The split has ended: with all parts in the order of their keys, of which the last keeps the region's id.
+    /// The split has ended. On success, the parts are in key order, and the last one keeps the
+    /// region's ID.
     Done(Result<Vec<Region>, Error>),
 }
 
-/// See the module.
+/// The state machine of one split request, which its driver steps until it is done.
 #[derive(Debug)]
 pub struct Split {
     header: RequestHeader,
     keys: Vec<Bytes>,
-    /// Keys that the store has checked, and those at which it has split.
+    /// The number of keys that the store has checked, and the number at which it has split.
     checked: usize,
     done: usize,
     attempt: usize,
@@ -58,8 +60,9 @@ pub struct Split {
 }
 
 impl Split {
-    /// A split in front of up to `limit` keys, which have the form of boundaries and are in any order. Beyond
-    /// [`MAX_SPLIT_KEYS`] keys, it may fail after some of them.
+    /// Creates a split at up to `limit` keys, given in any order and in the format of region
+    /// boundaries. With more than [`MAX_SPLIT_KEYS`] keys, it may fail after splitting at some of
+    /// them.
     #[must_use]
     pub fn new(header: RequestHeader, mut keys: Vec<Bytes>, limit: usize) -> Self {
         let region_id = header.region_id;
@@ -76,13 +79,14 @@ impl Split {
         }
     }
 
-    /// The region and the deadline.
+    /// Returns the request header, which holds the region and the deadline.
     #[must_use]
     pub fn header(&self) -> &RequestHeader {
         &self.header
     }
 
-    /// The next step. `region` and `v1` are as the store knows them now.
+    /// Returns the next step. `region` and `v1` are the store's current view of the region and the
+    /// API v1 mode.
     pub fn step(
         &mut self,
         now: Duration,
@@ -111,7 +115,8 @@ impl Split {
         self.request(self.done, ids.0.start - count..ids.0.start)
     }
 
-    /// Takes the first allocated id, or `None` if the allocation has failed.
+    /// Handles an allocation: `first` is the first allocated ID, or `None` if the allocation
+    /// failed.
     pub fn on_ids(&mut self, first: Option<u64>, ids: &mut IdBlock) {
         let count = u64::from(self.allocating);
         match first.and_then(|first| Some(first..first.checked_add(count)?)) {
@@ -120,7 +125,7 @@ impl Split {
         }
     }
 
-    /// Takes the result of the last request.
+    /// Handles the result of the last request.
     pub fn on_response(&mut self, result: Result<RegionResponse, Error>) {
         let is_check = self.checked < self.keys.len();
         match result {
@@ -174,7 +179,7 @@ fn busy(reason: &'static str) -> Error {
     }
 }
 
-/// Sorts the keys, and checks what the store cannot see in a single group of them.
+/// Sorts the keys, and checks their count and uniqueness, which the store cannot do across groups.
 fn sort_keys(keys: &mut [Bytes], limit: usize) -> Result<(), SplitFault> {
     match keys.len() {
         0 => return Err(SplitFault::NoKey),
@@ -262,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn all_groups_are_checked_and_then_share_one_allocation() {
+    fn split_checks_all_key_groups_and_allocates_ids_once() {
         let (steps, parts) = drive(encoded(20), Version1Use::Undecided, Some(100));
         let checks = ["16 keys 0..0", "4 keys 0..0"];
         assert_eq!(steps[..2], checks);
@@ -274,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_key_in_a_later_group_splits_and_decides_nothing() {
+    fn bad_input_invalid_key_in_a_later_group_prevents_the_whole_split() {
         let keys = [encoded(16), vec!["outside".into()]].concat();
         let (steps, result) = drive(keys, Version1Use::Undecided, Some(100));
         assert_eq!(steps, ["16 keys 0..0", "1 keys 0..0"]);
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_key_needs_the_decision_for_raw_keys() {
+    fn split_at_a_plain_key_requires_the_raw_api_v1_mode() {
         let drive = |v1| drive(vec!["plain".into()], v1, Some(100));
         let (steps, result) = drive(Version1Use::Undecided);
         assert_eq!(steps[1..], ["request raw"]);

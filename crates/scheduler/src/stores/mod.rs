@@ -14,7 +14,7 @@
 //! * One change is in flight at a time, and applies only to the version that it was checked against.
 //! * A joining store has no replica. A removed store stays removed.
 
-mod leave_out;
+mod forget_store;
 mod requests;
 mod upkeep;
 
@@ -26,19 +26,19 @@ use strata_proto::stratapb::{StoreCondition, StoreList, StoreRecord};
 
 use crate::command::Response;
 use crate::leader_state::Update;
-use crate::level::is_left_out;
+use crate::level::is_removed_store;
 
-pub use leave_out::{LEFT_OUT_MAX, LeaveOutRefused};
+pub use forget_store::{ForgetRefused, REMOVED_STORES_MAX};
 pub use requests::ChangeRefused;
 
-/// The labels by which replicas are kept apart, the wider one first.
+/// The labels that keep replicas apart, starting with the wider failure domain.
 pub const PLACEMENT_LABELS: [&str; 2] = ["zone", "host"];
 const LABEL_BYTES_MAX: usize = 63;
 
 /// Checks the labels that a user gives a store.
 ///
 /// # Errors
-/// What is wrong, in one line.
+/// Returns a one-line description of the first invalid label.
 pub fn check_labels(labels: &[StoreLabel]) -> Result<(), String> {
     for (index, StoreLabel { key, value }) in labels.iter().enumerate() {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -57,7 +57,7 @@ pub fn check_labels(labels: &[StoreLabel]) -> Result<(), String> {
     Ok(())
 }
 
-/// A store of a list, with its record.
+/// Finds a store and its record in a list.
 #[must_use]
 pub fn find_record(list: &StoreList, store_id: u64) -> Option<(&Store, &StoreRecord)> {
     entries(list).find(|(store, _)| store.id == store_id)
@@ -73,7 +73,7 @@ fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
     let stores = list.records.iter_mut().flat_map(|record| &mut record.store);
     for store in stores.filter(|store| store.id == store_id) {
         assert!(
-            !is_left_out(store) || state == NodeState::Removed,
+            !is_removed_store(store) || state == NodeState::Removed,
             "removed store {store_id} would become {state:?}"
         );
         store.set_node_state(state);
@@ -90,10 +90,10 @@ fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
 pub(crate) struct Stores {
     by_id: BTreeMap<u64, Store>,
     list: Option<StoreList>,
-    /// It is written again until its outcome is known.
+    /// The proposed list, which is rewritten until its outcome is known.
     proposed: Option<StoreList>,
     is_writing: bool,
-    /// What earlier leaders have counted.
+    /// The silence of each store, as counted by earlier leaders.
     inherited_silence: BTreeMap<u64, Duration>,
 }
 
@@ -119,12 +119,12 @@ impl Stores {
         self.list.as_ref()
     }
 
-    /// True if the list exists, or may exist.
+    /// Returns whether the store list exists, or may exist.
     pub(crate) fn has_list(&self) -> bool {
         self.list.is_some() || self.proposed.is_some()
     }
 
-    /// Takes a record that was replicated below level 3.
+    /// Stores a record that was replicated below level 3.
     pub(crate) fn put(&mut self, store: Store) {
         assert!(
             !self.has_list(),
@@ -135,22 +135,23 @@ impl Stores {
         self.by_id.insert(store.id, store);
     }
 
-    /// False for reports of a removed store, and of another data directory under a known id.
+    /// Returns whether to accept a store's reports: not if it was removed, or if a different data
+    /// directory uses its ID.
     pub(crate) fn accepts(&self, store_id: u64, condition: Option<StoreCondition>) -> bool {
         let incarnation = condition.unwrap_or_default().incarnation;
         let is_same = |list| {
             find_record(list, store_id)
                 .is_some_and(|(_, record)| [0, incarnation].contains(&record.incarnation))
         };
-        !self.by_id.get(&store_id).is_some_and(is_left_out) && self.list().is_none_or(is_same)
+        !self.by_id.get(&store_id).is_some_and(is_removed_store) && self.list().is_none_or(is_same)
     }
 
-    /// A copy to change, unless another change is in flight.
+    /// Returns a copy of the list to modify, unless another change is in flight.
     fn editable(&self) -> Option<StoreList> {
         self.list().filter(|_| self.proposed.is_none()).cloned()
     }
 
-    /// `None` if the copy is unchanged.
+    /// Proposes the modified copy. Returns `None` if it is unchanged.
     fn propose(&mut self, mut list: StoreList) -> Option<Update> {
         assert_eq!(self.proposed, None, "{list:?} is a second change");
         if self.list() != Some(&list) {

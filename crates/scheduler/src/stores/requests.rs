@@ -11,30 +11,31 @@ use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{StoreList, StoreRecord};
 use strata_raftstore::MEMBERSHIP_LEVEL;
 
-use super::{LEFT_OUT_MAX, entries, find_record, set_state};
+use super::{REMOVED_STORES_MAX, entries, find_record, set_state};
 use crate::leader_state::{LeaderState, Update};
-use crate::level::{is_left_out, level_of, record_of};
+use crate::level::{is_removed_store, level_of, record_of};
 use crate::records::FIRST_ID;
 
-/// Most records of the list, and the size of each: every handshake between stores carries all of them.
+/// Limits on the number and size of records, because every handshake between stores carries the
+/// whole list.
 const RECORDS_MAX: usize = 768;
 const RECORD_BYTES_MAX: usize = 1200;
-/// How long after a store has joined a request that needs it waits for its first report.
+/// How long after a join a request that needs the new store waits for its first report.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Why the store list is not changed.
+/// Why a change to the store list was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefused {
-    /// The request can be repeated.
+    /// Another change is in progress. The request can be retried.
     #[error("the store list is being changed; try again")]
     Busy,
-    /// The request needs a store that has joined but not reported yet. It can be repeated.
+    /// The request needs a store that has joined but not reported yet. The request can be retried.
     #[error("store {0} is still joining: check that its node is running")]
     Joining(u64),
     /// There is no such store.
     #[error("store {0} does not exist: see `strata store list`")]
     Unknown(u64),
-    /// The request is wrong for this cluster.
+    /// The request is invalid for this cluster.
     #[error("{0}")]
     Invalid(String),
 }
@@ -46,11 +47,12 @@ macro_rules! refuse {
 }
 
 impl LeaderState {
-    /// Adds a store, and assigns its id if that is 0. The caller has proved that this incarnation listens at
-    /// the store's address, so any other store at that address is lost.
+    /// Adds a store, assigning an ID if `store.id` is 0. The caller has verified that this
+    /// incarnation listens at the store's address, so any other store at that address is marked as
+    /// lost.
     ///
     /// # Errors
-    /// [`ChangeRefused`].
+    /// Returns [`ChangeRefused`] if the request is invalid or must be retried.
     pub fn join(
         &mut self,
         now: Duration,
@@ -68,7 +70,7 @@ impl LeaderState {
         {
             return Ok(None);
         }
-        // A store that has never reported has no replica, so a repeated join can take over its id.
+        // A store that has never reported has no replicas, so a repeated join can reuse its ID.
         let interrupted = self.stores().values().find(|known| {
             known.node_state() == NodeState::Preparing
                 && known.address == store.address
@@ -118,10 +120,10 @@ impl LeaderState {
         Ok(self.stores.propose(list))
     }
 
-    /// Drains a store, cancels that, or changes a setting of the cluster.
+    /// Starts or cancels the drain of a store, or changes a cluster setting.
     ///
     /// # Errors
-    /// [`ChangeRefused`].
+    /// Returns [`ChangeRefused`] if the change is invalid or must be retried.
     pub fn change_cluster(
         &mut self,
         now: Duration,
@@ -166,8 +168,8 @@ impl LeaderState {
     }
 
     fn check_drain(&self, now: Duration, list: &StoreList, id: u64) -> Result<(), ChangeRefused> {
-        if self.leaving_stores(id) >= LEFT_OUT_MAX {
-            refuse!("{LEFT_OUT_MAX} stores have been removed, which is the limit");
+        if self.leaving_stores(id) >= REMOVED_STORES_MAX {
+            refuse!("{REMOVED_STORES_MAX} stores have been removed, which is the limit");
         }
         let (remaining, replicas) = (
             usable(list).filter(|other| *other != id).count(),
@@ -190,8 +192,9 @@ impl LeaderState {
         Ok(())
     }
 
-    /// For a request that lacks `missing` stores. Fails if enough stores that `would_help` are joining, because
-    /// the advice to add a node would be wrong then: a node is healthy before its first report arrives.
+    /// Called for a request that needs `missing` more stores. Fails if enough stores that
+    /// `would_help` are joining, because advising the user to add a node would then be wrong: a
+    /// node appears healthy before its first report arrives.
     pub(crate) fn check_joining(
         &self,
         now: Duration,
@@ -221,7 +224,7 @@ impl LeaderState {
         let stores = self
             .stores()
             .values()
-            .filter(|store| !self.stores.has_list() && !is_left_out(store));
+            .filter(|store| !self.stores.has_list() && !is_removed_store(store));
         for store @ Store { id, address, .. } in stores {
             if self.reports.is_silent(now, *id) {
                 refuse!(
@@ -241,10 +244,11 @@ impl LeaderState {
                 );
             }
         }
-        // A joining or lost store that has just reported counts from the next tick on.
+        // A joining or lost store that has just reported is usable only after the next tick, so
+        // wait for it.
         let is_arriving = |(store, record): (&Store, &StoreRecord)| {
             let is_back =
-                record.lost && !is_left_out(store) && !self.reports.is_silent(now, store.id);
+                record.lost && !is_removed_store(store) && !self.reports.is_silent(now, store.id);
             (store.node_state() == NodeState::Preparing || is_back)
                 && self.reports.store(store.id).is_some()
         };
@@ -255,7 +259,7 @@ impl LeaderState {
     }
 }
 
-/// The stores that can keep replicas.
+/// Iterates over the stores that can hold replicas.
 fn usable(list: &StoreList) -> impl Iterator<Item = u64> {
     let usable = entries(list)
         .filter(|(store, record)| store.node_state() == NodeState::Serving && !record.lost);

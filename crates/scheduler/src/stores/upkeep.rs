@@ -1,4 +1,4 @@
-//! Changes of the store list that nobody requests: they follow from reports, or from their absence.
+//! Automatic changes to the store list, caused by reports or by their absence.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use strata_raftstore::MEMBERSHIP_LEVEL;
 
 use super::set_state;
 use crate::leader_state::{LeaderState, Update};
-use crate::level::{is_left_out, record_of};
+use crate::level::{is_removed_store, record_of};
 use crate::schedule::Settings;
 
-/// A silence is replicated in so many steps, so a new leader loses at most one of them.
+/// A store's silence is replicated in this many steps, so a leader change loses at most one step.
 const SILENCE_STEPS: u32 = 10;
 
 impl LeaderState {
@@ -33,7 +33,7 @@ impl LeaderState {
         }
         for store in self.stores().values() {
             let next = match store.node_state() {
-                _ if is_left_out(store) => NodeState::Removed,
+                _ if is_removed_store(store) => NodeState::Removed,
                 NodeState::Preparing
                     if list.version == 0 || self.reports.store(store.id).is_some() =>
                 {
@@ -57,7 +57,7 @@ impl LeaderState {
         StoreList {
             records: self.stores().values().map(record).collect(),
             replicas: settings.bootstrap_replicas,
-            client_cluster_id: match self.may_draw_cluster_id(known) {
+            client_cluster_id: match self.may_generate_cluster_id(known) {
                 true => settings.random_cluster_id,
                 false => 0,
             },
@@ -66,7 +66,11 @@ impl LeaderState {
     }
 
     fn refresh(&self, now: Duration, settings: &Settings, record: &mut StoreRecord) {
-        let Some(store) = record.store.as_mut().filter(|store| !is_left_out(store)) else {
+        let Some(store) = record
+            .store
+            .as_mut()
+            .filter(|store| !is_removed_store(store))
+        else {
             return;
         };
         let (id, report) = (store.id, self.reports.store(store.id));

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use parking_lot::Mutex;
 use strata_proto::stratapb::{ClusterDecisions, Version1Use};
 use strata_raftstore::{ClusterLevel, KNOWN_LEVEL};
-use strata_scheduler::LEFT_OUT_MAX;
+use strata_scheduler::REMOVED_STORES_MAX;
 
 /// Writes the record so that it survives a power cut.
 pub(crate) type Persist = Box<dyn Fn(&ClusterDecisions) -> Result<(), String> + Send + Sync>;
@@ -112,8 +112,10 @@ pub(crate) fn together(
     let mut left_out = [&known.left_out[..], &told.left_out].concat();
     left_out.sort_unstable();
     left_out.dedup();
-    if left_out.len() > LEFT_OUT_MAX {
-        return Err(format!("more than {LEFT_OUT_MAX} stores have been removed"));
+    if left_out.len() > REMOVED_STORES_MAX {
+        return Err(format!(
+            "more than {REMOVED_STORES_MAX} stores have been removed"
+        ));
     }
     Ok(ClusterDecisions {
         level,
@@ -149,7 +151,7 @@ mod tests {
     fn bad_input_decisions_that_no_cluster_takes() {
         let persist: Persist = Box::new(|_| panic!("nothing is written"));
         let decisions = Decisions::new(told(1, &[]), persist);
-        let many: Vec<u64> = (10..=10 + LEFT_OUT_MAX as u64).collect();
+        let many: Vec<u64> = (10..=10 + REMOVED_STORES_MAX as u64).collect();
         for wrong in [told(KNOWN_LEVEL + 1, &[]), told(1, &many)] {
             decisions.hear(&wrong).unwrap_err();
             assert_eq!(*decisions.known(), told(1, &[]));

@@ -9,7 +9,7 @@ use strata_proto::metapb::Store;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{MovePeerRequest, MovePeerResponse, SchedulingResponse};
 use strata_scheduler::{
-    ChangeRefused, LeaderState, LeaveOutRefused, SYSTEM_REGION_ID, Settings, Update,
+    ChangeRefused, ForgetRefused, LeaderState, SYSTEM_REGION_ID, Settings, Update,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -105,15 +105,15 @@ impl SchedulerLeader {
                 .store
                 .region_state(SYSTEM_REGION_ID)
                 .map(|state| state.region);
-            let decided = leader_state.leave_out(
+            let decided = leader_state.forget_store(
                 now,
                 store_id,
                 self.cluster.address(store_id),
                 system.as_ref(),
             );
             decided.map_err(|refused| match refused {
-                LeaveOutRefused::Busy => ChangeRefused::Busy,
-                LeaveOutRefused::Unknown(id) => ChangeRefused::Unknown(id),
+                ForgetRefused::Busy => ChangeRefused::Busy,
+                ForgetRefused::Unknown(id) => ChangeRefused::Unknown(id),
                 refused => ChangeRefused::Invalid(refused.to_string()),
             })
         };

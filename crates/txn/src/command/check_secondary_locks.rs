@@ -1,5 +1,5 @@
-//! KvCheckSecondaryLocks: an async commit has happened exactly if all its keys are prewritten. A key that is not is
-//! rolled back here, so that the outcome cannot change afterwards.
+//! KvCheckSecondaryLocks: an async commit has succeeded if and only if all its keys are prewritten.
+//! A key that is not prewritten is rolled back here, so that the outcome cannot change afterwards.
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::CheckSecondaryLocksResponse;
@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::mvcc::{Batch, Reader};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// The response has either all locks, or a commit timestamp, or neither.
+/// Checks the keys. The response contains all their locks, a commit timestamp, or neither.
 pub(crate) fn check_secondary_locks(
     reader: &Reader<'_>,
     keys: &[Bytes],

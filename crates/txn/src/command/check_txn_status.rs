@@ -1,4 +1,5 @@
-//! KvCheckTxnStatus: determines a transaction's outcome from its primary key, and decides it if its lock has expired.
+//! KvCheckTxnStatus: determines a transaction's outcome from its primary key, and rolls the
+//! transaction back if its lock has expired.
 //!
 //! Clients accept exactly three forms of response: live (a TTL and the lock), committed (a commit timestamp), and
 //! rolled back (neither).
@@ -37,8 +38,9 @@ fn check_lock(
         Timestamp(request.caller_start_ts),
         Timestamp(request.current_ts),
     );
-    // The caller met a leftover pessimistic lock that names a former primary key. Rolling this key back could undo
-    // a part of a committed transaction. If only this lock is pessimistic, it is the outdated one.
+    // The caller found a leftover pessimistic lock that names a former primary key. Rolling this
+    // key back could undo part of a committed transaction. If only this key's lock is pessimistic,
+    // then this lock is the outdated one.
     if lock.primary != key && (request.resolving_pessimistic_lock || !lock.is_pessimistic()) {
         if request.verify_is_primary || !request.resolving_pessimistic_lock {
             let lock_info = Some(lock.into_info(key.clone()));
@@ -48,13 +50,14 @@ fn check_lock(
             }
             .into());
         }
-        // Older clients do not know that error. On this action they release the pessimistic lock, which is safe.
+        // Older clients do not know that error. This action makes them release the pessimistic
+        // lock, which is safe.
         return Ok(match lock.is_expired(current_ts) {
             true => decided(Action::LockNotExistDoNothing),
             false => live(request, lock, Action::NoAction),
         });
     }
-    // Only its secondary locks can tell whether an async commit has happened.
+    // Only the secondary locks can tell whether an async commit has succeeded.
     if lock.use_async_commit && !request.force_sync_commit {
         return Ok(live(request, lock, Action::NoAction));
     }
@@ -63,7 +66,7 @@ fn check_lock(
             batch.unlock(key);
             return Ok(decided(Action::TtlExpirePessimisticRollback));
         }
-        // The caller claims that the transaction has fallen back to two phases.
+        // The caller claims that the transaction has fallen back to two-phase commit.
         if lock.use_async_commit && !request.strata_settles {
             return Err(Error::Unsettled(vec![lock.into_summary(key.clone())]));
         }
@@ -102,7 +105,7 @@ fn check_records(
             ..CheckTxnStatusResponse::default()
         }),
         TxnStatus::RolledBack => Ok(decided(Action::NoAction)),
-        // The primary's prewrite may still arrive, unless the safe point refuses it.
+        // The primary's prewrite may still arrive, unless the safe point already rules it out.
         TxnStatus::NotFound if !request.rollback_if_not_exist && start_ts > safe.txn => {
             let txn_not_found = Some(TxnNotFound {
                 start_ts: start_ts.0,
@@ -134,7 +137,7 @@ fn decided(action: Action) -> CheckTxnStatusResponse {
 
 fn live(request: &CheckTxnStatusRequest, lock: Lock, action: Action) -> CheckTxnStatusResponse {
     CheckTxnStatusResponse {
-        // A TTL of 0 would mean that it is rolled back.
+        // Clients read a TTL of 0 as a rollback.
         lock_ttl: lock.ttl_ms.max(1),
         lock_info: Some(lock.into_info(request.primary_key.clone())),
         ..decided(action)

@@ -1,10 +1,10 @@
 //! One slice of garbage collection: deletes records that no read at or after the safe point can see.
 //!
-//! The scan runs backward, so it meets the versions of a key oldest first. A put is deleted when the next change
-//! hides it, and a delete marker after everything that it hides. So each slice leaves a correct state, wherever it
-//! ends.
+//! The scan runs backward, so it sees a key's versions oldest first. A put is deleted once a later
+//! change hides it, and a delete marker only after all versions that it hides. So a slice leaves a
+//! correct state wherever it ends.
 //!
-//! It needs no latches: nothing writes a record at or before the safe point.
+//! GC needs no latches, because no command writes a record at or before the safe point.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::mvcc::{Batch, Reader, Write, WriteKind};
 use crate::timestamp::Timestamp;
 
-/// Most records that a slice reads.
+/// Maximum number of records that a slice reads.
 const SLICE_RECORDS: usize = 4096;
 /// A slice ends once its deletions have this many bytes.
 const SLICE_BYTES: usize = 64 << 10;
@@ -27,17 +27,18 @@ const NEWER_STEPS_MAX: usize = 16;
 /// The progress of a pass over a region.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pass {
-    /// The engine key before which it continues; `None`: the end of the region.
+    /// The engine key before which the pass continues, or `None` for the end of the region.
     before: Option<Vec<u8>>,
-    /// The key that it has reached, and that key's engine form.
+    /// The current key, and its engine key without the timestamp.
     key: Bytes,
     prefix: Vec<u8>,
     /// The key's newest put so far.
     visible: Option<(Timestamp, Write)>,
-    /// The oldest record after the safe point: until the safe point reaches it, another pass finds nothing.
+    /// The oldest record after the safe point. Until the safe point reaches it, another pass would
+    /// delete nothing.
     pub oldest_kept: Option<Timestamp>,
     pub deleted: u64,
-    /// Keys that were left as they are, from a corrupt record on.
+    /// The number of keys whose remaining versions were skipped because of a corrupt record.
     pub corrupt: u64,
     pub is_done: bool,
 }
@@ -81,7 +82,8 @@ pub(crate) fn collect(
 }
 
 impl Pass {
-    /// Takes the next newer record at or before the safe point. False: it is corrupt, and may hide or be hidden.
+    /// Handles the next newer record at or before the safe point. Returns false if it is corrupt,
+    /// in which case it is unknown which versions are hidden.
     fn visit(&mut self, batch: &mut Batch, ts: Timestamp, stored: &[u8]) -> bool {
         let Some(write) = Write::decode(stored) else {
             self.corrupt += 1;

@@ -63,7 +63,8 @@ pub(crate) fn commit_lock(
     let existing = reader.write_at(key, commit_ts)?;
     // A leftover pessimistic lock changes nothing, and must not replace another transaction's record.
     if !(lock.is_pessimistic() && existing.is_some()) {
-        // A pessimistic lock does not keep rollbacks from getting pointers.
+        // Rollback records can gain pointers while a pessimistic lock is held, so its `pointer_ts`
+        // is not reliable.
         if commit_ts < lock.pointer_ts || lock.is_pessimistic() {
             remove_pointers(reader, batch, key, commit_ts)?;
         }
@@ -74,8 +75,9 @@ pub(crate) fn commit_lock(
     Ok(())
 }
 
-/// Reads would jump past a commit from the rollback records after it. That takes a commit timestamp from before the
-/// prewrite, or a rollback at a future timestamp.
+/// Removes the pointers of later rollback records that would make reads skip this commit. Such
+/// pointers exist only if the commit timestamp predates the prewrite, or a rollback has a future
+/// timestamp.
 fn remove_pointers(
     reader: &Reader<'_>,
     batch: &mut Batch,

@@ -1,9 +1,10 @@
-//! Keeps rollback and resolve requests from tearing a transaction.
+//! Prevents rollback and resolve requests from breaking a transaction's atomicity.
 //!
-//! Their callers can be wrong: one rolls back after a commit whose outcome it does not know, and another takes a
-//! leftover pessimistic lock for proof of a rollback. So a command changes a prewritten lock as requested only if its
-//! snapshot shows that outcome at the primary key, or if it decides the primary key in the same batch. Otherwise it
-//! fails with the locks, and the service settles their transactions first (`service::settle`).
+//! Clients can be wrong: they may roll back after a commit with an unknown outcome, or mistake a
+//! leftover pessimistic lock for proof of a rollback. So a command resolves a prewritten lock as
+//! requested only if its snapshot shows that outcome at the primary key, or if it decides the
+//! primary key in the same batch. Otherwise it fails and returns the locks, and the service settles
+//! their transactions first (`service::settle`).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,7 +18,8 @@ use crate::error::{Error, Result};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus};
 use crate::timestamp::Timestamp;
 
-/// For one command, which requests the same resolution for all locks of a transaction.
+/// Checks the locks of one command, which requests the same resolution for all locks of a
+/// transaction.
 pub(super) struct Guard<'a> {
     reader: &'a Reader<'a>,
     /// The command's keys, sorted.
@@ -37,14 +39,15 @@ impl<'a> Guard<'a> {
         }
     }
 
-    /// Whether the command may resolve this lock as requested. If not, [`Guard::finish`] fails.
+    /// Returns whether the command may resolve this lock as requested. If not, [`Guard::finish`]
+    /// fails.
     pub(super) fn allows(
         &mut self,
         key: &Bytes,
         lock: &Lock,
         requested: Resolution,
     ) -> Result<bool> {
-        // Nothing can have been committed with this lock.
+        // A pessimistic lock holds no write, so removing it is always safe.
         if lock.is_pessimistic() {
             return Ok(true);
         }
@@ -60,7 +63,7 @@ impl<'a> Guard<'a> {
         Ok(is_safe)
     }
 
-    /// Leaves a lock to the service.
+    /// Defers a lock to the service, which settles its transaction.
     pub(super) fn defer(&mut self, key: &Bytes, lock: &Lock) {
         self.unsettled.push(lock.clone().into_summary(key.clone()));
     }

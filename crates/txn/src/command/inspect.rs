@@ -10,9 +10,9 @@ use crate::error::Result;
 use crate::mvcc::{Reader, Write, WriteKind};
 use crate::timestamp::Timestamp;
 
-/// Most write records of a response: the newest ones.
+/// Maximum number of write records in a response. The newest are returned.
 const WRITES_MAX: usize = 1024;
-/// No further long value is added once they have this many bytes. The Rust client accepts 4 MiB.
+/// No more long values are added once they total this many bytes. The Rust client accepts 4 MiB.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) fn by_key(reader: &Reader<'_>, key: &[u8]) -> Result<MvccInfo> {
@@ -71,7 +71,8 @@ pub(crate) fn by_key(reader: &Reader<'_>, key: &[u8]) -> Result<MvccInfo> {
     Ok(info)
 }
 
-/// The first key that a transaction has locked, or else written. This may read the whole region.
+/// Returns the first key that a transaction has locked or, failing that, written. This may read the
+/// whole region.
 pub(crate) fn find_key(reader: &Reader<'_>, start_ts: Timestamp) -> Result<Option<Bytes>> {
     let (span, mut found) = (reader.span(b"", b""), None);
     reader.locks(&span, Direction::Forward, |key, lock| {

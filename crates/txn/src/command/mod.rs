@@ -22,8 +22,8 @@ pub(crate) mod scan_lock;
 use crate::error::Result;
 use crate::mvcc::Reader;
 
-/// Counts the bytes of a response. Clients would take a truncated response for a complete one, so one that is too
-/// large fails. A single item always fits, so that every value can be read.
+/// Counts the bytes of a response. An oversized response fails, because clients would mistake a
+/// truncated one for complete. A single item always fits, so that every value can be read.
 pub(crate) struct ResponseSize {
     region_id: u64,
     bytes: usize,

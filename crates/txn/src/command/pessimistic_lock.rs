@@ -11,7 +11,7 @@ use crate::error::{Error, Result, already_exists, locked, shown, write_conflict}
 use crate::mvcc::{Batch, Lock, Reader, WriteKind};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Locks all keys or none. The error for a locked key names only the first.
+/// Locks all keys or none. If several keys are locked by others, the error names only the first.
 pub(crate) fn pessimistic_lock(
     reader: &Reader<'_>,
     request: &PessimisticLockRequest,
@@ -82,7 +82,7 @@ pub(crate) fn pessimistic_lock(
     Ok((batch, response))
 }
 
-/// Returns the lock that the transaction holds already, if any.
+/// Checks a key for conflicts. Returns the lock that the transaction already holds, if any.
 fn check_key(
     reader: &Reader<'_>,
     request: &PessimisticLockRequest,

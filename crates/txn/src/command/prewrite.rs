@@ -5,10 +5,12 @@
 //! the commit records.
 //!
 //! Invariants
-//! * A transaction locks a key only if it is not rolled back there, and no other transaction has committed the key
-//!   since its snapshot or pessimistic lock. Keys that a pessimistic client exempts from that check are its concern.
-//! * A repeated request gets the same timestamps. Coordinator and lock resolvers derive an async commit's timestamp
-//!   independently, so the response is exactly the highest `min_commit_ts` of the request's locks.
+//! * A transaction locks a key only if it has not been rolled back on that key, and no other
+//!   transaction has committed the key since its snapshot or pessimistic lock. A pessimistic client
+//!   that exempts keys from that check is responsible for them.
+//! * A repeated request gets the same timestamps. The client and lock resolvers derive an async
+//!   commit's timestamp independently, so the response is exactly the highest `min_commit_ts` of
+//!   the request's locks.
 
 use bytes::Bytes;
 use prost::Message;
@@ -26,7 +28,7 @@ use crate::mvcc::{
 };
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Most bytes of key errors in a response. The client meets the rest when it retries.
+/// Maximum size of the key errors in a response. The client finds the rest when it retries.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
 /// A prewrite that has passed its checks.
@@ -46,7 +48,7 @@ pub(crate) struct Staged {
 #[derive(Debug)]
 pub(crate) struct StagedKey {
     pub key: Bytes,
-    /// As a two-phase commit would write it.
+    /// The lock as a two-phase commit would write it.
     pub lock: Lock,
     long_value: Option<Bytes>,
     replaces_lock: bool,
@@ -121,7 +123,8 @@ pub(crate) fn check(
             Err(other) => return Err(other),
         }
     }
-    // A repeated request must succeed at any age, whatever its checks find now: its first attempt may have completed an async commit.
+    // A repeated request must succeed regardless of its age and of what its checks find now,
+    // because its first attempt may have completed an async commit.
     let is_repeated = staged.earlier.is_some() && !adds_locks;
     if start_ts <= safe.txn && !is_repeated && !planted!(LockBelowSafePoint) {
         return Err(Error::too_old(start_ts, safe.txn));
@@ -133,8 +136,9 @@ pub(crate) fn check(
     }
 }
 
-/// Whether a mutation leaves no lock. The Rust client lists a checked key among the secondary keys of an async commit,
-/// where a missing lock means a rollback. The Go client does not, and always sets a maximum commit timestamp.
+/// Returns whether a mutation is only a check and leaves no lock. The Rust client lists a checked
+/// key among the secondary keys of an async commit, where a missing lock means a rollback. The Go
+/// client does not, and is recognized by always setting `max_commit_ts`.
 fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
@@ -144,7 +148,8 @@ fn requested_floor(request: &PrewriteRequest) -> Timestamp {
     read_ts.next().max(Timestamp(request.min_commit_ts))
 }
 
-/// `None`: the transaction is optimistic. The Rust client sends the actions of the whole transaction with each batch.
+/// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. The Rust client
+/// sends the actions of the whole transaction with each batch.
 fn action_of(request: &PrewriteRequest, index: usize) -> Option<PessimisticAction> {
     let action = request
         .pessimistic_actions
@@ -168,7 +173,7 @@ impl KeyCheck<'_> {
         Timestamp(self.request.start_version)
     }
 
-    /// `None`: the mutation only checks.
+    /// Checks the mutation and stages its lock. Returns `None` if the mutation needs no lock.
     fn stage(&self, reader: &Reader<'_>, lock: Option<Lock>) -> Result<Option<StagedKey>> {
         let (request, Mutation { key, value, .. }) = (self.request, self.mutation);
         let own = self.check_conflicts(lock)?;
@@ -216,7 +221,8 @@ impl KeyCheck<'_> {
         }))
     }
 
-    /// See [`Lock::pointer_ts`]. The history ends at the last commit, so older records may have pointers too.
+    /// Computes [`Lock::pointer_ts`]. The history ends at the last commit, so older records may
+    /// have pointers too.
     fn pointer_ts(&self) -> Timestamp {
         let newest = self.history.pointer_ts.max(self.history.last_commit_ts());
         match newest > self.start_ts() {
@@ -225,7 +231,8 @@ impl KeyCheck<'_> {
         }
     }
 
-    /// Returns the transaction's pessimistic lock, if it holds one.
+    /// Checks for lock and write conflicts. Returns the transaction's pessimistic lock, if it holds
+    /// one.
     fn check_conflicts(&self, lock: Option<Lock>) -> Result<Option<Lock>> {
         let (key, start_ts) = (&self.mutation.key, self.start_ts());
         let conflict = |other, reason| {
@@ -306,7 +313,7 @@ impl KeyCheck<'_> {
 }
 
 impl Staged {
-    /// Whether the staged keys need a commit timestamp from the store.
+    /// Returns whether the staged keys need a commit timestamp from the store.
     pub(crate) fn needs_timestamp(&self, request: &PrewriteRequest) -> bool {
         !self.keys.is_empty() && (self.is_one_pc(request) || self.is_async(request))
     }
@@ -319,7 +326,8 @@ impl Staged {
         request.use_async_commit && self.earlier.is_none_or(|(is_async, _)| is_async)
     }
 
-    /// `computed`: at least `floor` and above all reads, if [`Staged::needs_timestamp`].
+    /// Builds the changes and the response. If [`Staged::needs_timestamp`], `computed` is at least
+    /// `floor` and above all reads.
     pub(crate) fn finish(
         self,
         api: Api,
@@ -330,7 +338,8 @@ impl Staged {
             needs_space: true,
             ..Batch::new(api)
         };
-        // Without new locks the timestamp must not depend on this attempt: no resolver could learn it.
+        // Without new locks, the timestamp must not depend on this attempt, because no resolver
+        // could learn it.
         let commit_ts = computed.unwrap_or(requested_floor(request));
         let fits = computed.is_none()
             || request.max_commit_ts == 0

@@ -1,7 +1,8 @@
 //! KvResolveLock and KVPessimisticRollback: finish the locks of transactions whose outcome the caller claims to know.
 //!
-//! Without keys they cover a whole region. They then work in steps, each of which [`find`]s locks and [`resolve`]s them
-//! under their latches, so that no entry is large and other commands get their turn.
+//! A request without keys covers the whole region. It then runs in steps that [`find`] locks and
+//! [`resolve`] them under their latches, so that entries stay small and other commands can run in
+//! between.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
@@ -18,9 +19,9 @@ use crate::error::Result;
 use crate::mvcc::{Batch, Lock, Reader, SHORT_VALUE_BYTES_MAX};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Most locks of one step.
+/// Maximum number of locks per step.
 pub(crate) const STEP_LOCKS: usize = 256;
-/// A step takes no further lock once its keys have this many bytes.
+/// A step adds no more locks once its keys total this many bytes.
 const STEP_KEY_BYTES: usize = 64 << 10;
 
 /// What to do with a transaction's locks.
@@ -28,11 +29,12 @@ const STEP_KEY_BYTES: usize = 64 << 10;
 pub(crate) enum Resolution {
     Commit(Timestamp),
     Rollback,
-    /// Removes pessimistic locks up to this `for_update_ts`. It leaves no record: the transaction may go on.
+    /// Removes pessimistic locks up to this `for_update_ts`. No record is left, so the transaction
+    /// may continue.
     Release(Timestamp),
 }
 
-/// By start timestamp.
+/// Resolutions by the start timestamp of their transaction.
 pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;
 
 /// Where resolutions come from, which determines how far they are trusted.
@@ -42,18 +44,19 @@ pub(crate) enum Source {
     Store,
     /// A client that may be wrong about the outcome.
     Client,
-    /// A client's GC, which may also be wrong that the transactions have ended.
+    /// A client's GC, which may also wrongly assume that the transactions have ended.
     ClientGc,
 }
 
 /// The locks of one step.
 pub(crate) struct Found {
     pub locks: Vec<LockInfo>,
-    /// Where the next step starts; `None`: at the end of the region.
+    /// The key at which the next step starts, or `None` at the end of the region.
     pub next: Option<Bytes>,
 }
 
-/// Finds the first locks from `start` on that `select` accepts. It also sees corrupt locks.
+/// Finds the first locks at or after `start` that `select` accepts. Corrupt locks are passed to
+/// `select` as errors.
 pub(crate) fn find(
     reader: &Reader<'_>,
     start: &[u8],
@@ -80,7 +83,8 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// How many of these keys one step resolves, at least one. Its changes fit in an entry of `entry_bytes`.
+/// Returns how many of these keys fit in one step and in an entry of `entry_bytes`, but at least
+/// one.
 pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |key: &&Bytes| {
@@ -91,7 +95,7 @@ pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     keys.iter().take(STEP_LOCKS).take_while(fits).count().max(1)
 }
 
-/// The keys are sorted. Those without a lock of these transactions are skipped.
+/// Resolves the locks on the sorted `keys`. Keys without a lock of these transactions are skipped.
 pub(crate) fn resolve(
     reader: &Reader<'_>,
     keys: &[Bytes],
@@ -119,13 +123,15 @@ pub(crate) fn resolve(
         if !is_allowed {
             continue;
         }
-        // A secondary lock cannot overrule its primary key, nor an async commit's primary lock a secondary key that is
-        // already committed: GC would never complete another round.
+        // Ignore `min_commit_ts` where the outcome is decided elsewhere: by the primary key, or by
+        // a committed secondary key of an async commit. Otherwise this lock would block GC rounds
+        // forever.
         if lock.use_async_commit || lock.primary != key {
             lock.min_commit_ts = Timestamp::ZERO;
         }
         match resolution {
-            // A commit record would pass for the outcome of a transaction that has never prewritten this key.
+            // A commit record could be mistaken for the outcome of a transaction that never
+            // prewrote this key.
             Resolution::Commit(_) if lock.is_pessimistic() => batch.unlock(key),
             Resolution::Commit(commit_ts) => commit_lock(reader, &mut batch, key, lock, commit_ts)?,
             Resolution::Rollback => rollback_lock(reader, &mut batch, key, &lock, safe)?,

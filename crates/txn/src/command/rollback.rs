@@ -1,8 +1,9 @@
-//! KvBatchRollback and KvCleanup: remove a transaction's locks, and make sure that it never gets them again.
+//! KvBatchRollback and KvCleanup: remove a transaction's locks, and prevent it from acquiring them
+//! again.
 //!
-//! A prewrite may still be on its way, so a rollback leaves a record, even where there is no lock. The record stays
-//! until the safe point refuses the prewrite instead. A long run of records gets pointers to the commit before it, so
-//! that it does not slow the key down.
+//! A prewrite may still be in flight, so a rollback leaves a record even where there is no lock.
+//! The record is kept until the safe point rejects such a prewrite instead. Records in a long run
+//! get pointers to the preceding commit, so that reads can skip the run.
 
 use bytes::Bytes;
 use strata_raft::planted;
@@ -13,10 +14,10 @@ use crate::error::{Error, Result, locked, shown};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus, Write};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Rollback records in a row that cost about as much to step over as a jump.
+/// Stepping over this many consecutive rollback records costs about as much as following a pointer.
 const RUN_MAX: usize = 8;
 
-/// The keys are sorted.
+/// Rolls back a transaction on the sorted `keys`.
 pub(crate) fn rollback(
     reader: &Reader<'_>,
     keys: &[Bytes],
@@ -76,7 +77,8 @@ pub(crate) fn rollback_lock(
     record_rollback(reader, batch, key, lock.start_ts, safe)
 }
 
-/// Rolls back a key that the transaction has not locked, unless it has committed it: returns that timestamp.
+/// Rolls back a key that the transaction has not locked. If it has committed the key, returns the
+/// commit timestamp instead.
 pub(crate) fn rollback_missing(
     reader: &Reader<'_>,
     batch: &mut Batch,
@@ -130,8 +132,8 @@ fn append_rollback(
         Some(Err(Error::NotCached)) => return Err(Error::NotCached),
         history => history.and_then(Result::ok).unwrap_or_default(),
     };
-    // Another transaction that has prewritten the key may still commit inside the run. One that prewrites it later
-    // notes the pointer in its lock.
+    // Write no pointer while another transaction has prewritten the key, because it may still
+    // commit inside the run. A later prewrite records the pointer in its lock.
     let may_commit = |lock: Lock| lock.start_ts != start_ts && !lock.is_pessimistic();
     if history.rollbacks >= RUN_MAX && !reader.lock(key)?.is_some_and(may_commit) {
         let newest_ts = history.newest_ts.max(start_ts);

@@ -21,7 +21,8 @@ pub(crate) struct Scan {
     pub key_only: bool,
 }
 
-/// Returns the first pairs. A blocking lock takes the place of its key's value, and counts towards the limit.
+/// Returns the first `limit` pairs. A blocking lock replaces its key's value, and counts towards
+/// the limit.
 pub(crate) fn scan(
     reader: &Reader<'_>,
     scan: &Scan,
@@ -80,7 +81,7 @@ pub(crate) fn scan(
         return Ok(values);
     }
     pairs.append(&mut values);
-    // The sort is stable, so a key's lock stays in front of its value.
+    // The sort is stable, so a key's lock stays before its value.
     pairs.sort_by(|a, b| match scan.direction {
         Direction::Forward => a.key.cmp(&b.key),
         Direction::Backward => b.key.cmp(&a.key),

@@ -34,14 +34,15 @@ pub(crate) struct InFlight(Arc<Mutex<Table>>);
 struct Table {
     /// The highest timestamp at which this store may have served a read.
     max_ts: Timestamp,
-    /// A key has two entries only across a split: its former region's prewrite is then about to be refused.
+    /// A key has two entries only during a split, when the prewrite in its former region is about
+    /// to be refused.
     locks: BTreeMap<(Api, Bytes, u64), Arc<Prewrite>>,
     last_number: u64,
 }
 
 struct Prewrite {
     region_id: u64,
-    /// Without a key.
+    /// The lock's fields, except its key.
     lock: LockInfo,
     ended: Shared<oneshot::Receiver<()>>,
 }
@@ -50,7 +51,7 @@ struct Prewrite {
 pub(crate) struct Entered {
     table: Arc<Mutex<Table>>,
     keys: Vec<(Api, Bytes, u64)>,
-    /// Above all reads so far.
+    /// A timestamp above all reads so far.
     pub min_commit_ts: Timestamp,
     _ended: oneshot::Sender<()>,
 }
@@ -64,7 +65,7 @@ pub(crate) struct Blocker {
 
 impl Table {
     fn raise(&mut self, ts: Timestamp) {
-        // A read at the maximum promises no repeatable result.
+        // A read at `Timestamp::MAX` does not promise a repeatable result.
         if ts != Timestamp::MAX {
             self.max_ts = self.max_ts.max(ts);
         }
@@ -123,8 +124,8 @@ impl InFlight {
         blockers.into_values().collect()
     }
 
-    /// Enters a prewrite's locks, and computes their `min_commit_ts`, which is at least that of `lock`. `stale_max_ts`
-    /// is for a planted fault.
+    /// Adds a prewrite's locks and computes their `min_commit_ts`, which is at least
+    /// `lock.min_commit_ts`. `stale_max_ts` is only for a planted fault.
     pub(crate) fn enter(
         &self,
         (api, region_id): (Api, u64),

@@ -1,5 +1,5 @@
-//! Latches keep commands that write the same key of a region apart, from before the snapshot until the changes are
-//! applied.
+//! Latches serialize commands that write the same key of a region. They are held from before the
+//! snapshot until the changes are applied.
 //!
 //! A command joins the queues of all its keys in one step, so commands cannot deadlock, and they run in the order of
 //! their arrival. A command on a whole region waits for all earlier commands, and all later ones wait for it.
@@ -15,9 +15,9 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// Most commands of a store that hold or wait for latches.
+/// Maximum number of commands per store that hold or wait for latches.
 const COMMANDS_MAX: usize = 16 << 10;
-/// No further command is admitted once their requests have this many bytes.
+/// No more commands are admitted once their requests total this many bytes.
 const BYTES_MAX: usize = 64 << 20;
 
 /// What a command writes.
@@ -40,7 +40,7 @@ struct Table {
 
 #[derive(Default)]
 struct RegionLatches {
-    /// By ticket, which is the order of arrival.
+    /// The commands by ticket, which is the order of arrival.
     commands: BTreeMap<u64, Command>,
     queues: BTreeMap<Bytes, VecDeque<u64>>,
     /// Tickets of the commands on the whole region.
@@ -49,12 +49,12 @@ struct RegionLatches {
 
 struct Command {
     keys: Vec<Bytes>,
-    /// It is first in the queues of this many of its keys.
+    /// The number of key queues in which this command is first.
     held: usize,
     waker: Option<Waker>,
 }
 
-/// A command's place in the queues. Dropping it releases the latches, or gives up waiting.
+/// A command's place in the queues. Dropping it releases the latches or stops waiting for them.
 pub(crate) struct Latch {
     table: Arc<Mutex<Table>>,
     region_id: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Latch {
 }
 
 impl Latches {
-    /// `None`: too many commands are waiting.
+    /// Queues a command for its latches. Returns `None` if too many commands are waiting.
     pub(crate) fn enqueue(&self, region_id: u64, scope: Scope, bytes: usize) -> Option<Latch> {
         let mut table = self.0.lock();
         if table.commands >= COMMANDS_MAX || table.bytes >= BYTES_MAX {
@@ -220,7 +220,7 @@ mod tests {
 
     struct Queued {
         latch: Latch,
-        /// A bit for each key; `None`: the whole region.
+        /// One bit per key, or `None` for the whole region.
         keys: Option<u8>,
         woken: Arc<Woken>,
         runs: bool,

@@ -1,12 +1,13 @@
 //! Pessimistic lock requests that wait for another transaction's lock.
 //!
-//! A waiter enqueues while it holds the key's latch, so it cannot miss the release. A release takes the whole queue,
-//! oldest transaction first, and the waiters retry one after the other: each passes the [`Turn`] on when it has tried.
-//! All of them retry, because those that lose wait for a new holder, which deadlock detection must learn.
+//! A waiter enqueues while it holds the key's latch, so it cannot miss the release. A release wakes
+//! the whole queue in turn, oldest transaction first: each waiter retries and then passes the
+//! [`Turn`] on. All of them retry, because the losers then wait for a new holder, which deadlock
+//! detection must learn about.
 //!
-//! A client cannot withdraw a request, so it sends a rollback instead. That cancels the request before it queues for
-//! the latches, and the request checks for it once it holds them. So either the request gives up, or its lock is
-//! written before the rollback looks for it.
+//! A client cannot withdraw a request, so it sends a rollback instead. The rollback cancels the
+//! request before queuing for the latches, and the request checks for cancellation once it holds
+//! them. So either the request fails, or its lock is written before the rollback looks for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use strata_proto::deadlock::WaitForEntry;
 use crate::mvcc::Api;
 use crate::timestamp::Timestamp;
 
-/// Most waiters of a store. Further requests get the lock as an error at once.
+/// Maximum number of waiters per store. Further requests fail immediately with the lock.
 const WAITERS_MAX: usize = 16 << 10;
 
 #[derive(Clone, Default)]
@@ -81,7 +82,8 @@ impl Waiters {
         }
     }
 
-    /// Cancels those of a transaction's requests that `matches` accepts, and ends their waits. False: there are none.
+    /// Cancels a transaction's requests that `matches` accepts, and ends their waits. Returns
+    /// whether there were any.
     pub(crate) fn cancel(&self, start_ts: Timestamp, matches: impl Fn(&Wanted) -> bool) -> bool {
         let mut table = self.0.lock();
         let own = table
@@ -105,7 +107,7 @@ impl Waiters {
         !ids.is_empty()
     }
 
-    /// `None`: too many are waiting, or the request is cancelled.
+    /// Queues a waiter. Returns `None` if too many are waiting or the request is cancelled.
     pub(crate) fn enqueue(
         &self,
         ticket: &Ticket,
@@ -133,7 +135,7 @@ impl Waiters {
         })
     }
 
-    /// The locks of these keys are gone.
+    /// Wakes the waiters of these keys, whose locks have been released.
     pub(crate) fn wake(&self, api: Api, keys: &[Bytes]) {
         let (mut table, mut turns) = (self.0.lock(), Vec::new());
         for key in keys {
@@ -152,7 +154,7 @@ impl Waiters {
         drop(table);
     }
 
-    /// All waiters, by key.
+    /// Lists all waiters in key order.
     pub(crate) fn list(&self, now: Duration) -> Vec<WaitForEntry> {
         let entry = |waiter: &Waiter| WaitForEntry {
             wait_time: now.saturating_sub(waiter.since).as_millis() as u64,
@@ -189,7 +191,7 @@ impl Drop for Turn {
         while let Some(next) = self.0.pop_front() {
             match next.send(Turn(std::mem::take(&mut self.0))) {
                 Ok(()) => return,
-                // That waiter has given up.
+                // That waiter has stopped waiting.
                 Err(mut returned) => self.0 = std::mem::take(&mut returned.0),
             }
         }

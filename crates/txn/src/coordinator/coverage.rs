@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use strata_proto::kvrpcpb::KeyRange;
 
-/// Ranges that neither overlap nor touch: the end of each by its start.
+/// Ranges that neither overlap nor touch, as a map from start key to end key.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage(BTreeMap<Bytes, Bytes>);
 
@@ -43,7 +43,7 @@ impl Coverage {
         around.is_some_and(|(_, to)| to.is_empty() || (!end.is_empty() && to >= end))
     }
 
-    /// The first key that is not covered.
+    /// Returns the first key that is not covered.
     pub(crate) fn first_gap(&self) -> Option<Bytes> {
         match self.0.get(&Bytes::new()) {
             None => Some(Bytes::new()),
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn coverage_agrees_with_a_set_of_cells() {
+    fn coverage_agrees_with_a_bitmap_model() {
         let ranges: Vec<_> = (0..CELLS)
             .flat_map(|start| (1..=CELLS).map(move |end| (start, end)))
             .collect();

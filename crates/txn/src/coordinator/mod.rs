@@ -1,9 +1,9 @@
-//! What the leader of region 1 does for transactions. It keeps one [`Coordinator`] per term; only the safe points are
-//! replicated.
+//! The transaction duties of region 1's leader. The leader keeps one [`Coordinator`] per term; only
+//! the safe points are replicated.
 //!
-//! Sync      Gives a store a timestamp and the safe points.
-//! Rounds    Stores' reports drive garbage collection (`rounds`).
-//! Deadlocks Stores report waits for locks (`wait_graph`).
+//! * Sync: gives a store a timestamp and the safe points.
+//! * GC rounds: the stores' reports drive garbage collection (`rounds`).
+//! * Deadlock detection: stores report lock waits (`wait_graph`).
 
 mod coverage;
 mod rounds;
@@ -26,29 +26,29 @@ use crate::timestamp::Timestamp;
 use rounds::{Rounds, Step};
 use wait_graph::WaitGraph;
 
-/// Region 1 on the store that leads it. An error says why a call has failed.
+/// Access to region 1 on the store that leads it. An error describes why a call failed.
 pub trait SystemHost: Send + Sync {
-    /// The store's monotonic clock.
+    /// Reads the store's monotonic clock.
     fn now(&self) -> Duration;
 
-    /// A new timestamp.
+    /// Allocates a new timestamp.
     fn timestamp(&self) -> BoxFuture<'_, Result<Timestamp, String>>;
 
-    /// Reads the state, linearizably.
+    /// Reads the GC state linearizably.
     fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>>;
 
     /// Replicates a change, and returns the state after it.
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>>;
 }
 
-/// See the module.
+/// Runs GC rounds and detects deadlocks for one term of region 1.
 pub struct Coordinator {
     rounds: Mutex<Rounds>,
     waits: Mutex<WaitGraph>,
 }
 
 impl Coordinator {
-    /// For a term that starts now.
+    /// Creates the coordinator for a term that starts now.
     #[must_use]
     pub fn new(options: GcOptions, now: Duration) -> Self {
         Coordinator {
@@ -114,8 +114,8 @@ impl Coordinator {
             .await
     }
 
-    /// The requested safe point, or else the point at which a service or a reported live transaction stops it, with a
-    /// description of that hold.
+    /// Returns the requested safe point, or the earlier point at which a service or a live
+    /// transaction holds it back, with a description of that hold.
     #[must_use]
     pub fn reachable_point(&self, now_ts: Timestamp, state: &GcState) -> (Timestamp, String) {
         let requested = Timestamp(state.requested);
@@ -123,7 +123,7 @@ impl Coordinator {
         (point.max(Timestamp(state.txn_safe_point)), held_by)
     }
 
-    /// The state of garbage collection as of the last report.
+    /// Returns the state of garbage collection as of the last report.
     #[must_use]
     pub fn gc_progress(&self, now: Duration) -> GcProgress {
         self.rounds.lock().progress(now)

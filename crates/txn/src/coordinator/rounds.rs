@@ -1,8 +1,9 @@
 //! Decides when the safe points move.
 //!
-//! Begin     The transaction safe point rises to the life time ago, or to the point that a client has requested. Live
-//!           transactions and services hold it back.
-//! Complete  When the stores' reports cover all keys, no lock up to that point is left, and the GC safe point follows.
+//! 1. Begin: the transaction safe point advances to the current time minus the GC life time, or to
+//!    a point that a client has requested. Live transactions and services hold it back.
+//! 2. Complete: once the stores' reports cover all keys, no lock up to that point remains, and the
+//!    GC safe point advances to it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,32 +15,34 @@ use super::Coverage;
 use crate::gc::GcOptions;
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Longest that heartbeats hold the safe point back.
+/// Maximum time for which heartbeats can hold the safe point back.
 const HEARTBEAT_HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Report intervals for which a report counts, and for which a new leader waits to hear of live transactions.
+/// For how many report intervals a report stays valid, and a new leader waits to learn of live
+/// transactions.
 const REPORT_INTERVALS: u32 = 5;
 
 /// The state of garbage collection, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcProgress {
-    /// Zero until a store has reported in this term.
+    /// The safe points. Zero until a store has reported in this term.
     pub safe_points: SafePoints,
-    /// For how long the open round has waited in this term, and the first key that no store has reported.
+    /// How long the open round has waited in this term, and the first key that no store has
+    /// reported.
     pub open_round: Option<(Duration, Bytes)>,
-    /// Why a store cannot resolve a region's locks; empty: none has failed.
+    /// Why a store cannot resolve a region's locks. Empty if no store has failed.
     pub failure: String,
-    /// The service or transaction that kept the last round from reaching its point; empty: none did.
+    /// The service or transaction that held the last round back. Empty if none did.
     pub held_by: String,
 }
 
 pub(super) enum Step {
     Wait,
     Complete,
-    /// Get a timestamp, and ask [`Rounds::next_point`].
+    /// Get a timestamp, then call [`Rounds::next_point`].
     Begin,
 }
 
-struct Heard {
+struct StoreReport {
     at: Duration,
     oldest_live: Option<Timestamp>,
     failure: String,
@@ -49,13 +52,13 @@ pub(super) struct Rounds {
     options: GcOptions,
     started: Duration,
     safe: SafePoints,
-    /// Of the round at `safe.txn`.
+    /// The ranges resolved in the round at `safe.txn`.
     resolved: Coverage,
     opened: Duration,
     attempted: Option<Duration>,
-    /// The requested point that counts, and a later one with the time from which it will.
+    /// The requested point in effect, and a later request with the time at which it takes effect.
     requested: (u64, Option<(u64, Duration)>),
-    stores: BTreeMap<u64, Heard>,
+    stores: BTreeMap<u64, StoreReport>,
     held_by: String,
 }
 
@@ -83,14 +86,14 @@ impl Rounds {
             Some(Timestamp(report.oldest_live_ts)).filter(|ts| *ts != Timestamp::ZERO);
         self.stores.insert(
             report.store_id,
-            Heard {
+            StoreReport {
                 at: now,
                 oldest_live,
                 failure: report.failure,
             },
         );
         self.stores
-            .retain(|_, heard| now < heard.at + interval * REPORT_INTERVALS);
+            .retain(|_, latest| now < latest.at + interval * REPORT_INTERVALS);
         if txn_point < self.safe.txn {
             // Another report has overtaken this one since it read the state.
             return Step::Wait;
@@ -128,8 +131,8 @@ impl Rounds {
         Step::Begin
     }
 
-    /// A requested point may be recent. It counts once the stores have had time to report the transactions that were
-    /// sending heartbeats when it was requested.
+    /// Records a requested point. It may be recent, so it takes effect only once the stores have
+    /// had time to report the transactions that were live when it was requested.
     fn note_request(&mut self, now: Duration, point: u64) {
         let (counted, waiting) = &mut self.requested;
         if let Some((due, _)) = waiting.take_if(|(_, from)| now >= *from) {
@@ -140,7 +143,7 @@ impl Rounds {
         }
     }
 
-    /// The point of the next round; `None`: it would not be later than the last one.
+    /// Returns the safe point for the next round, or `None` if it would not advance.
     pub(super) fn next_point(&mut self, now_ts: Timestamp, state: &GcState) -> Option<Timestamp> {
         let wanted = ago(now_ts, self.options.life_time).max(Timestamp(self.requested.0));
         let point;
@@ -148,7 +151,8 @@ impl Rounds {
         (point.0 > state.txn_safe_point).then_some(point)
     }
 
-    /// How far towards `point` the holds let the safe point move, and the hold that stops it, if any.
+    /// Returns how far the safe point can advance towards `point`, and the hold that stops it, if
+    /// any.
     pub(super) fn held_back(
         &self,
         mut point: Timestamp,
@@ -156,7 +160,7 @@ impl Rounds {
         state: &GcState,
     ) -> (Timestamp, String) {
         let mut held_by = String::new();
-        let live = self.stores.values().filter_map(|heard| heard.oldest_live);
+        let live = self.stores.values().filter_map(|latest| latest.oldest_live);
         if let Some(start_ts) = live.filter(|ts| ts.0 > state.txn_safe_point).min() {
             let hold = start_ts.previous().max(ago(now_ts, HEARTBEAT_HOLD_MAX));
             if hold < point {
@@ -164,7 +168,8 @@ impl Rounds {
                 held_by = format!("transaction {start_ts}, which still sends heartbeats");
             }
         }
-        // The state machine enforces these, too: one may be set before this command is applied.
+        // The state machine also enforces service safe points, because one may be set before this
+        // command is applied.
         for service in &state.services {
             if service.expires_ms > now_ts.physical_ms() && service.safe_point < point.0 {
                 point = Timestamp(service.safe_point);
@@ -185,12 +190,12 @@ impl Rounds {
         let failed = self
             .stores
             .iter()
-            .find(|(_, heard)| !heard.failure.is_empty());
+            .find(|(_, latest)| !latest.failure.is_empty());
         GcProgress {
             safe_points: self.safe,
             open_round: gap.map(|key| (now.saturating_sub(self.opened), key)),
             failure: failed
-                .map(|(id, heard)| format!("store {id}, {}", heard.failure))
+                .map(|(id, latest)| format!("store {id}, {}", latest.failure))
                 .unwrap_or_default(),
             held_by: self.held_by.clone(),
         }
@@ -229,7 +234,7 @@ mod tests {
             (20, 20, "", "m", false),
             (20, 10, "m", "", false),
             (30, 30, "m", "", false),
-            // It has read the state before the round at 30 began.
+            // This report read the state before the round at 30 began.
             (20, 20, "", "", false),
             (30, 30, "", "m", true),
         ] {
@@ -255,8 +260,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_hears_of_live_transactions_before_it_begins_a_round() {
-        let (started, patience) = (
+    fn new_leader_waits_for_live_transaction_reports_before_a_round() {
+        let (started, max_wait) = (
             Duration::from_secs(1000),
             OPTIONS.report_interval() * REPORT_INTERVALS,
         );
@@ -273,11 +278,11 @@ mod tests {
             ..GcReport::default()
         };
         assert!(matches!(
-            rounds.on_report(started + patience / 2, report(1, 30), &state),
+            rounds.on_report(started + max_wait / 2, report(1, 30), &state),
             Step::Wait
         ));
         assert!(matches!(
-            rounds.on_report(started + patience, report(2, 0), &state),
+            rounds.on_report(started + max_wait, report(2, 0), &state),
             Step::Begin
         ));
         assert_eq!(
@@ -285,7 +290,7 @@ mod tests {
             Some(Timestamp(29))
         );
         // A store that has stopped reporting holds nothing back.
-        rounds.on_report(started + 2 * patience, report(2, 0), &state);
+        rounds.on_report(started + 2 * max_wait, report(2, 0), &state);
         assert_eq!(
             rounds.next_point(Timestamp(60), &state),
             Some(Timestamp(50))

@@ -1,27 +1,28 @@
 //! Detects deadlocks among the waits that all stores report.
 //!
-//! The graph is only in memory, and waits expire. That is enough: a waiter times out after a second, and its client
-//! then asks again.
+//! The graph is kept only in memory, and waits expire. That is sufficient because a waiter times
+//! out after a second, and its client then retries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use strata_proto::deadlock::WaitForEntry;
 
-/// Longest wait for a lock. The Rust client gives a whole call two seconds.
+/// Maximum wait for a lock. The Rust client allows two seconds for the whole call.
 pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Most waits in the graph. Further ones are checked, but not recorded.
+/// Maximum number of waits in the graph. Further waits are checked, but not recorded.
 const WAITS_MAX: usize = 16 << 10;
 
 #[derive(Default)]
 pub(super) struct WaitGraph {
-    /// With their expiry, by waiting transaction and key hash.
+    /// Waits and their expiry times, by waiting transaction and key hash.
     waits: BTreeMap<(u64, u64), (WaitForEntry, Duration)>,
     next_sweep: Duration,
 }
 
 impl WaitGraph {
-    /// Records a wait, unless it closes a cycle. Then returns the waits that lead from the holder back to the waiter.
+    /// Records a wait. If it would close a cycle, instead returns the waits that lead from the
+    /// holder back to the waiter.
     pub(super) fn begin(&mut self, now: Duration, entry: WaitForEntry) -> Vec<WaitForEntry> {
         if now >= self.next_sweep {
             self.waits.retain(|_, (_, expiry)| *expiry > now);
@@ -40,7 +41,8 @@ impl WaitGraph {
         self.waits.remove(&(entry.txn, entry.key_hash));
     }
 
-    /// The shortest chain of waits from one transaction to another; empty if there is none.
+    /// Returns the shortest chain of waits from one transaction to another, or an empty list if
+    /// there is none.
     fn path(&self, now: Duration, from: u64, to: u64) -> Vec<WaitForEntry> {
         let mut reached_by: BTreeMap<u64, &WaitForEntry> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
@@ -84,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_gets_the_shortest_cycle_that_it_would_close() {
+    fn wait_that_would_deadlock_returns_the_shortest_cycle() {
         let all: Vec<_> = (0..72)
             .map(|n| wait(n % 6, n / 6 % 6, n / 36))
             .filter(|wait| wait.txn != wait.wait_for_txn)
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_graph_still_finds_cycles_and_empties_itself() {
+    fn full_graph_still_finds_cycles_and_drops_expired_waits() {
         let mut graph = WaitGraph::default();
         for txn in 1..=WAITS_MAX as u64 + 10 {
             graph.begin(Duration::ZERO, wait(txn, 0, 0));

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use super::GcOptions;
 use crate::timestamp::Timestamp;
 
-/// How long one heartbeat counts at most, whatever TTL it asks for. Clients send one every ten seconds.
+/// Maximum time for which one heartbeat counts, regardless of its TTL. Clients send one every ten
+/// seconds.
 const HOLD_MAX: Duration = Duration::from_secs(120);
-/// Most transactions that are tracked. The oldest ones matter.
+/// Maximum number of tracked transactions. The oldest ones are kept.
 const TRANSACTIONS_MAX: usize = 64 << 10;
 
 /// Until when each transaction counts as live, by start timestamp.
@@ -18,7 +19,8 @@ const TRANSACTIONS_MAX: usize = 64 << 10;
 pub(crate) struct LiveTransactions(Mutex<BTreeMap<Timestamp, Duration>>);
 
 impl LiveTransactions {
-    /// `recent_ts`: a timestamp that region 1 has given out. If it is old, the hold only gets longer.
+    /// Records a heartbeat. `recent_ts` is any timestamp from region 1; an old one only lengthens
+    /// the hold.
     pub(crate) fn on_heartbeat(
         &self,
         now: Duration,
@@ -32,7 +34,8 @@ impl LiveTransactions {
             .saturating_add(ttl_ms)
             .saturating_sub(recent_ts.physical_ms());
         let mut live = self.0.lock();
-        // The next heartbeat may go to a new leader, which must have reported it before this store stops.
+        // The next heartbeat may go to a new leader, which needs time to report it before this hold
+        // ends.
         let hold = Duration::from_millis(left_ms) + options.report_interval() * 2;
         live.insert(start_ts, now + hold.min(HOLD_MAX));
         if live.len() > TRANSACTIONS_MAX {
@@ -40,7 +43,7 @@ impl LiveTransactions {
         }
     }
 
-    /// The oldest live transaction that the safe point has not passed.
+    /// Returns the oldest live transaction that the safe point has not passed.
     pub(crate) fn oldest(&self, now: Duration, safe_point: Timestamp) -> Option<Timestamp> {
         let mut live = self.0.lock();
         live.retain(|start_ts, until| *until > now && *start_ts > safe_point);

@@ -1,10 +1,13 @@
 //! A store's part in garbage collection. The [`Coordinator`](crate::Coordinator) runs the rounds.
 //!
-//! Report   The store tells region 1 its progress and its oldest live transaction, and learns the safe points.
-//! Resolve  While a round is open, it resolves the older locks of each region that it leads (`resolve`).
-//! Collect  It deletes the versions that are hidden at the GC safe point, through the log. A compaction filter would
-//!          be cheaper, but the data engine has no WAL: after a crash, replay would meet data that depends on it.
-//! Sweep    Independently of the rounds, it resolves the locks that have expired (`sweep`).
+//! * Report: the store sends its progress and its oldest live transaction to region 1, and learns
+//!   the safe points.
+//! * Resolve: while a round is open, the store resolves the older locks of each region that it
+//!   leads (`resolve`).
+//! * Collect: the store deletes the versions that are hidden at the GC safe point, through the Raft
+//!   log. A compaction filter would be cheaper, but the data engine has no WAL, so log replay after
+//!   a crash would see data that depends on what the filter had dropped.
+//! * Sweep: independently of the rounds, the store resolves expired locks (`sweep`).
 //!
 //! Invariant: versions are deleted only up to a point at which no lock is left anywhere. Otherwise a secondary lock
 //! could outlive the primary's commit record, and be rolled back.
@@ -33,7 +36,7 @@ use crate::mvcc::Api;
 use crate::service::{Target, TxnService};
 use crate::timestamp::Timestamp;
 
-/// Time for one report, one step of lock resolution, or one slice.
+/// Timeout for one report, one step of lock resolution, or one slice.
 const STEP_TIME: Duration = Duration::from_secs(5);
 
 /// Settings of garbage collection.
@@ -64,7 +67,7 @@ impl GcOptions {
     }
 }
 
-/// What this store has done in the latest round that it knows.
+/// This store's progress in the latest round that it knows of.
 #[derive(Default)]
 struct Progress {
     round: Timestamp,
@@ -77,7 +80,8 @@ impl TxnService {
     pub fn collect_garbage(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let progress = Mutex::new(Progress::default());
-            // Separate, so that a long pass does not delay the reports of live transactions.
+            // Report in a separate loop, so that a long pass does not delay the reports of live
+            // transactions.
             let reporting = async {
                 loop {
                     self.pause().await;
@@ -116,7 +120,7 @@ impl TxnService {
                 failure: progress.failure.clone(),
             }
         };
-        // After a failure, the next report says the same.
+        // A failure is ignored, because the next report repeats the information.
         if let Ok(response) = self
             .host
             .coordinate(Body::GcReport(report), self.host.now() + STEP_TIME)
@@ -138,7 +142,7 @@ impl TxnService {
                 ..Progress::default()
             };
         }
-        let (mut failure, mut has_news) = (String::new(), false);
+        let (mut failure, mut has_progress) = (String::new(), false);
         for (region, _) in self.host.led_regions() {
             if progress
                 .lock()
@@ -153,13 +157,13 @@ impl TxnService {
                         .lock()
                         .resolved
                         .add(resolved.start_key.clone(), resolved.end_key.clone());
-                    has_news = true;
+                    has_progress = true;
                 }
                 Err(error) => failure = format!("region {}: {error}", region.id),
             }
         }
         progress.lock().failure = failure;
-        if has_news {
+        if has_progress {
             self.report(progress).await;
         }
     }
@@ -179,7 +183,8 @@ impl TxnService {
                 true => progress.lock().round,
                 false => safe.gc,
             };
-            // A region that has not been synchronized in its term is collected after the next round has done that.
+            // A region that is not yet synchronized in its term is skipped until the next round has
+            // synchronized it.
             if safe_point == Timestamp::ZERO || !self.synced.begin_pass(region_id, safe_point) {
                 continue;
             }
@@ -197,7 +202,8 @@ impl TxnService {
         }
     }
 
-    /// Returns the timestamp of the oldest record after the safe point.
+    /// Collects one region's garbage. Returns the timestamp of the oldest record after the safe
+    /// point.
     async fn collect_region(
         &self,
         region_id: u64,

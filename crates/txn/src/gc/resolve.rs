@@ -19,7 +19,8 @@ use crate::service::{Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
 impl TxnService {
-    /// The store already refuses new locks up to `safe_point`. Returns the region whose range is now free of them.
+    /// Resolves a region's locks up to `safe_point`, at which the store already refuses new ones.
+    /// Returns the region whose range is now free of them.
     pub(super) async fn resolve_region(
         &self,
         region_id: u64,
@@ -41,7 +42,7 @@ impl TxnService {
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let snapshot = self.snapshot(&target(api)).await?;
-                // A range only shrinks, so all steps have covered the last one.
+                // A region's range only shrinks, so every step has covered its final range.
                 region = snapshot.store.region.clone();
                 let found = self.compute(
                     &snapshot,

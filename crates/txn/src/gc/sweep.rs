@@ -1,8 +1,9 @@
 //! Resolves abandoned locks soon after they expire, so that they do not slow reads down until a GC round.
 //!
-//! A leader searches a region once in each term, and then only while the region may hold locks. It settles the
-//! transactions that it finds in two searches in a row, as a reader would: the primary lock's TTL decides, at a fresh
-//! timestamp. So a short transaction is never asked about, and a long one has had time for its first heartbeat.
+//! A leader searches a region once per term, and afterwards only while the region may hold locks.
+//! It settles the transactions that it finds in two consecutive searches, as a reader would: by
+//! comparing the primary lock's TTL with a fresh timestamp. So a short transaction is never
+//! checked, and a long one has had time for its first heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::mvcc::Api;
 use crate::service::{Snapshot, Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
-/// Most transactions that are remembered for a region. Further ones are settled at first sight.
+/// Maximum number of transactions remembered per region. Any others are settled when first seen.
 const TRANSACTIONS_MAX: usize = 4096;
 
 /// The regions in which this store has written a lock since the last search.
@@ -26,18 +27,19 @@ const TRANSACTIONS_MAX: usize = 4096;
 pub(crate) struct LockedRegions(Arc<Mutex<BTreeSet<u64>>>);
 
 impl LockedRegions {
-    /// Called after the lock is applied, so that the search that this causes sees it.
+    /// Marks a region for the next search. Call this after the lock is applied, so that the search
+    /// sees it.
     pub(crate) fn note(&self, region_id: u64) {
         self.0.lock().insert(region_id);
     }
 }
 
-/// What the last search of a region has found.
+/// The result of a region's last search.
 #[derive(Default)]
 struct Searched {
-    /// The term in which it has left no lock behind.
+    /// The term of the search, if it left no locks.
     clean_in: Option<u64>,
-    /// The start timestamps of the locks that it has left.
+    /// The start timestamps of the locks that the search left.
     left: BTreeSet<u64>,
 }
 
@@ -86,7 +88,7 @@ impl TxnService {
                 for group in groups(&mut found.locks) {
                     let (start_ts, has_space) =
                         (group[0].lock_version, left.len() < TRANSACTIONS_MAX);
-                    // One question is enough for a large transaction that is alive.
+                    // One status check is enough for a large transaction that is still alive.
                     if left.contains(&start_ts) || (has_space && !seen.contains(&start_ts)) {
                         left.insert(start_ts);
                         continue;
@@ -117,14 +119,15 @@ impl TxnService {
         Ok(())
     }
 
-    /// It needs nothing from region 1, so a region without locks causes no request there.
+    /// Finds the next locks without calling region 1, so a region without locks causes no load
+    /// there.
     async fn find_locks(&self, target: &Target, start: Bytes) -> Result<Found> {
         let snapshot = Snapshot {
             store: self.store_snapshot(target).await?,
             api: target.api,
             safe: self.safe_points(),
         };
-        // GC's rounds report a corrupt lock.
+        // Skip corrupt locks, which GC rounds report.
         self.compute(
             &snapshot,
             ReadClass::Scan,

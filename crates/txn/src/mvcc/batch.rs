@@ -11,15 +11,16 @@ use crate::timestamp::Timestamp;
 pub(crate) struct Batch {
     pub api: Api,
     pub changes: Vec<EngineChange>,
-    /// Of keys and values.
+    /// The total size of the keys and values.
     pub bytes: usize,
-    /// It writes a lock, which its client may abandon.
+    /// Whether the batch writes a lock, which its client may abandon.
     pub adds_locks: bool,
     /// Keys whose locks are removed: their waiters are woken.
     pub unlocked: Vec<Bytes>,
     /// The lowest timestamp of a new write record: GC has work once its safe point reaches that.
     pub oldest_write_ts: Option<Timestamp>,
-    /// False: it finishes or removes something, so it is accepted on a nearly full disk.
+    /// False if the batch only finishes or removes something, so that it is accepted on a nearly
+    /// full disk.
     pub needs_space: bool,
 }
 

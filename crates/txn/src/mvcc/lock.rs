@@ -15,22 +15,22 @@ pub(crate) struct Lock {
     /// The key whose record decides the transaction's outcome.
     pub primary: Bytes,
     pub start_ts: Timestamp,
-    /// Counted from the start timestamp.
+    /// The TTL, counted from the start timestamp.
     pub ttl_ms: u64,
-    /// `None` in a put: the value is long.
+    /// The value of a put, or `None` if the value is long and stored separately.
     pub short_value: Option<Bytes>,
-    /// Not zero in a pessimistic transaction.
+    /// Nonzero in a pessimistic transaction.
     pub for_update_ts: Timestamp,
     pub txn_size: u64,
-    /// The transaction commits at or after this timestamp. Zero: readers cannot push it.
+    /// The transaction commits at or after this timestamp. If zero, readers cannot push it.
     pub min_commit_ts: Timestamp,
     pub use_async_commit: bool,
     /// The other keys, in the primary lock of an async commit.
     pub secondaries: Vec<Bytes>,
     /// See [`Write::last_change_ts`](super::Write::last_change_ts).
     pub last_change_ts: Option<Timestamp>,
-    /// No rollback record after both this and `start_ts` has a pointer. A commit before it must remove the pointers
-    /// that would hide it.
+    /// An upper bound on the timestamps of rollback records with pointers after `start_ts`. A
+    /// commit before this bound must remove the pointers that would hide it.
     pub pointer_ts: Timestamp,
 }
 
@@ -49,16 +49,16 @@ pub(crate) struct ReadAt {
 /// What a lock means for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
-    /// It cannot change what the read sees.
+    /// The lock cannot affect what the read sees.
     Ignored,
-    /// Its value is the one to read.
+    /// The lock's transaction is committed, so the read returns the lock's value.
     Committed,
-    /// It may be committed at or before the read's timestamp.
+    /// The lock may be committed at or before the read's timestamp.
     Blocks,
 }
 
 impl Lock {
-    /// `None`: the record is corrupt.
+    /// Decodes a lock. Returns `None` if the record is corrupt.
     pub(crate) fn decode(stored: Bytes) -> Option<Lock> {
         let record = LockRecord::decode(stored).ok()?;
         let kind = Op::try_from(record.kind).ok()?;
@@ -113,7 +113,8 @@ impl Lock {
 
     pub(crate) fn visibility(&self, key: &[u8], read: &ReadAt) -> Visibility {
         let lists = |transactions: &[u64]| transactions.binary_search(&self.start_ts.0).is_ok();
-        // While its primary key is locked, a two-phase commit has not happened, and the latest version is older.
+        // While its primary key is locked, a two-phase transaction is uncommitted, so a read of the
+        // latest version can ignore it.
         let is_uncommitted =
             read.ts == Timestamp::MAX && self.primary == key && !self.use_async_commit;
         if read.ignores_locks
@@ -131,7 +132,7 @@ impl Lock {
         }
     }
 
-    /// The lock as clients see it.
+    /// Converts the lock to the form that clients see.
     pub(crate) fn into_info(self, key: Bytes) -> LockInfo {
         LockInfo {
             primary_lock: self.primary,
@@ -147,8 +148,8 @@ impl Lock {
         }
     }
 
-    /// As [`Lock::into_info`], for keeping many: it shares no memory with the record, and omits the secondary keys,
-    /// which KvCheckTxnStatus returns where they are needed.
+    /// Like [`Lock::into_info`], but cheap to keep in bulk: it shares no memory with the record and
+    /// omits the secondary keys, which KvCheckTxnStatus returns when they are needed.
     pub(crate) fn into_summary(self, key: Bytes) -> LockInfo {
         LockInfo {
             primary_lock: Bytes::copy_from_slice(&self.primary),
@@ -158,7 +159,7 @@ impl Lock {
     }
 }
 
-/// Whether a lock's TTL has elapsed. The maximum timestamp expires every lock.
+/// Returns whether a lock's TTL has elapsed. The maximum timestamp expires every lock.
 pub(crate) fn is_expired(start_ts: Timestamp, ttl_ms: u64, current_ts: Timestamp) -> bool {
     current_ts == Timestamp::MAX
         || start_ts.physical_ms().saturating_add(ttl_ms) < current_ts.physical_ms()
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn fuzz_locks_that_decode_are_usable() {
+    fn fuzz_decoded_locks_are_valid() {
         let valid = full_lock().encode();
         strata_fuzz::run("lock records", 20_000, |random| {
             let damaged = if random.one_in(2) {

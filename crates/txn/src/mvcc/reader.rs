@@ -14,7 +14,7 @@ use super::{Api, Batch, Lock, Write, WriteKind};
 use crate::error::{Error, Result, shown};
 use crate::timestamp::Timestamp;
 
-/// Lock records that a read steps over before it jumps to their last change.
+/// The number of `Lock` write records that a read steps over before it jumps to their last change.
 const LOCK_RUN_MAX: usize = 8;
 
 /// The engine keys in `[start, end)`.
@@ -25,7 +25,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Keeps the part that a scan reaches after all versions of `key`.
+    /// Shrinks the span to the part that a scan reaches after all versions of `key`.
     pub(crate) fn skip_past(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.start = after_versions(key),
@@ -33,7 +33,7 @@ impl Span {
         }
     }
 
-    /// Keeps the part that a scan covers up to and including `key`.
+    /// Shrinks the span to the part that a scan covers up to and including `key`.
     pub(crate) fn stop_at(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.end = after_versions(key),
@@ -42,7 +42,7 @@ impl Span {
     }
 }
 
-/// An engine key after all records of `key`, and before those of the next key.
+/// Returns an engine key after all records of `key`, and before those of the next key.
 fn after_versions(key: &[u8]) -> Vec<u8> {
     let mut after = mvcc_key(key, Some(0));
     after.push(0);
@@ -60,18 +60,18 @@ pub(crate) enum TxnStatus {
 /// The newest records of a key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    /// Of the newest record of any kind; zero if there is none.
+    /// The timestamp of the newest record of any kind, or zero if there is none.
     pub newest_ts: Timestamp,
     /// The newest record that is not a rollback, with its commit timestamp.
     pub last_commit: Option<(Timestamp, Write)>,
-    /// Of the newest rollback record with a pointer after that; zero if there is none.
+    /// The timestamp of the newest rollback record after `last_commit` that has a pointer, or zero.
     pub pointer_ts: Timestamp,
-    /// The number of rollback records after both.
+    /// The number of rollback records after both `last_commit` and `pointer_ts`.
     pub rollbacks: usize,
 }
 
 impl History {
-    /// Zero if the key has no commit.
+    /// Returns the timestamp of the last commit, or zero if the key has none.
     pub(crate) fn last_commit_ts(&self) -> Timestamp {
         let last = self.last_commit.as_ref();
         last.map_or(Timestamp::ZERO, |(ts, _)| *ts)
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
         Batch::new(self.api)
     }
 
-    /// The part of `[start, end)` in the region. An empty `end` is unbounded.
+    /// Returns the part of `[start, end)` that is in the region. An empty `end` is unbounded.
     pub(crate) fn span(&self, start: &[u8], end: &[u8]) -> Span {
         let (first, last) = keys::data_range(&self.region.start_key, &self.region.end_key);
         Span {
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
             .transpose()
     }
 
-    /// The key's lock if this transaction holds it.
+    /// Returns the key's lock if this transaction holds it.
     pub(crate) fn own_lock(&self, key: &[u8], start_ts: Timestamp) -> Result<Option<Lock>> {
         Ok(self.lock(key)?.filter(|lock| lock.start_ts == start_ts))
     }
@@ -157,7 +157,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Visits the write records of a span: the engine key without its timestamp, the timestamp and the record.
+    /// Visits the write records of a span, passing the engine key without its timestamp, the
+    /// timestamp and the record.
     pub(crate) fn writes(
         &self,
         span: &Span,
@@ -170,7 +171,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// As [`Reader::writes`], forward, with [`ReadView::seek_each`]: `visit` returns the engine key to seek next.
+    /// Like a forward [`Reader::writes`], but uses [`ReadView::seek_each`]: `visit` returns the
+    /// engine key to seek next.
     pub(crate) fn seek_writes(
         &self,
         span: &Span,
@@ -209,7 +211,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The write record at exactly this timestamp.
+    /// Returns the write record at exactly this timestamp.
     pub(crate) fn write_at(&self, key: &[u8], ts: Timestamp) -> Result<Option<Write>> {
         let stored = self
             .view
@@ -219,7 +221,7 @@ impl<'a> Reader<'a> {
             .transpose()
     }
 
-    /// The last put or deletion that was committed at or before `ts`, with its commit timestamp.
+    /// Returns the last put or deletion committed at or before `ts`, with its commit timestamp.
     pub(crate) fn last_change(
         &self,
         key: &[u8],
@@ -247,7 +249,8 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
-    /// As [`Reader::versions`] from the newest record on, but skips the rollbacks that a pointer leads past.
+    /// Like [`Reader::versions`] from the newest record, but follows pointers to skip runs of
+    /// rollbacks.
     fn follow_pointers(
         &self,
         key: &[u8],
@@ -283,7 +286,8 @@ impl<'a> Reader<'a> {
         Ok(history)
     }
 
-    /// As [`Reader::last_change`] at the latest timestamp, which the history usually has already.
+    /// Like [`Reader::last_change`] at the latest timestamp. The history usually contains the
+    /// result already.
     pub(crate) fn latest_change(
         &self,
         key: &[u8],
@@ -318,7 +322,7 @@ impl<'a> Reader<'a> {
         Ok(status)
     }
 
-    /// The value that a put or deletion leaves.
+    /// Returns the value after a put, or `None` after a deletion.
     pub(crate) fn value_of(&self, key: &[u8], write: Write) -> Result<Option<Bytes>> {
         match write.has_long_value() {
             true => self.long_value(key, write.start_ts).map(Some),
@@ -339,7 +343,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Whether a span holds any record.
+    /// Returns whether a span holds any record.
     pub(crate) fn holds_records(&self, span: &Span) -> Result<bool> {
         let mut found = false;
         for family in self.api.families() {
@@ -386,7 +390,7 @@ impl<'a> Reader<'a> {
         outcome
     }
 
-    /// The client's key for an engine key without a timestamp.
+    /// Decodes the client's key from an engine key without a timestamp.
     pub(crate) fn user_key(&self, engine_key: &[u8]) -> Result<Bytes> {
         user_key(engine_key)
     }

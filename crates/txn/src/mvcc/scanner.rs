@@ -1,8 +1,8 @@
 //! Finds the version of each key in a span that a read sees. Locks are the caller's concern.
 //!
-//! Stepping to the next record is much cheaper than a seek. So the scanner steps through the versions of a key, and
-//! seeks past it only if it has many. While such keys follow each other, a forward scan seeks from key to key without
-//! stepping, for as many keys as the run has had so far.
+//! Stepping to the next record is much cheaper than a seek. So the scanner steps through the
+//! versions of a key, and seeks past the key only if it has many. After a run of such keys, a
+//! forward scan seeks directly from key to key, for as many more keys as the run is long.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -14,11 +14,12 @@ use super::{Reader, Span, Write, WriteKind};
 use crate::error::{Error, Result};
 use crate::timestamp::Timestamp;
 
-/// Versions of one key that cost about as much as a seek.
+/// Stepping over this many versions costs about as much as a seek.
 const STEPS_MAX: usize = 16;
-/// Keys in a row with more versions than that, after which the scanner stops stepping.
+/// After this many consecutive keys with more than `STEPS_MAX` versions, the scanner stops
+/// stepping.
 const RUN_MIN: usize = 4;
-/// Most keys that it then finds by seeking, before it checks whether stepping has become cheaper.
+/// Maximum number of keys that the scanner finds by seeking before it tries stepping again.
 const SOUGHT_MAX: usize = 64;
 
 /// The key that the scan has reached.
@@ -97,7 +98,7 @@ pub(crate) fn scan_versions(
     }
 }
 
-/// Finishes at most this many keys at the start of a span by seeking, and removes them from the span.
+/// Reads up to `keys` keys at the start of a span by seeking, and removes them from the span.
 fn seek_versions(
     reader: &Reader<'_>,
     span: &mut Span,
@@ -108,7 +109,7 @@ fn seek_versions(
     let mut flow = Continue(());
     reader.seek_writes(&span.clone(), |prefix, commit_ts, stored| {
         if prefix != span.start {
-            // A new key. The one before it is finished, or has no version that the read sees.
+            // A new key. The previous key is finished, or has no version that the read can see.
             prefix.clone_into(&mut span.start);
             let Some(left) = keys.checked_sub(1) else {
                 return Ok(None);
@@ -119,7 +120,7 @@ fn seek_versions(
         if commit_ts > ts {
             return Ok(Some(mvcc_key(&key, Some(ts.0))));
         }
-        // Stepping deals with any other record.
+        // Leave any other record to the stepping scan.
         let Some(write) = Write::decode(stored).filter(Write::is_change) else {
             return Ok(None);
         };

@@ -34,14 +34,15 @@ pub(crate) enum WriteKind {
 pub(crate) struct Write {
     pub kind: WriteKind,
     pub start_ts: Timestamp,
-    /// `None` in a put: the value is long.
+    /// The value of a put, or `None` if the value is long and stored separately.
     pub short_value: Option<Bytes>,
     /// The transaction that *started* at this commit timestamp is rolled back. Async commit and 1PC compute commit
     /// timestamps, so the two records can have the same key.
     pub has_overlapped_rollback: bool,
-    /// In a lock: the commit timestamp of the last put or deletion, or zero. Reads jump there instead of stepping
-    /// over a long run of locks. In a rollback, the *pointer*: the same for the last record that is not a rollback.
-    /// Only every few rollbacks of a run have one.
+    /// In a `Lock` record, the commit timestamp of the last put or deletion, or zero. Reads jump
+    /// there instead of stepping over a long run of locks. In a rollback record, this is the
+    /// *pointer*: the timestamp of the last record that is not a rollback. Only every few rollbacks
+    /// in a run have one.
     pub last_change_ts: Option<Timestamp>,
 }
 
@@ -56,7 +57,7 @@ impl Write {
         }
     }
 
-    /// The record that commits a lock.
+    /// Creates the record that commits a lock.
     pub(crate) fn commit(lock: Lock, has_overlapped_rollback: bool) -> Write {
         let kind = match lock.kind {
             Op::Put => WriteKind::Put,
@@ -72,7 +73,7 @@ impl Write {
         }
     }
 
-    /// `None`: the record is corrupt.
+    /// Decodes a record. Returns `None` if it is corrupt.
     pub(crate) fn decode(stored: &[u8]) -> Option<Write> {
         let (&[kind, flags], rest) = stored.split_first_chunk()?;
         let (start_ts, rest) = rest.split_first_chunk()?;
@@ -117,18 +118,18 @@ impl Write {
         .concat()
     }
 
-    /// The pointer of a rollback record.
+    /// Returns the pointer of a rollback record.
     pub(crate) fn pointer(&self) -> Option<Timestamp> {
         self.last_change_ts
             .filter(|_| self.kind == WriteKind::Rollback)
     }
 
-    /// True for a put or a deletion.
+    /// Returns whether this is a put or a deletion.
     pub(crate) fn is_change(&self) -> bool {
         matches!(self.kind, WriteKind::Put | WriteKind::Delete)
     }
 
-    /// True if the transaction that started at this record's timestamp is rolled back.
+    /// Returns whether the transaction that started at this record's timestamp is rolled back.
     pub(crate) fn marks_rollback(&self) -> bool {
         self.kind == WriteKind::Rollback || self.has_overlapped_rollback
     }

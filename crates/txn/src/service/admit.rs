@@ -1,4 +1,5 @@
-//! Decides whether a request is served: the cluster's level, the use of API v1, and the form of keys.
+//! Decides whether a request is served, based on the cluster level, the API v1 mode and the key
+//! format.
 
 use std::time::Duration;
 
@@ -14,39 +15,40 @@ use crate::error::{Error, Refusal, Result, shown};
 use crate::mvcc::{Api, ReadAt};
 use crate::timestamp::Timestamp;
 
-/// With more raw API v1 data than this, only an operator can make API v1 transactional: from then on, raw keys with
-/// the same first eight bytes cannot be split apart.
+/// With more raw API v1 data than this, only an operator can make API v1 transactional, because raw
+/// keys that share their first eight bytes can then no longer be split apart.
 pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
-/// Pause between two checks whether region 1 has decided.
+/// Interval between checks of whether region 1 has decided.
 const DECISION_POLL: Duration = Duration::from_millis(10);
-/// Longest wait for a decision. The client then retries.
+/// Maximum wait for a decision. The client then retries.
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
-/// The highest limit on keys that a store can have. A key that is stored may have been written under it.
+/// The highest key size limit that a store can have. A stored key may have been written under that
+/// limit.
 const STORED_KEY_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a change in an entry, beside the client's key and value.
+/// The size of a change in an entry, excluding the client's key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 24;
 
-/// How a command has reached the store.
+/// How a command reached the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// By itself. If its caller gives up, its future is dropped.
+    /// As its own RPC. If the caller cancels it, its future is dropped.
     Unary,
-    /// In `BatchCommands`, where the store never learns that its caller has given up.
+    /// In `BatchCommands`, where the store never learns that the caller has cancelled it.
     Streamed,
 }
 
-/// Where and until when a request runs.
+/// The region, API version and deadline of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub header: RequestHeader,
     pub api: Api,
     pub call: Call,
-    /// Without a timestamp.
+    /// The read options, without a timestamp.
     pub read: ReadAt,
 }
 
 impl Target {
-    /// For this store's own work: the region with whatever range it has.
+    /// Creates a target for this store's own work, which accepts the region at any epoch.
     pub(crate) fn local(region_id: u64, api: Api, deadline: Duration) -> Self {
         Target {
             header: RequestHeader {
@@ -118,7 +120,8 @@ impl TxnService {
         })
     }
 
-    /// A new or just upgraded cluster reaches the level within moments, so only an outdated store is final.
+    /// Waits for the transaction level. A new or just upgraded cluster reaches it within moments,
+    /// so only an outdated store causes a permanent error.
     async fn await_level(&self, deadline: Duration) -> Result<()> {
         let until = deadline.min(self.host.now() + DECISION_WAIT);
         if let Some(store_id) = self.host.outdated_store(until).await {
@@ -176,8 +179,8 @@ impl TxnService {
         condition()
     }
 
-    /// Checks a key that does not exist yet. The limit may have been lowered since others were written, and their
-    /// transactions must still finish.
+    /// Checks a key that does not exist yet against the current size limit. Existing keys are
+    /// exempt, because the limit may have been lowered and their transactions must still finish.
     pub(super) fn check_new_key(&self, api: Api, key: &[u8]) -> Result<()> {
         self.check_size(key, self.options.max_key_bytes)?;
         self.check_key(api, key)
@@ -218,8 +221,9 @@ impl TxnService {
         Ok(keys)
     }
 
-    /// As [`TxnService::distinct_keys`], for a command that writes them at once. Each becomes a change with at least
-    /// `record_bytes` more, which bounds the memory of a request that could never be replicated.
+    /// Like [`TxnService::distinct_keys`], for a command that writes all keys in one entry. Each
+    /// change adds at least `record_bytes` to its key, so a request that could never be replicated
+    /// is refused before it uses memory.
     pub(super) fn written_keys(
         &self,
         target: &Target,
@@ -242,7 +246,7 @@ impl TxnService {
         Ok(keys)
     }
 
-    /// As [`TxnService::written_keys`], for a request that creates locks.
+    /// Like [`TxnService::written_keys`], for a request that creates locks.
     pub(super) fn locked_keys<'a>(
         &self,
         target: &Target,

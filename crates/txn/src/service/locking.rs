@@ -1,8 +1,10 @@
-//! Pessimistic locks: acquiring them, waiting for them, and detecting deadlocks, also those of commits.
+//! Acquires and waits for pessimistic locks, and detects deadlocks, including those between
+//! commits.
 //!
-//! A waiter that is woken tries again here, instead of returning an error: the Rust client would not retry it.
-//! But only a caller that is certainly still there gets the lock that way. The Go client can neither cancel a command on
-//! its stream, nor does it always roll back afterwards. It gets the released lock as an error instead, and asks again.
+//! A woken waiter retries here instead of returning an error, which the Rust client would not
+//! retry. However, only a caller that is certainly still waiting may get the lock this way. The Go
+//! client cannot cancel a command on its stream, and does not always roll back after abandoning
+//! one. It therefore gets the released lock as an error, and retries by itself.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -32,9 +34,10 @@ use crate::timestamp::Timestamp;
 
 /// Most waits end sooner than this, and are never reported to region 1.
 const DETECTION_DELAY: Duration = Duration::from_millis(20);
-/// Time for region 1 to forget a wait. It also expires there.
+/// Timeout for telling region 1 that a wait has ended. Otherwise the wait expires there.
 const END_WAIT_TIME: Duration = Duration::from_millis(100);
-/// Longest delay of a blocked prewrite's response. Its client asks again.
+/// Maximum time by which deadlock detection delays a blocked prewrite's response. The client then
+/// retries.
 const PREWRITE_DETECTION_TIME: Duration = Duration::from_millis(500);
 
 impl TxnService {
@@ -48,7 +51,7 @@ impl TxnService {
                 "fair locking is not supported: only the normal wake_up_mode is supported",
             ));
         }
-        // This protocol has no name for the operation of a shared lock.
+        // Our protobuf definitions have no `Op` for shared locks.
         if let Some(mutation) = request
             .mutations
             .iter()
@@ -81,7 +84,8 @@ impl TxnService {
             target.deadline(),
         )
         .await?;
-        // It may return values and existence as of this timestamp.
+        // The response may contain values and existence as of this timestamp, so it counts as a
+        // read.
         self.raise_max_ts(read_ts);
         let mut reported = None;
         let result = self
@@ -91,8 +95,8 @@ impl TxnService {
         result
     }
 
-    /// Cancels a transaction's lock requests up to a `for_update_ts` that want one of these sorted keys, or without
-    /// keys any in the region. False: there are none.
+    /// Cancels a transaction's lock requests up to a `for_update_ts` for any of these sorted keys,
+    /// or for the whole region if `keys` is empty. Returns whether there were any.
     pub(super) fn cancel_lock_requests(
         &self,
         target: &Target,
@@ -113,7 +117,8 @@ impl TxnService {
         !planted!(WaiterSurvivesRollback) && self.waiters.cancel(start_ts, matches)
     }
 
-    /// `reported`: the wait that region 1 may know of.
+    /// Acquires the locks, waiting if necessary. `reported` is set to the wait that region 1 may
+    /// know of.
     async fn acquire(
         &self,
         target: &Target,
@@ -122,16 +127,16 @@ impl TxnService {
         ticket: &Ticket,
         reported: &mut Option<WaitForEntry>,
     ) -> Result<PessimisticLockResponse> {
-        let patience = match u64::try_from(request.wait_timeout) {
+        let max_wait = match u64::try_from(request.wait_timeout) {
             Ok(0) => LOCK_WAIT_MAX,
             Ok(ms) => LOCK_WAIT_MAX.min(Duration::from_millis(ms)),
             Err(_) => Duration::ZERO,
         };
-        let until = target.deadline().min(self.host.now() + patience);
+        let until = target.deadline().min(self.host.now() + max_wait);
         let (mut turn, mut released): (Option<Turn>, Option<LockInfo>) = (None, None);
         loop {
             let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
-            // The next waiter may queue for the latch now: it is behind this one.
+            // The next waiter may queue for the latch now, because it will come after this one.
             drop(turn.take());
             if ticket.is_cancelled() {
                 let conflict = WriteConflict {
@@ -207,7 +212,8 @@ impl TxnService {
                 )
                 .await;
                 *reported = Some(entry.clone());
-                // Region 1 may be slow, and those behind this waiter depend on its turn.
+                // Region 1 may be slow, and later waiters are blocked until this one takes its
+                // turn.
                 match select(pin!(self.detect_deadlock(entry, until)), &mut wait.woken).await {
                     Either::Left((detected, _)) => detected?,
                     Either::Right((turn, _)) => woken = Some(turn),
@@ -227,7 +233,8 @@ impl TxnService {
         }
     }
 
-    /// If region 1 cannot be reached, the wait just times out.
+    /// Reports a wait to region 1, and fails if it closes a cycle. If region 1 is unreachable, the
+    /// wait simply times out.
     async fn detect_deadlock(&self, entry: WaitForEntry, until: Duration) -> Result<()> {
         let response = self
             .host
@@ -253,17 +260,18 @@ impl TxnService {
         .into())
     }
 
-    /// The client of a prewrite that meets only locks waits and asks again, while its heartbeats keep its own locks
-    /// alive. So that wait is reported too, and expires by itself. The prewrite that closes a cycle gets a write
-    /// conflict instead of the locks: clients expect no deadlock error from a commit.
+    /// Detects deadlocks between prewrites. A client whose prewrite is blocked only by locks waits
+    /// and retries, while its heartbeats keep its own locks alive. So this wait is reported too,
+    /// and left to expire. The prewrite that closes a cycle gets a write conflict instead of the
+    /// locks, because clients expect no deadlock error from a commit.
     pub(super) async fn break_commit_deadlock(
         &self,
         target: &Target,
         request: &PrewriteRequest,
         errors: Vec<KeyError>,
     ) -> Vec<KeyError> {
-        // An optimistic 1PC holds no lock. Other optimistic commits give way to a younger transaction, and a wait that
-        // never begins would fail that one too.
+        // An optimistic 1PC holds no lock. Other optimistic commits abort instead of waiting for a
+        // younger transaction, and reporting such a wait could fail the younger one too.
         let waits_for = |lock: &LockInfo| {
             request.for_update_ts != 0
                 || (!request.try_one_pc && lock.lock_version < request.start_version)
@@ -271,7 +279,8 @@ impl TxnService {
         let waits = errors
             .iter()
             .all(|error| error.locked.as_ref().is_some_and(waits_for));
-        // One wait is enough: the client gets to the other locks when this one is gone.
+        // Reporting one wait is enough: the client reaches the other locks once this one is
+        // released.
         let Some(lock) = errors[0].locked.as_ref().filter(|_| waits) else {
             return errors;
         };
@@ -299,7 +308,8 @@ impl TxnService {
         vec![retryable_conflict(conflict, &cause)]
     }
 
-    /// Before the response, or the client's next request could be taken for part of a cycle.
+    /// Tells region 1 that a wait has ended. This must precede the response, or the client's next
+    /// request could be mistaken for part of a cycle.
     async fn end_wait(&self, target: &Target, reported: Option<WaitForEntry>) {
         if let Some(entry) = reported {
             let deadline = target.deadline().min(self.host.now() + END_WAIT_TIME);
@@ -311,7 +321,7 @@ impl TxnService {
 fn wait_entry(txn: u64, lock: &LockInfo) -> WaitForEntry {
     let mut hasher = DefaultHasher::new();
     hasher.write(&lock.key);
-    // A copy: the key shares its memory with the whole request.
+    // Copy the key, because it shares its memory with the whole request.
     WaitForEntry {
         txn,
         wait_for_txn: lock.lock_version,

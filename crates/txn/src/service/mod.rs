@@ -1,14 +1,17 @@
 //! Runs commands on a store.
 //!
-//! Read    Check the timestamp, raise `max_ts`, wait for in-flight locks, take a snapshot, check the safe point, read
-//!         (`reads`).
-//! Write   Acquire latches, take a snapshot, compute changes, replicate them; release the latches when the outcome is
-//!         known (`writes`, `locking`, `ranges`). The steps are in `steps`.
+//! * A read checks its timestamp, raises `max_ts`, waits for in-flight locks, takes a snapshot,
+//!   checks the safe point, and reads (`reads`).
+//! * A write acquires latches, takes a snapshot, computes changes and replicates them. It releases
+//!   the latches when the outcome is known (`writes`, `locking`, `ranges`). The shared steps are in
+//!   `steps`.
 //!
-//! A caller may drop a future at any point: what must outlive it belongs to the store's reply callback.
+//! A caller may drop a future at any point, so state that must outlive it is owned by the store's
+//! reply callback.
 //!
-//! Elsewhere: which requests are served (`admit`), what the store learns from region 1 (`sync`), the responses that
-//! carry errors (`wire`), calls to other stores (`remote`), the outcome of another client's transaction (`settle`).
+//! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
+//! responses (`wire`), call other stores (`remote`), and determine the outcome of other clients'
+//! transactions (`settle`).
 
 mod admit;
 mod locking;
@@ -44,17 +47,17 @@ use sync::Synced;
 /// A store's settings for transactions.
 #[derive(Clone, Debug)]
 pub struct TxnOptions {
-    /// Longest key, in bytes.
+    /// Maximum key size, in bytes.
     pub max_key_bytes: usize,
-    /// Largest Raft entry, in bytes.
+    /// Maximum Raft entry size, in bytes.
     pub max_entry_bytes: usize,
-    /// Largest response, in bytes.
+    /// Maximum response size, in bytes.
     pub max_response_bytes: usize,
-    /// Garbage collection.
+    /// Garbage collection settings.
     pub gc: GcOptions,
 }
 
-/// The transactional calls of one store, for one run of its process.
+/// Serves the transactional calls of one store, for the lifetime of its process.
 pub struct TxnService {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) options: TxnOptions,
@@ -68,7 +71,7 @@ pub struct TxnService {
 }
 
 impl TxnService {
-    /// The driver also runs [`TxnService::collect_garbage`].
+    /// Creates the service. The driver must also run [`TxnService::collect_garbage`].
     #[must_use]
     pub fn new(host: Arc<dyn Host>, options: TxnOptions) -> Self {
         TxnService {
@@ -97,7 +100,7 @@ impl TxnService {
         self.execute_as(Call::Unary, request, deadline)
     }
 
-    /// As [`TxnService::execute`], for a command that may have come in a stream.
+    /// Like [`TxnService::execute`], for a command that may have arrived in a stream.
     ///
     /// # Panics
     /// If the command is not transactional.
@@ -125,7 +128,8 @@ impl TxnService {
         })
     }
 
-    /// Each command has its own allocation: one future for all would be as large as the largest.
+    /// Boxes each command's future separately, because a combined future would be as large as the
+    /// largest.
     fn dispatch(
         &self,
         call: Call,
@@ -164,25 +168,25 @@ impl TxnService {
         }
     }
 
-    /// Counters.
+    /// Returns the store's transaction counters.
     #[must_use]
     pub fn metrics(&self) -> &TxnMetrics {
         &self.metrics
     }
 
-    /// The safe points as this store last learned them.
+    /// Returns the safe points as this store last learned them.
     #[must_use]
     pub fn safe_points(&self) -> SafePoints {
         self.synced.safe_points()
     }
 
-    /// The requests that wait for a lock on this store.
+    /// Lists the requests that are waiting for a lock on this store.
     #[must_use]
     pub fn lock_waiters(&self) -> Vec<WaitForEntry> {
         self.waiters.list(self.host.now())
     }
 
-    /// Their number.
+    /// Returns the number of requests that are waiting for a lock on this store.
     #[must_use]
     pub fn lock_waiter_count(&self) -> usize {
         self.waiters.len()

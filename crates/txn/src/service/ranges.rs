@@ -51,7 +51,8 @@ impl TxnService {
         let has_rolled_back = self
             .resolve(target, request.keys, resolutions, source, current_ts)
             .await?;
-        // A caller that asks for a rollback only wants the locks gone, and so does GC. This one would be misled.
+        // A caller that requests a rollback only wants the locks gone, as does GC. A caller that
+        // requests a commit must learn that the transaction was rolled back.
         if has_rolled_back && source == Source::Client && request.commit_version != 0 {
             return Err(Error::abort(format!(
                 "transaction {} cannot be committed: it is rolled back",
@@ -73,7 +74,8 @@ impl TxnService {
         let keys = self.distinct_keys(target, request.keys)?;
         let has_cancelled = self.cancel_lock_requests(target, start_ts, &keys, up_to);
         if has_cancelled && keys.is_empty() {
-            // A lock that is being written would be missing from the snapshot in which the keys are found.
+            // Wait for lock writes in flight, which would be missing from the snapshot that is
+            // searched.
             self.latch(target, Scope::Region, 0).await?;
         }
         let release = Resolutions::from([(start_ts, Resolution::Release(up_to))]);
@@ -82,8 +84,8 @@ impl TxnService {
         Ok(PessimisticRollbackResponse::default())
     }
 
-    /// Resolves the locks of these keys, or without keys of the whole region. It may fail after some steps. Returns
-    /// whether settling has rolled a lock back.
+    /// Resolves the locks of these keys, or of the whole region if `keys` is empty. It may fail
+    /// after some steps. Returns whether settling has rolled a lock back.
     async fn resolve(
         &self,
         target: &Target,
@@ -123,7 +125,7 @@ impl TxnService {
         Ok(has_rolled_back)
     }
 
-    /// As [`TxnService::resolve`], for keys that are sorted and distinct.
+    /// Like [`TxnService::resolve`], for keys that are sorted and distinct.
     pub(super) async fn resolve_keys(
         &self,
         target: &Target,
@@ -177,8 +179,9 @@ impl TxnService {
         Ok(DeleteRangeResponse::default())
     }
 
-    /// UnsafeDestroyRange: deletes a range in each region in turn, through its leader and its log. Clients send it to
-    /// every store and retry no region error, so this store retries them until the deadline.
+    /// UnsafeDestroyRange: deletes a range region by region, through each region's leader and log.
+    /// Clients send it to every store and do not retry region errors, so this store retries them
+    /// until the deadline.
     pub fn destroy_range(
         &self,
         request: UnsafeDestroyRangeRequest,

@@ -23,7 +23,8 @@ use crate::mvcc::ReadAt;
 use crate::timestamp::Timestamp;
 
 impl TxnService {
-    /// A snapshot after which nothing can be committed in `keys` at or before `ts` without a lock in it.
+    /// Takes a snapshot for a read at `ts`. Any later commit in `keys` at or before `ts` has a lock
+    /// in it.
     async fn snapshot_at(
         &self,
         target: &Target,
@@ -55,7 +56,8 @@ impl TxnService {
         }
     }
 
-    /// As [`TxnService::snapshot_at`], for a read of versions: they must not have been collected.
+    /// Like [`TxnService::snapshot_at`], but also checks that GC has not deleted the versions at
+    /// `ts`.
     async fn begin_read(
         &self,
         target: &Target,
@@ -228,7 +230,7 @@ impl TxnService {
         })
     }
 
-    /// MvccGetByKey: the records of a key.
+    /// MvccGetByKey: returns the records of a key.
     pub fn mvcc_by_key(
         &self,
         request: MvccGetByKeyRequest,
@@ -248,7 +250,8 @@ impl TxnService {
         Box::pin(async { read.await.map_err(Error::into_refusal) })
     }
 
-    /// MvccGetByStartTs: the region's first key that a transaction has locked or written, with its records.
+    /// MvccGetByStartTs: returns the region's first key that a transaction has locked or written,
+    /// with its records.
     pub fn mvcc_by_start_ts(
         &self,
         request: MvccGetByStartTsRequest,

@@ -14,7 +14,7 @@ use crate::mvcc::Api;
 
 /// Pause after a region error.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Time for one attempt, so that a store that hangs does not use up the whole call.
+/// Timeout for one attempt, so that a hung store does not use up the whole deadline.
 const ATTEMPT_TIME: Duration = Duration::from_secs(3);
 
 impl TxnService {

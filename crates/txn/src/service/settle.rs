@@ -1,13 +1,17 @@
 //! Settles the transaction of a lock: makes its outcome final, and then resolves the lock accordingly.
 //!
-//! The primary key decides. If it holds an async commit's lock, the secondary keys do. Either may be on another store.
-//! A check that only read them would race with the commit, so an undecided transaction is rolled back there first.
-//! GC settles abandoned locks this way, and rollback and resolve requests those that `command::guard` leaves to them.
+//! The primary key decides the outcome, unless it holds an async commit lock, in which case the
+//! secondary keys do. These keys may be on other stores. Merely reading them would race with the
+//! commit, so an undecided transaction is rolled back there first. GC settles abandoned locks this
+//! way, and so do rollback and resolve requests for the locks that `command::guard` defers.
 //!
 //! Invariants
-//! * No latch is held while another key is asked: it may be in the same region, or be asking about this one.
-//! * A store's own requests never settle in turn, so calls between stores cannot form a cycle.
-//! * If the records cannot be reached, the lock stays, and the caller gets a region error before its deadline.
+//! * No latch is held while another key is checked, because that key may be in the same region, or
+//!   its command may be waiting for this key.
+//! * Requests that a store sends never trigger further settling, so calls between stores cannot
+//!   form a cycle.
+//! * If the records cannot be reached, the lock stays, and the caller gets a region error before
+//!   its deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,10 +32,10 @@ use crate::host::{Request, Response};
 use crate::mvcc::{Batch, Reader, is_expired};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Longest time for one call to a leader, with its retries.
+/// Timeout for one call to a leader, including retries.
 const CALL_TIME: Duration = Duration::from_secs(5);
 
-/// Divides locks, which are in key order, into those that one status check decides.
+/// Divides locks, which are in key order, into groups that one status check can decide.
 pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]> {
     fn group_of(lock: &LockInfo) -> (u64, bool, &Bytes) {
         (lock.lock_version, is_pessimistic(lock), &lock.primary_lock)
@@ -41,8 +45,9 @@ pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]
 }
 
 impl TxnService {
-    /// As [`TxnService::write_keys`], for a command that may find locks whose transactions must be settled first, as of
-    /// `current_ts`. Also returns whether that has rolled one back.
+    /// Like [`TxnService::write_keys`], for a command that may find locks whose transactions must
+    /// be settled first, as of `current_ts`. Also returns whether settling rolled a transaction
+    /// back.
     pub(super) async fn write_settled<T: Send + 'static>(
         &self,
         target: &Target,
@@ -54,7 +59,8 @@ impl TxnService {
         + 'static,
     ) -> Result<(T, bool)> {
         let mut has_rolled_back = false;
-        // Only a prewrite in between leaves locks for a third attempt. The deadline ends the loop.
+        // A third attempt is needed only if a prewrite adds locks in between. The deadline ends the
+        // loop.
         loop {
             let mut locks = match self
                 .write_keys(target, keys.to_vec(), command.clone())
@@ -71,8 +77,9 @@ impl TxnService {
         }
     }
 
-    /// Settles the transaction of one of the [`groups`], and resolves these locks. `None`: it is alive at `current_ts`,
-    /// and nothing has changed. Each step gets its deadline from `target`.
+    /// Settles the transaction of one of the [`groups`], and resolves these locks. Returns `None`
+    /// and changes nothing if the transaction is alive at `current_ts`. Each step gets its deadline
+    /// from `target`.
     pub(crate) fn settle<'a>(
         &'a self,
         group: &'a [LockInfo],
@@ -107,8 +114,8 @@ impl TxnService {
         if !is_pessimistic(lock) {
             return self.outcome(lock, current_ts, target).await;
         }
-        // A pessimistic lock may name a former primary key, so it is released whatever that says. If the transaction
-        // has locked the key again since, its new lock stays.
+        // A pessimistic lock may name a former primary key, so it is released regardless of the
+        // outcome there. If the transaction has locked the key again since, its new lock stays.
         let newest = group.iter().map(|lock| lock.lock_for_update_ts).max();
         let release = Resolution::Release(Timestamp(newest.unwrap_or_default()));
         let has_ended =
@@ -129,7 +136,7 @@ impl TxnService {
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             current_ts: current_ts.0,
-            // Until then, the request for the primary key may still be in flight.
+            // Until the lock expires, the request for the primary key may still be in flight.
             rollback_if_not_exist: has_expired(lock),
             resolving_pessimistic_lock: is_pessimistic(lock),
             verify_is_primary: true,
@@ -151,11 +158,11 @@ impl TxnService {
             status = self.primary_status(&request, &target()).await?;
         }
         match status.error {
-            // A heartbeat has come in between.
+            // A heartbeat has arrived in the meantime.
             None if status.lock_info.is_some() => Ok(None),
             None => Ok(Some(resolution_of(status.commit_version))),
             Some(error) if error.txn_not_found.is_some() => Ok(None),
-            // The key that it names is not a primary key, so nothing can commit this lock.
+            // The key that the lock names is not a primary key, so nothing can commit this lock.
             Some(error) if error.primary_mismatch.is_some() => {
                 Ok(has_expired(lock).then_some(Resolution::Rollback))
             }
@@ -185,13 +192,14 @@ impl TxnService {
         }
     }
 
-    /// Leaves time to tell the caller why the call has failed.
+    /// Returns a deadline that leaves time to tell the caller why the call failed.
     fn call_deadline(&self, target: &Target) -> Duration {
         let now = self.host.now();
         now + CALL_TIME.min(target.deadline().saturating_sub(now) * 3 / 4)
     }
 
-    /// `None`: the transaction has fallen back to two phases, so its primary key decides.
+    /// Decides an async commit from its secondary keys. Returns `None` if it has fallen back to
+    /// two-phase commit, so that the primary key decides.
     async fn async_outcome(
         &self,
         mut primary: LockInfo,

@@ -17,12 +17,13 @@ use crate::host::within;
 use crate::mvcc::{Api, Batch, Reader};
 use crate::timestamp::SafePoints;
 
-/// Most keys of a command that is tried on the calling thread, which also runs Raft.
+/// Maximum number of keys for a command to be tried on the calling thread, which also runs Raft.
 const INLINE_KEYS_MAX: usize = 16;
-/// Most records that its scans visit there.
+/// Maximum number of records that a command's scans may visit on the calling thread.
 const INLINE_STEPS_MAX: usize = 256;
 
-/// A command with more keys latches its whole region: the store's latch table is locked while keys enter and leave.
+/// A command with more keys latches its whole region, because the store's latch table is locked
+/// while keys are added and removed.
 const LATCHED_KEYS_MAX: usize = 1024;
 
 /// A region's state on its synchronized leader.
@@ -30,7 +31,7 @@ const LATCHED_KEYS_MAX: usize = 1024;
 pub(crate) struct Snapshot {
     pub store: RegionSnapshot,
     pub api: Api,
-    /// Read after the snapshot was taken, so that they cover all deletions in it.
+    /// The safe points, read after the snapshot was taken so that they cover all deletions in it.
     pub safe: SafePoints,
 }
 
@@ -53,7 +54,7 @@ fn stopping() -> Error {
 }
 
 impl TxnService {
-    /// A linearizable snapshot, on a leader that need not be synchronized.
+    /// Takes a linearizable snapshot. The leader does not have to be synchronized.
     pub(crate) async fn store_snapshot(&self, target: &Target) -> Result<RegionSnapshot> {
         let (reply, response) = oneshot::channel();
         let request = Request {
@@ -78,7 +79,7 @@ impl TxnService {
         })
     }
 
-    /// Acquires latches, and then takes a snapshot. `bytes`: the size of the request.
+    /// Acquires latches, and then takes a snapshot. `bytes` is the size of the request.
     pub(crate) async fn latch(
         &self,
         target: &Target,
@@ -106,7 +107,7 @@ impl TxnService {
         Ok(Latched { snapshot, latch })
     }
 
-    /// As [`TxnService::latch`] for sorted, distinct keys, which must be in the region.
+    /// Like [`TxnService::latch`], for sorted, distinct keys, which must be in the region.
     pub(crate) async fn latch_keys(
         &self,
         target: &Target,
@@ -158,7 +159,8 @@ impl TxnService {
         result.map_err(|_| stopping())?
     }
 
-    /// The usual command: computes changes to sorted, distinct keys under their latches, and replicates them.
+    /// Runs a typical write command: computes changes to sorted, distinct keys under their latches,
+    /// and replicates them.
     pub(crate) async fn write_keys<T: Send + 'static>(
         &self,
         target: &Target,
@@ -178,8 +180,8 @@ impl TxnService {
         Ok(output)
     }
 
-    /// Replicates changes. In-flight locks and latches are released when the store reports the outcome, however long
-    /// after the caller's deadline that is: until then the entry may still be applied.
+    /// Replicates changes. In-flight locks and latches are released only when the store reports the
+    /// outcome, even long after the caller's deadline, because the entry may be applied until then.
     pub(crate) async fn replicate_latched(
         &self,
         target: &Target,
@@ -193,7 +195,7 @@ impl TxnService {
             .await
     }
 
-    /// `held` is dropped when the outcome is known.
+    /// Replicates a batch, and drops `held` when the outcome is known.
     pub(crate) async fn replicate(
         &self,
         target: &Target,
@@ -240,7 +242,8 @@ impl TxnService {
             if let Some(ts) = oldest_write_ts {
                 synced.note_record(region_id, ts);
             }
-            // Also after a failure: the waiters then learn that the region has changed.
+            // Wake the waiters even after a failure, so that they learn that the region has
+            // changed.
             waiters.wake(api, &unlocked);
             drop(held);
             drop(reply.send(result));

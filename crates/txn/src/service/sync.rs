@@ -1,7 +1,8 @@
 //! What a store learns from region 1: a recent timestamp and the safe points.
 //!
-//! A region's new leader does not know which reads earlier leaders have served, nor which safe points they have acted
-//! on. So before it serves, it synchronizes with a request that it sends after it has won.
+//! A region's new leader does not know which reads earlier leaders have served, nor which safe
+//! points they have acted on. So before it serves requests, it synchronizes with region 1, using a
+//! request sent after its election.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,10 +19,10 @@ use crate::error::{Error, Result};
 use crate::host::within;
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// How far a client's timestamp may be ahead of the newest one that the store has seen. One far in the future would
-/// raise `max_ts`, and make later async commits invisible until then.
+/// How far a client's timestamp may be ahead of the newest one that the store has seen. A timestamp
+/// far in the future would raise `max_ts`, and make later async commits invisible until then.
 const AHEAD_MS_MAX: u64 = 1000;
-/// Longest wait for region 1. The client then retries.
+/// Maximum wait for region 1. The client then retries.
 const SYNC_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -63,14 +64,15 @@ impl Synced {
         state.safe.gc = state.safe.gc.max(Timestamp(response.gc_safe_point));
     }
 
-    /// The region holds a write record at this timestamp.
+    /// Notes that the region holds a write record at this timestamp.
     pub(crate) fn note_record(&self, region_id: u64, ts: Timestamp) {
         if let Some(led) = self.state.lock().regions.get_mut(&region_id) {
             led.garbage_from = led.garbage_from.min(ts);
         }
     }
 
-    /// Whether a region may have garbage. If so, the caller takes a snapshot, and notes what it leaves behind.
+    /// Returns whether a region may have garbage. If so, the caller must take a snapshot, and then
+    /// note the oldest record that its pass keeps.
     pub(crate) fn begin_pass(&self, region_id: u64, safe_point: Timestamp) -> bool {
         let mut state = self.state.lock();
         let led = state
@@ -89,7 +91,8 @@ impl Synced {
 }
 
 impl TxnService {
-    /// A command is about to report the state as of `ts`, so nothing may be committed at or before it any more.
+    /// Raises `max_ts` before a command reports the state as of `ts`, so that nothing can commit at
+    /// or before `ts` afterwards.
     pub(super) fn raise_max_ts(&self, ts: Timestamp) {
         if !planted!(ObservedWithoutMaxTs) {
             self.in_flight.raise(ts);
@@ -133,7 +136,7 @@ impl TxnService {
         Ok(state.safe)
     }
 
-    /// Refuses a timestamp that region 1 has not given out yet.
+    /// Refuses a timestamp that region 1 has not allocated yet.
     pub(super) async fn check_not_future(&self, ts: Timestamp, deadline: Duration) -> Result<()> {
         let is_ahead = || ts.physical_ms() > self.synced.newest_ts().physical_ms() + AHEAD_MS_MAX;
         if !is_ahead() || planted!(FutureTimestampAccepted) {
@@ -149,7 +152,8 @@ impl TxnService {
         }
     }
 
-    /// As [`TxnService::check_not_future`], where the maximum has a meaning of its own.
+    /// Like [`TxnService::check_not_future`], but allows `Timestamp::MAX`, which reads the latest
+    /// version.
     pub(super) async fn check_read_ts(&self, ts: Timestamp, deadline: Duration) -> Result<()> {
         match ts {
             Timestamp::MAX => Ok(()),
@@ -157,13 +161,15 @@ impl TxnService {
         }
     }
 
-    /// A timestamp that region 1 gives out during this call. It also refreshes the safe points.
+    /// Returns a timestamp that region 1 allocates during this call. Also refreshes the safe
+    /// points.
     pub(crate) async fn current_ts(&self, deadline: Duration) -> Result<Timestamp> {
         Box::pin(self.sync(deadline)).await?;
         Ok(self.synced.newest_ts())
     }
 
-    /// Completes when a request that was sent after this call has succeeded. Concurrent callers share it.
+    /// Completes when a request that was sent after this call has succeeded. Concurrent callers
+    /// share that request.
     async fn sync(&self, deadline: Duration) -> Result<()> {
         let deadline = deadline.min(self.host.now() + SYNC_TIME);
         let unavailable =

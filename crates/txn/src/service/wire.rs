@@ -11,13 +11,14 @@ type Responder = fn(Option<errorpb::Error>, Vec<KeyError>) -> Response;
 /// A command was not served.
 #[derive(Debug)]
 pub struct Refused {
-    /// Why.
+    /// Why the command was not served.
     pub refusal: Refusal,
     respond: Responder,
 }
 
 impl Refused {
-    /// The response for the client. `convert` returns the region error for a refusal, or else the text of its `abort`.
+    /// Builds the response for the client. `convert` turns the refusal into a region error, or else
+    /// into the text of an `abort`.
     pub fn into_response(
         self,
         convert: impl FnOnce(Refusal) -> Result<errorpb::Error, String>,
@@ -49,7 +50,8 @@ impl Refused {
     /// If the command is not transactional.
     pub fn later(request: &Request) -> impl FnOnce(Refusal) -> Refused + use<> {
         let respond = error_responder(request);
-        // The Go client ignores this call's own error, and takes a response without locks for a rollback.
+        // The Go client ignores this call's key error, and would mistake a response without locks
+        // for a rollback.
         let needs_region_error = matches!(request, Request::CheckSecondaryLocks(_));
         move |refusal| Refused {
             refusal: match refusal {
@@ -61,7 +63,8 @@ impl Refused {
     }
 }
 
-/// The Rust client ignores a call's own error in scans and batch gets, and would report no rows. It reads the pairs'.
+/// Repeats errors as pairs. In scans and batch gets, the Rust client reads only the errors of
+/// pairs, and would otherwise report no rows.
 fn error_pairs(errors: &[KeyError]) -> Vec<KvPair> {
     let pair = |error: &KeyError| KvPair {
         key: error
@@ -77,7 +80,7 @@ fn error_pairs(errors: &[KeyError]) -> Vec<KvPair> {
 
 macro_rules! commands {
     ($($command:ident $name:literal |$errors:ident| $response:ident { $($field:ident: $value:expr),+ })*) => {
-        /// A command's name in the metrics; `None`: it is not transactional.
+        /// Returns a command's name in the metrics, or `None` if it is not transactional.
         #[must_use]
         pub fn call_name(request: &Request) -> Option<&'static str> {
             match request {
@@ -86,7 +89,7 @@ macro_rules! commands {
             }
         }
 
-        /// The context of a transactional command.
+        /// Returns the context of a transactional command.
         #[must_use]
         pub fn context_of(request: &Request) -> Option<&Context> {
             match request {

@@ -57,8 +57,9 @@ impl TxnService {
             }
             staged => staged?,
         };
-        // A key without a conflict check can hold a computed commit timestamp that region 1 has not reached yet. A
-        // commit above it would be invisible to the next transaction, and one in two phases could overwrite it.
+        // A key without a conflict check can hold a computed commit timestamp that region 1 has not
+        // reached yet, so fetch a new timestamp first. Otherwise a commit above it would be
+        // invisible to the next transaction, and a two-phase commit could overwrite it.
         if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
             self.current_ts(target.deadline()).await?;
         }
@@ -97,7 +98,7 @@ impl TxnService {
         Ok(response)
     }
 
-    /// Returns the keys to latch.
+    /// Validates a prewrite, and returns the keys to latch.
     fn check_prewrite(
         &self,
         target: &Target,
@@ -119,7 +120,7 @@ impl TxnService {
                 mutation.op
             )));
         }
-        // Lock resolvers must be able to check them.
+        // Lock resolvers must be able to check the secondary keys.
         if request.use_async_commit {
             request
                 .secondaries
@@ -178,7 +179,8 @@ impl TxnService {
         Ok(BatchRollbackResponse::default())
     }
 
-    /// Checks the timestamps of a status check, and raises `max_ts`: the caller may go on to read at any of them.
+    /// Validates the timestamps of a status check, and raises `max_ts`, because the caller may then
+    /// read at any of them.
     async fn observe(&self, target: &Target, lock_ts: u64, others: [u64; 2]) -> Result<()> {
         let highest = others
             .into_iter()
@@ -190,8 +192,9 @@ impl TxnService {
         Ok(())
     }
 
-    /// What the maximum timestamp means for a transaction's locks. A client's GC sends it for every lock before the
-    /// point that it wants, but only those up to the safe point are certainly abandoned.
+    /// Returns the timestamp to use for expiry when a client sends `Timestamp::MAX`. A client's GC
+    /// sends it for every lock before its desired safe point, but only locks up to the actual safe
+    /// point are certainly abandoned.
     async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
         let is_abandoned =
             || start_ts <= self.safe_points().txn || planted!(MaximumExpiresLiveLock);
@@ -216,7 +219,7 @@ impl TxnService {
             .await?;
         let start_ts = Timestamp(request.start_version);
         let current_ts = match Timestamp(request.current_ts) {
-            // The caller asks for a rollback whatever the TTL is.
+            // The caller requests a rollback regardless of the TTL.
             Timestamp::ZERO => Timestamp::MAX,
             Timestamp::MAX => self.gc_expiry_ts(target, start_ts).await?,
             current_ts => current_ts,
@@ -256,7 +259,8 @@ impl TxnService {
             check_txn_status::check_txn_status(reader, &request, safe)
         });
         let result = checked.await.map(|(status, _)| status);
-        // Only an error stops a client's GC. Given the lock, it would release or roll back the other keys.
+        // Only an error stops a client's GC. If it got the lock instead, it would release or roll
+        // back the other keys.
         let may_be_alive = match &result {
             Ok(status) => (status.lock_info.as_ref())
                 .is_some_and(|lock| !is_expired(start_ts, lock.lock_ttl, current_ts)),

@@ -1,4 +1,5 @@
-//! Requests and records that must fail their call, in the field where clients look, and write nothing.
+//! Invalid requests and corrupt records. Each call must write nothing, and report its error in the
+//! field that clients check.
 
 use prost::Message;
 use strata_proto::kvrpcpb::Op;
@@ -65,7 +66,7 @@ fn bad_input_future_timestamps() {
 }
 
 #[test]
-fn bad_input_collected_start_timestamps() {
+fn bad_input_timestamps_below_the_safe_point_are_refused() {
     let cluster = Cluster::new();
     cluster.script("write 10 20 a=1\nsafe_points 30 30");
     let lines = [
@@ -104,7 +105,7 @@ fn bad_input_start_timestamp_zero() {
 }
 
 #[test]
-fn bad_input_commit_before_its_start() {
+fn bad_input_commit_ts_not_after_start_ts_is_refused() {
     let cluster = Cluster::new();
     cluster.script("prewrite 10 a=1\nprewrite 11 b=1");
     let lines = [
@@ -250,7 +251,7 @@ fn bad_input_mutations_that_exceed_an_entry() {
 }
 
 #[test]
-fn bad_input_responses_that_are_too_large_fail_instead_of_being_cut() {
+fn bad_input_oversized_response_fails_instead_of_being_truncated() {
     let (cluster, half) = (Cluster::new(), RESPONSE_BYTES_MAX / 2 + 1);
     cluster.script(&format!("write 10 20 a=v*{half} b=v*{half}"));
     assert_all_refused(
@@ -390,7 +391,7 @@ fn bad_input_missing_long_value_fails_the_read() {
 }
 
 #[test]
-fn bad_input_excludes_the_extremes_that_have_a_meaning() {
+fn bad_input_checks_accept_meaningful_extreme_values() {
     script(
         "prewrite 10 a=1 --async --max-commit=max --ttl=max => ok min_commit=11
          prewrite 10 b=1 --1pc --max-commit=999999ms => ok one_pc_commit=11

@@ -11,7 +11,7 @@ use std::path::Path;
 use crate::harness::Cluster;
 use script::Script;
 
-/// The script with the output that it really has.
+/// Runs a script, and returns its text with the actual output.
 fn run_script(text: &str) -> String {
     assert!(
         text.starts_with("# "),
@@ -58,17 +58,17 @@ fn run_directory(subject: &str) {
 }
 
 #[test]
-fn anomalies() {
+fn anomaly_scripts_match_their_golden_output() {
     run_directory("anomalies");
 }
 
 #[test]
-fn protocol() {
+fn protocol_scripts_match_their_golden_output() {
     run_directory("protocol");
 }
 
 #[test]
-fn a_changed_output_is_noticed() {
+fn script_runner_recomputes_the_output() {
     let script =
         |output| format!("# Shows that the output is computed.\nget 10 a\n---\n{output}\n");
     assert_eq!(run_script(&script("nonsense")), script("get 10 -> none"));

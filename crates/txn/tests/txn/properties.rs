@@ -9,14 +9,15 @@ use strata_storage::Cf;
 
 use crate::harness::{CALL_TIME, Cluster, Line, bytes, ms};
 
-/// Prefixes of each other, on both sides of the eight bytes of an encoded group.
+/// Keys that are prefixes of each other, both shorter and longer than an eight-byte encoding group.
 const KEYS: [&str; 6] = ["a", "aaaaaaaa", "a*9", "ab", "b", "c"];
 
 fn below(random: &mut Mutator, bound: u64) -> u64 {
     *random.pick(&(0..bound).collect::<Vec<_>>())
 }
 
-/// The value that each commit left, by key and commit timestamp, and the start timestamps of the locks that block.
+/// The expected state: committed values by key and commit timestamp, and the start timestamps of
+/// blocking locks.
 #[derive(Default)]
 struct Model {
     versions: BTreeMap<(&'static str, u64), Option<String>>,
@@ -25,7 +26,8 @@ struct Model {
 }
 
 impl Model {
-    /// Runs transactions on both sides. Some keys get runs that are long enough for the seeks of scans and gets.
+    /// Runs transactions on both the cluster and the model. Some keys get enough versions to make
+    /// scans and gets seek.
     fn grow(&mut self, cluster: &Cluster, random: &mut Mutator) {
         for _ in 0..12 {
             let (key, kinds) = (
@@ -251,7 +253,7 @@ fn fuzz_requests_end_in_time_and_leave_only_locks_that_can_be_resolved() {
 }
 
 #[test]
-fn fuzz_damaged_records_fail_calls_and_never_the_process() {
+fn fuzz_corrupt_records_fail_calls_without_crashing() {
     strata_fuzz::run("txn records", 400, |random| {
         let cluster = Cluster::new();
         cluster.script("write 1 2 a=1 b=v*300\nwrite 3 4 lock:a\nrollback 5 b\nprewrite 10 a=1 b=v*300 --async --secondaries=b => ok ...");

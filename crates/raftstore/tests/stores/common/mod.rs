@@ -1,5 +1,5 @@
-//! A few stores stepped in one thread, with virtual time and a perfect network unless a
-//! test cuts it.
+//! A few stores stepped on one thread, with virtual time and a network that is reliable unless a
+//! test partitions it.
 
 #![allow(dead_code)]
 
@@ -25,10 +25,10 @@ use strata_storage::snapshot::{MemFiles, Offered, SnapshotManager, from_raft};
 use strata_storage::{Engine, Engines, MemEngine};
 
 pub const TICK: Duration = Duration::from_millis(50);
-/// Wall clock at the virtual time 0.
+/// The wall clock at virtual time 0.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// Appends each request to the record "log" and answers with its length.
+/// A state machine that appends each request to the record "log" and returns the new length.
 pub struct Journal;
 
 impl SystemStateMachine for Journal {
@@ -51,17 +51,17 @@ pub type Outcome = std::result::Result<RegionResponse, Error>;
 pub struct Node {
     pub core: StoreCore<MemEngine>,
     pub engines: Engines<MemEngine>,
-    /// Log batches are written and answered only while this holds.
+    /// While false, log batches are held instead of written.
     pub disk_works: bool,
-    /// Apply work is done only while this holds.
+    /// While false, apply work is held.
     pub apply_works: bool,
-    /// The kv engine is written only while this holds.
+    /// While false, writes to the data engine are held.
     pub data_works: bool,
-    /// Log entries are fetched only while this holds.
+    /// While false, log fetches are held.
     pub fetches_work: bool,
     pub held: VecDeque<StoreEffect>,
     pub workers: Workers<MemEngine>,
-    /// Jobs are done only while this holds.
+    /// While false, worker jobs are held.
     pub jobs_work: bool,
     pub files: MemFiles,
 }
@@ -71,19 +71,19 @@ pub struct Cluster {
     pub regions: Vec<Region>,
     pub now: Duration,
     pub wall_offset_ms: BTreeMap<u64, u64>,
-    /// Stores whose messages are lost both ways.
+    /// Stores whose incoming and outgoing messages are dropped.
     pub cut: BTreeSet<u64>,
-    /// Stores to which no entries arrive, though all else does.
+    /// Stores that receive all messages except those with entries.
     pub no_entries_to: BTreeSet<u64>,
-    /// Stores that know nothing of what messages say beside the protocol.
+    /// Stores that act like earlier versions: they neither send nor read a message's `extra_ctx`.
     pub earlier_versions: BTreeSet<u64>,
     pub options: StoreOptions,
-    /// Whether snapshots arrive and are answered.
-    pub answer_snapshots: bool,
-    /// Those that were not, with the stores from which and to which they went.
-    pub late_snapshots: Vec<(u64, u64, RaftMessage)>,
+    /// Whether snapshots are delivered and their senders notified.
+    pub deliver_snapshots: bool,
+    /// Undelivered snapshots, each with its source and destination store.
+    pub undelivered_snapshots: Vec<(u64, u64, RaftMessage)>,
     pub reports: Vec<strata_proto::pdpb::RegionHeartbeatRequest>,
-    /// Splits that stores have asked for.
+    /// Splits that stores have requested.
     pub splits: Vec<strata_raftstore::SplitProposal>,
 }
 
@@ -106,8 +106,8 @@ impl Cluster {
             no_entries_to: BTreeSet::new(),
             earlier_versions: BTreeSet::new(),
             options,
-            answer_snapshots: true,
-            late_snapshots: Vec::new(),
+            deliver_snapshots: true,
+            undelivered_snapshots: Vec::new(),
             reports: Vec::new(),
             splits: Vec::new(),
         };
@@ -162,12 +162,12 @@ impl Cluster {
         }
     }
 
-    /// Hands one event to a store and carries out everything that follows from it.
+    /// Delivers one event to a store and executes all resulting effects.
     pub fn event(&mut self, id: u64, event: StoreEvent) {
         self.events(id, vec![event]);
     }
 
-    /// Hands several events to a store as one drain.
+    /// Delivers several events to a store as one batch.
     pub fn events(&mut self, id: u64, events: Vec<StoreEvent>) {
         let mut queue = VecDeque::new();
         let now = self.clock(id);
@@ -175,19 +175,19 @@ impl Cluster {
             return;
         };
         for effect in node.core.handle_all(now, events) {
-            self.carry_out(id, effect, &mut queue);
+            self.execute_effect(id, effect, &mut queue);
         }
         self.drain(queue);
     }
 
-    /// Carries out one effect and all that follows from it.
-    pub fn carry_out_one(&mut self, id: u64, effect: StoreEffect) {
+    /// Executes one effect and all effects that result from it.
+    pub fn run_effect(&mut self, id: u64, effect: StoreEffect) {
         let mut queue = VecDeque::new();
-        self.carry_out(id, effect, &mut queue);
+        self.execute_effect(id, effect, &mut queue);
         self.drain(queue);
     }
 
-    /// Carries out events in order until nothing follows from them.
+    /// Handles events in order until the queue is empty.
     fn drain(&mut self, mut queue: VecDeque<(u64, StoreEvent)>) {
         while let Some((id, event)) = queue.pop_front() {
             let now = self.clock(id);
@@ -195,12 +195,17 @@ impl Cluster {
                 continue;
             };
             for effect in node.core.handle(now, event) {
-                self.carry_out(id, effect, &mut queue);
+                self.execute_effect(id, effect, &mut queue);
             }
         }
     }
 
-    fn carry_out(&mut self, id: u64, effect: StoreEffect, queue: &mut VecDeque<(u64, StoreEvent)>) {
+    fn execute_effect(
+        &mut self,
+        id: u64,
+        effect: StoreEffect,
+        queue: &mut VecDeque<(u64, StoreEvent)>,
+    ) {
         let now = self.now;
         let node = self.nodes.get_mut(&id).unwrap();
         match effect {
@@ -209,7 +214,7 @@ impl Cluster {
                 messages,
             } => {
                 if !self.cut.contains(&id) && !self.cut.contains(&to_store_id) {
-                    let deaf = self.no_entries_to.contains(&to_store_id);
+                    let drops_entries = self.no_entries_to.contains(&to_store_id);
                     let earlier = &self.earlier_versions;
                     let plain = earlier.contains(&id) || earlier.contains(&to_store_id);
                     let read = |mut one: RaftMessage| {
@@ -219,7 +224,7 @@ impl Cluster {
                     queue.extend(
                         messages
                             .into_iter()
-                            .filter(|one| !deaf || !has_entries(one))
+                            .filter(|one| !drops_entries || !has_entries(one))
                             .map(read)
                             .map(|one| (to_store_id, StoreEvent::Message(one))),
                     );
@@ -237,7 +242,7 @@ impl Cluster {
                         to_store_id,
                         messages,
                     };
-                    self.carry_out(id, send, queue);
+                    self.execute_effect(id, send, queue);
                 }
                 queue.push_back((id, StoreEvent::LogPersisted { shard, number }));
             }
@@ -282,7 +287,9 @@ impl Cluster {
             StoreEffect::SendSnapshot {
                 to_store_id,
                 message,
-            } if !self.answer_snapshots => self.late_snapshots.push((id, to_store_id, *message)),
+            } if !self.deliver_snapshots => {
+                self.undelivered_snapshots.push((id, to_store_id, *message))
+            }
             StoreEffect::SendSnapshot {
                 to_store_id,
                 message,
@@ -307,16 +314,16 @@ impl Cluster {
         }
     }
 
-    /// Takes the files of a snapshot from one store to another. False: they are gone.
+    /// Copies a snapshot's files to another store. Returns false if the files no longer exist.
     pub fn copy_snapshot(&self, from: u64, to: u64, message: &RaftMessage) -> bool {
         let snapshot = message.message.as_ref().unwrap().snapshot.as_ref();
         let meta = from_raft(snapshot.unwrap(), SnapshotForm::Memory).unwrap();
         let source = self.nodes[&from].core.snapshots();
-        let made = source
+        let generated = source
             .list()
             .into_iter()
             .find(|info| info.key.id == meta.id);
-        let Some(files) = made.and_then(|made| source.get(&made.key)) else {
+        let Some(files) = generated.and_then(|generated| source.get(&generated.key)) else {
             return false;
         };
         let target = self.nodes[&to].core.snapshots();
@@ -335,7 +342,7 @@ impl Cluster {
         true
     }
 
-    /// Ends a store's process by a power cut: what was not synced is lost.
+    /// Stops a store with a power cut, which loses all unsynced writes.
     pub fn power_cut(&mut self, id: u64) -> Engines<MemEngine> {
         let node = self.nodes.remove(&id).unwrap();
         Engines::new(
@@ -344,25 +351,25 @@ impl Cluster {
         )
     }
 
-    /// Lets a kv engine that was not written be written again.
+    /// Resumes writes to the data engine.
     pub fn release_data(&mut self, id: u64) {
         self.nodes.get_mut(&id).unwrap().data_works = true;
         self.release(id);
     }
 
-    /// Lets a stopped worker work again.
+    /// Resumes worker jobs.
     pub fn release_jobs(&mut self, id: u64) {
         self.nodes.get_mut(&id).unwrap().jobs_work = true;
         self.release(id);
     }
 
-    /// Lets a stopped disk work again.
+    /// Resumes log writes.
     pub fn release_disk(&mut self, id: u64) {
         self.nodes.get_mut(&id).unwrap().disk_works = true;
         self.release(id);
     }
 
-    /// Lets a stopped apply shard work again.
+    /// Resumes apply work.
     pub fn release_apply(&mut self, id: u64) {
         self.nodes.get_mut(&id).unwrap().apply_works = true;
         self.release(id);
@@ -371,12 +378,12 @@ impl Cluster {
     pub fn release(&mut self, id: u64) {
         let mut queue = VecDeque::new();
         while let Some(effect) = self.nodes.get_mut(&id).unwrap().held.pop_front() {
-            self.carry_out(id, effect, &mut queue);
+            self.execute_effect(id, effect, &mut queue);
         }
         self.drain(queue);
     }
 
-    /// Lets one tick pass on every store.
+    /// Advances every store by one tick.
     pub fn tick(&mut self) {
         self.now += TICK;
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
@@ -403,7 +410,7 @@ impl Cluster {
         panic!("not within 20 s: {what}");
     }
 
-    /// Store that leads a region according to a majority of stores that are not cut.
+    /// Returns a connected store that considers itself the region's leader.
     pub fn leader(&self, region_id: u64) -> Option<u64> {
         self.nodes.iter().find_map(|(id, node)| {
             let entry = node.core.local_regions().entry(region_id)?;
@@ -418,7 +425,7 @@ impl Cluster {
         });
     }
 
-    /// The user region that holds a key of API v1.
+    /// Returns the user region that contains an API v1 key.
     pub fn region_of(&self, key: &[u8]) -> u64 {
         let holds = |region: &&Region| {
             region.id != 1
@@ -428,7 +435,7 @@ impl Cluster {
         self.regions.iter().find(holds).unwrap().id
     }
 
-    /// Hands a request to a store; the receiver gets its result.
+    /// Sends a request to a store and returns a receiver for the result.
     pub fn send(&mut self, id: u64, region_id: u64, body: RequestBody) -> Receiver<Outcome> {
         let header = self.header(region_id);
         self.send_with(id, header, body)
@@ -460,7 +467,7 @@ impl Cluster {
         receiver
     }
 
-    /// Sends to the leader and waits for the answer.
+    /// Sends a request to the leader and waits for the response.
     pub fn call(&mut self, region_id: u64, body: RequestBody) -> Outcome {
         self.until("the region has a leader", |cluster| {
             cluster.leader(region_id).is_some()
@@ -477,7 +484,7 @@ impl Cluster {
             }
             self.tick();
         }
-        panic!("no answer within 5 s");
+        panic!("no response within 5 s");
     }
 
     pub fn put(&mut self, key: &str, value: &str) -> Outcome {
@@ -494,7 +501,7 @@ impl Cluster {
         }
     }
 
-    /// The value in a store's own engine, whoever leads; expiry is not judged.
+    /// Reads a value directly from a store's data engine, ignoring leadership and expiry.
     pub fn stored(&self, id: u64, key: &str) -> Option<String> {
         use strata_storage::{Cf, ReadView, keys, raw_value};
         let key = keys::raw_key(RawSpace::RawV1, key.as_bytes());
@@ -516,7 +523,7 @@ pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// A write of one command: key, value (none: delete) and time to live in seconds.
+/// Builds a one-command write from tuples of key, value (`None` deletes) and TTL in seconds.
 pub fn write(mutations: &[(&str, Option<&str>, u64)]) -> RequestBody {
     RequestBody::Write(vec![write_command(mutations)])
 }
@@ -575,14 +582,14 @@ pub fn written(result: Outcome) -> Vec<CommandOutcome> {
     }
 }
 
-/// A cluster of so many stores whose regions have leaders.
+/// Creates a cluster of `stores` stores and waits until every region has a leader.
 pub fn elected(stores: u64) -> Cluster {
     let mut cluster = Cluster::new(stores, StoreOptions::default());
     cluster.elect_all();
     cluster
 }
 
-/// The error of a request that must not be served.
+/// Returns the error of a request that must be refused.
 pub fn refused(result: Outcome) -> Error {
     match result {
         Err(error) => error,

@@ -1,9 +1,9 @@
-//! Changes of the membership: what is entered and left, what is refused, who leads meanwhile.
+//! Simple and joint membership changes, refused changes, and leadership during a change.
 
 use super::*;
 
 #[test]
-fn conf_change_simple_reaches_engines_directory_and_reports() {
+fn simple_conf_change_is_persisted_published_and_reported() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     written(cluster.put("a", "1"));
@@ -30,7 +30,7 @@ fn conf_change_simple_reaches_engines_directory_and_reports() {
         reported.max_by_key(|region| conf_ver(region)),
         Some(&region)
     );
-    // A learner's log counts for nothing: without the other voter there is no majority.
+    // A learner does not count towards the quorum, so a commit needs the other voter.
     written(cluster.put("a", "2"));
     let voter = (1..=3).find(|id| *id != leader && *id != other).unwrap();
     cluster.cut.insert(voter);
@@ -68,16 +68,16 @@ fn conf_change_with_a_stale_epoch_is_refused() {
         matches!(result, Err(Error::EpochNotMatch { .. })),
         "{result:?}"
     );
-    // Clients may go on with the old membership.
+    // Client requests with the old `conf_ver` are still served.
     header.deadline = cluster.now + Duration::from_secs(2);
     let response = cluster.send_with(leader, header, write(&[("a", Some("1"), 0)]));
     assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
 }
 
-/// Found by seed 1138 of the default swarm: a change that waited for the removal of a peer
-/// brought that peer back, whose store refuses an id that is used up.
+/// Regression test for seed 1138 of the default swarm. A change that was queued after a peer's
+/// removal added the peer again, but its store refuses to reuse the peer ID.
 #[test]
-fn conf_change_that_has_waited_for_another_is_not_for_what_that_made() {
+fn queued_conf_change_is_refused_if_the_epoch_has_changed() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);
@@ -101,7 +101,7 @@ fn conf_change_that_has_waited_for_another_is_not_for_what_that_made() {
 }
 
 #[test]
-fn conf_change_that_cannot_be_made_is_refused_by_the_leader() {
+fn invalid_conf_change_is_refused_by_the_leader() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, third]) = some_region(&cluster);
     let own = peer_on(&cluster, region_id, leader).id;
@@ -117,46 +117,45 @@ fn conf_change_that_cannot_be_made_is_refused_by_the_leader() {
     assert_eq!(voter, PeerChangeFault::NothingToDo { peer_id: peer });
     let second = refused(&mut cluster, region_id, &[change(AddVoter, 990, third)]);
     assert!(matches!(second, PeerChangeFault::OtherPeerOnStore { .. }));
-    // Two more voters without a log: a majority of five would wait for them only if one of
-    // the three were down; three of five have the log.
+    // The refused changes had no effect.
     let region = region_on(&cluster, leader, region_id).unwrap();
     assert_eq!(region.peers.len(), 3, "nothing has changed");
 }
 
-/// Both majorities decide in between, and the leader leaves the joint membership: also a
-/// leader that has come to office since.
+/// A joint configuration needs both majorities. The leader leaves it automatically, even if it was
+/// elected after the configuration was entered.
 #[test]
-fn conf_change_joint_is_entered_and_left_by_the_next_leader() {
+fn next_leader_completes_a_joint_conf_change() {
     let mut cluster = cluster(5);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
     let others: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
-    let (coming, going) = (others[0], others[1]);
-    let learner = peer_on(&cluster, region_id, coming).id;
-    let voter = peer_on(&cluster, region_id, going).id;
-    let demote = change(AddLearner, learner, coming);
+    let (promoted, demoted) = (others[0], others[1]);
+    let learner = peer_on(&cluster, region_id, promoted).id;
+    let voter = peer_on(&cluster, region_id, demoted).id;
+    let demote = change(AddLearner, learner, promoted);
     let start = changed(&mut cluster, region_id, &[demote]);
     cluster.run(Duration::from_millis(300));
 
-    // The leader does not apply: it cannot leave what it has entered.
+    // The leader stops applying, so it cannot leave the joint configuration.
     cluster.nodes.get_mut(&leader).unwrap().apply_works = false;
     let changes = vec![
-        change(AddVoter, learner, coming),
-        change(AddLearner, voter, going),
+        change(AddVoter, learner, promoted),
+        change(AddLearner, voter, demoted),
     ];
     let body = RequestBody::ChangePeers { changes };
     let response = cluster.send(leader, region_id, body);
     cluster.run(Duration::from_millis(300));
     assert!(response.try_recv().is_err());
-    let joint = region_on(&cluster, coming, region_id).unwrap();
+    let joint = region_on(&cluster, promoted, region_id).unwrap();
     let role = |region: &Region, store| find_peer_on(region, store).unwrap().role();
     assert_eq!(role(&joint, leader), Voter);
-    assert_eq!(role(&joint, coming), IncomingVoter);
-    assert_eq!(role(&joint, going), DemotingVoter);
+    assert_eq!(role(&joint, promoted), IncomingVoter);
+    assert_eq!(role(&joint, demoted), DemotingVoter);
     assert_eq!(conf_ver(&joint), conf_ver(&start) + 2);
-    assert_eq!(stored_region(&cluster, coming, region_id).1, joint);
+    assert_eq!(stored_region(&cluster, promoted, region_id).1, joint);
 
-    // Everybody restarts in the joint membership, but for the leader.
+    // All stores except the leader's restart in the joint configuration.
     let engines = cluster.power_cut(leader);
     for id in others {
         let engines = cluster.power_cut(id);
@@ -166,23 +165,23 @@ fn conf_change_joint_is_entered_and_left_by_the_next_leader() {
         cluster.leader(region_id).is_some()
     });
     cluster.until("the joint membership is left", |cluster| {
-        let region = region_on(cluster, coming, region_id).unwrap();
-        role(&region, coming) == Voter && role(&region, going) == Learner
+        let region = region_on(cluster, promoted, region_id).unwrap();
+        role(&region, promoted) == Voter && role(&region, demoted) == Learner
     });
     cluster.start(leader, engines);
     cluster.run(Duration::from_secs(2));
     for id in 1..=5 {
         let region = region_on(&cluster, id, region_id).unwrap();
         assert_eq!(conf_ver(&region), conf_ver(&joint) + 2, "store {id}");
-        assert_eq!(role(&region, going), Learner, "store {id}");
+        assert_eq!(role(&region, demoted), Learner, "store {id}");
     }
     written(cluster.put("a", "1"));
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
-/// While two majorities decide, one of them alone commits nothing.
+/// In a joint configuration, one majority alone cannot commit.
 #[test]
-fn conf_change_joint_needs_both_majorities() {
+fn joint_conf_change_needs_both_majorities() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, third]) = some_region(&cluster);
     let learner = peer_on(&cluster, region_id, other).id;
@@ -199,8 +198,8 @@ fn conf_change_joint_needs_both_majorities() {
     ];
     let response = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
     cluster.run(Duration::from_millis(200));
-    // Outgoing: leader and `third`; incoming: leader and `other`. Without `third`, the
-    // incoming half alone must not leave the joint membership.
+    // The outgoing voters are the leader and `third`; the incoming voters are the leader and
+    // `other`. Without `third`, the region must not leave the joint configuration.
     cluster.no_entries_to.insert(third);
     cluster.release_apply(leader);
     cluster.run(Duration::from_millis(300));
@@ -227,8 +226,8 @@ fn conf_change_joint_needs_both_majorities() {
     });
 }
 
-/// A leader that becomes a learner in a joint change leads until that is left, steps down,
-/// and is removed by the next one.
+/// A leader that is demoted by a joint change leads until the joint configuration is left. It then
+/// steps down, and the next leader removes it.
 #[test]
 fn conf_change_removes_leader() {
     let mut cluster = cluster(3);
@@ -266,10 +265,10 @@ fn conf_change_removes_leader() {
     );
 }
 
-/// Rule `change-committed-for-good`: a change of the region is not flushed. What a power cut takes of it each
-/// store applies again by itself, before it acts by what was.
+/// Rule `change-committed-for-good`: a region change is not flushed. If a power cut loses it, each
+/// store reapplies it from its own log before acting on the old region.
 #[test]
-fn crash_rule_region_change_comes_again() {
+fn crash_rule_lost_region_change_comes_again_from_the_log() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, third]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);
@@ -279,28 +278,25 @@ fn crash_rule_region_change_comes_again() {
     let changes = vec![change(AddLearner, peer.id, other)];
     let response = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
     cluster.run(Duration::from_millis(100));
-    // The batch is made and not written: nobody knows, on this store or elsewhere from it.
-    assert!(
-        response.try_recv().is_err(),
-        "answered before it is written"
-    );
+    // The batch is built but not written, so this store must not expose the change yet.
+    assert!(response.try_recv().is_err(), "responded before the write");
     let old = region_on(&cluster, leader, region_id).unwrap();
     assert!(old.peers.iter().all(|peer| peer.role() == Voter));
-    let news = |cluster: &Cluster| {
+    let is_reported = |cluster: &Cluster| {
         let reports = cluster.reports.iter();
         let regions = reports.filter_map(|report| report.region.as_ref());
         let of_region = regions.filter(|region| region.id == region_id);
         of_region.map(conf_ver).max().unwrap_or(0) > conf_ver(&old)
     };
-    assert!(!news(&cluster), "reported before it is written");
+    assert!(!is_reported(&cluster), "reported before it is written");
     cluster.release_data(leader);
     let region = match cluster.wait(&response) {
         Ok(RegionResponse::Region(region)) => region,
         result => panic!("{result:?}"),
     };
-    assert!(news(&cluster));
+    assert!(is_reported(&cluster));
 
-    // Answered and reported: power is cut on every store at once, and they come back alone.
+    // After the response and the report, cut power to all stores and restart them one by one.
     cluster.run(Duration::from_millis(200));
     let all = [leader, other, third];
     let engines = all.map(|id| cluster.power_cut(id));
@@ -308,7 +304,7 @@ fn crash_rule_region_change_comes_again() {
         let state = read_region_state(&engines.kv, region_id).unwrap().unwrap();
         assert_eq!(state.region.as_ref(), Some(&old), "store {id} has flushed");
         cluster.start(id, engines);
-        cluster.until("it is applied again", |cluster| {
+        cluster.until("the change is applied again", |cluster| {
             region_on(cluster, id, region_id).as_ref() == Some(&region)
         });
         if id != third {
@@ -322,10 +318,10 @@ fn crash_rule_region_change_comes_again() {
     assert_eq!(region_on(&cluster, next, region_id), Some(region));
 }
 
-/// A crash before the batch is written: the entry is applied again, and the membership of
-/// raft is the region's.
+/// After a crash before the batch is written, the entry is applied again, so the Raft core and the
+/// region agree on the membership.
 #[test]
-fn crash_rule_region_change_comes_again_unwritten() {
+fn crash_rule_unwritten_region_change_is_applied_again() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);

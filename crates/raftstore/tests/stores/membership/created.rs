@@ -1,10 +1,11 @@
-//! Peers that a message creates: by which message, with which vote, and how they become whole.
+//! Peers created by a message: which messages create them, how they vote, and how they are
+//! initialized.
 
 use super::*;
 
-/// A voter on a new store, from the request to the region that it leads.
+/// Follows a voter on a new store from the request that adds it until it leads the region.
 #[test]
-fn peer_created_by_message_becomes_whole_by_snapshot() {
+fn peer_created_by_message_is_initialized_by_a_snapshot() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     written(cluster.put("a", "1"));
@@ -27,7 +28,7 @@ fn peer_created_by_message_becomes_whole_by_snapshot() {
     written(cluster.put("a", "2"));
     assert_eq!(cluster.get("a").as_deref(), Some("2"));
 
-    // An old voter becomes a learner and goes.
+    // An old voter is demoted to a learner and removed.
     let old = region.peers[0];
     let demoted = change(AddLearner, old.id, old.store_id);
     changed(&mut cluster, region.id, &[demoted]);
@@ -36,7 +37,7 @@ fn peer_created_by_message_becomes_whole_by_snapshot() {
     cluster.until("the old peer is destroyed", |cluster| {
         is_gone(cluster, old.store_id, region.id)
     });
-    // And a newer peer takes its place on the same store.
+    // A newer peer replaces it on the same store.
     let added = change(AddLearner, 888_888, old.store_id);
     changed(&mut cluster, region.id, &[added]);
     cluster.until("the newer peer has the data", |cluster| {
@@ -58,7 +59,7 @@ fn peer_created_by_message_votes_and_waits_for_its_snapshot() {
     cluster.run(Duration::from_millis(400));
     assert!(
         has_peer(&cluster, spare, region.id),
-        "by the first heartbeat"
+        "the first heartbeat creates the peer"
     );
     let new = *find_peer_on(&changed, spare).unwrap();
     let local_regions = cluster.nodes[&spare].core.local_regions().load();
@@ -76,12 +77,12 @@ fn peer_created_by_message_votes_and_waits_for_its_snapshot() {
     );
     let metrics = cluster.nodes[&spare].core.metrics();
     assert_eq!(metrics.peers_created.get(), 1);
-    // The group goes on: a learner without a log holds nobody up.
+    // The group still commits: a learner without a log does not block it.
     written(cluster.put("a", "1"));
 }
 
 #[test]
-fn peer_created_by_message_only_by_a_message_that_may() {
+fn only_a_valid_first_message_creates_a_peer() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     let leader = cluster.leader(region.id).unwrap();
@@ -125,8 +126,8 @@ fn peer_created_by_message_only_by_a_message_that_may() {
     assert!(has_peer(&cluster, spare, region.id));
 }
 
-/// Rule `vote-read-first`: a peer that a message created has voted; created again after a crash, it
-/// still has.
+/// Rule `vote-read-first`: a peer created by a message remembers its vote when it is recreated
+/// after a crash.
 #[test]
 fn crash_rule_peer_created_by_message_keeps_vote() {
     let mut cluster = cluster(4);
@@ -136,7 +137,7 @@ fn crash_rule_peer_created_by_message_keeps_vote() {
         store_id: spare,
         ..metapb::Peer::default()
     };
-    // The leader of the region says nothing to it: only the test does.
+    // Isolate the store, so that it receives messages only from the test.
     cluster.cut.insert(spare);
     let (first, second) = (region.peers[0], region.peers[1]);
     let ask = |from| first_message(&region, (from, to), 9, vote_request(50, false));
@@ -146,9 +147,12 @@ fn crash_rule_peer_created_by_message_keeps_vote() {
 
     let engines = cluster.power_cut(spare);
     cluster.start(spare, engines);
-    assert!(!has_peer(&cluster, spare, region.id), "nothing names it");
-    // Created by the other candidate's request. It is quiet for an election timeout; what
-    // it is asked then meets the vote of before the crash.
+    assert!(
+        !has_peer(&cluster, spare, region.id),
+        "no region record names the peer"
+    );
+    // The other candidate's request recreates the peer, which ignores vote requests for an election
+    // timeout. After that, its vote from before the crash must still hold.
     for _ in 0..3 {
         cluster.event(spare, StoreEvent::Message(ask(second)));
         cluster.run(Duration::from_secs(1));
@@ -162,9 +166,9 @@ fn crash_rule_peer_created_by_message_keeps_vote() {
     );
 }
 
-/// Rule `covered-range-waits`: while a live region covers the range of a message, no peer comes of it,
-/// and the vote that lies in the raft engine under its region's id stays. Once the range is
-/// free, the peer is created and has that vote.
+/// Rule `covered-range-waits`: a message creates no peer while a live region covers its range, and
+/// the vote stored under its region ID in the Raft engine is kept. Once the range is free, the peer
+/// is created with that vote.
 #[test]
 fn crash_rule_uncreated_child_is_held_and_keeps_its_vote() {
     let mut cluster = cluster(3);
@@ -173,7 +177,7 @@ fn crash_rule_uncreated_child_is_held_and_keeps_its_vote() {
     let parent = parent.unwrap().clone();
     let id = 2;
     cluster.cut.insert(id);
-    // A child as a split would make it, of which this store has not heard.
+    // The child region of a split that this store has not applied.
     let child = Region {
         id: 5000,
         end_key: parent.end_key.clone(),
@@ -210,7 +214,7 @@ fn crash_rule_uncreated_child_is_held_and_keeps_its_vote() {
     let kept = metrics.messages_held.get() - metrics.messages_dropped_held.get();
     assert!(kept <= 16, "{kept} messages are held of one region");
 
-    // The parent goes: what was held creates the child, which has voted already.
+    // Once the parent is destroyed, the held messages create the child, which has already voted.
     let own = *find_peer_on(&parent, id).unwrap();
     cluster.event(id, StoreEvent::Message(tombstone_message(&parent, own, 99)));
     assert!(is_gone(&cluster, id, parent_id));
@@ -224,12 +228,16 @@ fn crash_rule_uncreated_child_is_held_and_keeps_its_vote() {
     );
     cluster.event(id, StoreEvent::Message(ask(10)));
     let later = hard_state(&cluster, id, child.id).unwrap();
-    assert_eq!((later.term, later.vote), (10, from.id), "it is not dead");
+    assert_eq!(
+        (later.term, later.vote),
+        (10, from.id),
+        "the peer votes in a later term"
+    );
 }
 
-/// What was held for long creates nothing: its sender has long asked again.
+/// A message that was held for too long creates no peer, because its sender has retried since.
 #[test]
-fn uncreated_child_is_forgotten_after_a_while() {
+fn held_messages_for_an_uncreated_child_expire() {
     let mut cluster = cluster(3);
     let parent_id = cluster.region_of(b"a");
     let parent = cluster.regions.iter().find(|region| region.id == parent_id);

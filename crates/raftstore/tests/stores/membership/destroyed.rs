@@ -1,9 +1,9 @@
-//! Peers that are destroyed: what goes, what stays, and in which order.
+//! Destroying peers: what is deleted, in which order, and what is kept.
 
 use super::*;
 
 #[test]
-fn peer_destroyed_leaves_tombstone() {
+fn destroyed_peer_leaves_a_tombstone() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     written(cluster.put("a", "1"));
@@ -19,12 +19,12 @@ fn peer_destroyed_leaves_tombstone() {
     assert_eq!(state, PeerState::Tombstone);
     assert_eq!(tombstone.region_epoch, region.region_epoch);
     assert_eq!(find_peer_on(&tombstone, other).unwrap().id, peer.id);
-    // Every other region of the store goes on.
+    // Writes still succeed.
     written(cluster.put("b", "2"));
     assert_eq!(cluster.leader(region_id), Some(leader));
 
-    // No message for the old peer brings it back, however late and of whatever epoch; one
-    // for a newer peer creates that one.
+    // No message to the old peer recreates it, regardless of its epoch. A message to a newer peer
+    // creates the newer peer.
     let beat = |to: metapb::Peer, conf_ver| heartbeat(&region, leader, to, conf_ver);
     for conf_ver in [1, conf_ver(&region), 99] {
         cluster.event(other, StoreEvent::Message(beat(peer, conf_ver)));
@@ -35,23 +35,26 @@ fn peer_destroyed_leaves_tombstone() {
         ..peer
     };
     cluster.event(other, StoreEvent::Message(beat(newer, conf_ver(&region))));
-    assert!(!has_peer(&cluster, other, region_id), "of the same epoch");
+    assert!(
+        !has_peer(&cluster, other, region_id),
+        "the epoch is not newer"
+    );
     cluster.event(
         other,
         StoreEvent::Message(beat(newer, conf_ver(&region) + 1)),
     );
     assert!(has_peer(&cluster, other, region_id));
-    // The tombstone survives a restart, and so does what it forbids.
+    // The tombstone survives a restart and still blocks the old peer.
     let engines = cluster.power_cut(other);
     cluster.start(other, engines);
     cluster.event(other, StoreEvent::Message(beat(peer, 99)));
     assert!(!has_peer(&cluster, other, region_id));
 }
 
-/// The log gc worker answers a job of a peer that was destroyed meanwhile: the region's newer
-/// peer takes no notice.
+/// The log GC worker completes a job for a peer that has since been destroyed. The region's newer
+/// peer ignores the result.
 #[test]
-fn peer_destroyed_while_its_log_is_deleted() {
+fn newer_peer_ignores_log_gc_result_of_a_destroyed_peer() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);
@@ -74,10 +77,10 @@ fn peer_destroyed_while_its_log_is_deleted() {
     assert!(has_peer(&cluster, other, region_id));
 }
 
-/// A peer that is removed while it installs a snapshot: the install ends first, or it would
-/// write over the tombstone.
+/// If a peer is removed while it installs a snapshot, the installation finishes first. Otherwise it
+/// would overwrite the tombstone.
 #[test]
-fn peer_destroyed_in_the_middle_of_an_install() {
+fn peer_is_destroyed_only_after_its_snapshot_is_installed() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     written(cluster.put("a", "1"));
@@ -90,9 +93,9 @@ fn peer_destroyed_in_the_middle_of_an_install() {
         state.is_some_and(|state| state.state() == PeerState::Applying)
     });
     let own = *find_peer_on(&region, spare).unwrap();
-    let word = tombstone_message(&region, own, conf_ver(&region) + 1);
+    let removal = tombstone_message(&region, own, conf_ver(&region) + 1);
     cluster.cut.insert(spare);
-    cluster.event(spare, StoreEvent::Message(word));
+    cluster.event(spare, StoreEvent::Message(removal));
     cluster.run(Duration::from_millis(200));
     assert_eq!(
         stored_region(&cluster, spare, region.id).0,
@@ -105,11 +108,11 @@ fn peer_destroyed_in_the_middle_of_an_install() {
     assert_eq!(cluster.stored(spare, "a"), None);
 }
 
-/// Rule `tombstone-before-log`: power is cut behind each step of a destroy. What is left is a live region
-/// with all of its log, or a destroy that the start finishes; never data or votes of a peer
-/// that is gone.
+/// Rule `tombstone-before-log`: power is cut after each step of destroying a peer. The result is
+/// either a live peer with its complete log, or a partly destroyed peer that startup cleans up. No
+/// data or votes of a destroyed peer remain.
 #[test]
-fn crash_rule_destroy() {
+fn crash_rule_destroy_recovers_from_a_power_cut_at_any_step() {
     for step in 0..=4 {
         let mut cluster = cluster(3);
         let (region_id, leader, [other, _]) = some_region(&cluster);
@@ -119,7 +122,7 @@ fn crash_rule_destroy() {
         let own = peer_on(&cluster, region_id, other);
         cluster.cut.insert(other);
         let node = cluster.nodes.get_mut(&other).unwrap();
-        // So that the entries are here after the power cut as well.
+        // Make sure that the applied writes survive the power cut.
         node.engines.kv.make_durable().unwrap();
         match step {
             0 => node.data_works = false,
@@ -127,8 +130,8 @@ fn crash_rule_destroy() {
             2 => node.jobs_work = false,
             _ => {}
         }
-        let word = tombstone_message(&region, own, 99);
-        cluster.event(other, StoreEvent::Message(word.clone()));
+        let removal = tombstone_message(&region, own, 99);
+        cluster.event(other, StoreEvent::Message(removal.clone()));
         let response = cluster.send(other, region_id, get("a"));
         let result = cluster.wait(&response);
         assert!(
@@ -150,7 +153,7 @@ fn crash_rule_destroy() {
         let found = (state.state(), log.is_some(), applied.is_some());
         assert_eq!(found, expected, "step {step}");
 
-        // A vote of a newer peer, which a message has created since, is not the old one's.
+        // Startup must keep the vote of a newer peer that a message has created since.
         if step == 4 {
             let vote = HardState {
                 term: 30,
@@ -168,7 +171,7 @@ fn crash_rule_destroy() {
         cluster.start(other, engines);
         assert_eq!(has_peer(&cluster, other, region_id), step == 0);
         if step == 0 {
-            cluster.event(other, StoreEvent::Message(word));
+            cluster.event(other, StoreEvent::Message(removal));
         }
         if step == 4 {
             let kept = hard_state(&cluster, other, region_id).unwrap();

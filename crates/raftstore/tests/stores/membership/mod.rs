@@ -1,4 +1,4 @@
-//! Changes of a region's peers on whole stores: who votes, who is created, who goes.
+//! Membership changes on complete stores: voting rights, and the creation and removal of peers.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ mod created;
 mod destroyed;
 mod stale;
 
-/// Stale peers ask after a second.
+/// Creates a cluster whose peers check whether they are stale after one second without a leader.
 fn cluster(stores: u64) -> Cluster {
     let options = StoreOptions {
         peer_stale_time: Duration::from_secs(1),
@@ -48,7 +48,7 @@ fn change_peers(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -
     cluster.call(region_id, RequestBody::ChangePeers { changes })
 }
 
-/// The region after a change that must succeed.
+/// Makes a change that must succeed, and returns the resulting region.
 fn changed(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -> Region {
     match change_peers(cluster, region_id, changes) {
         Ok(RegionResponse::Region(region)) => region,
@@ -63,14 +63,14 @@ fn refused(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -> Pee
     }
 }
 
-/// The region as a store's directory has it.
+/// Returns the region from a store's `LocalRegions`.
 fn region_on(cluster: &Cluster, id: u64, region_id: u64) -> Option<Region> {
     let node = cluster.nodes.get(&id)?;
     let entry = node.core.local_regions().entry(region_id)?;
     Some((*entry.region).clone())
 }
 
-/// The region as a store's engine has it.
+/// Returns the region's state from a store's data engine.
 fn stored_region(cluster: &Cluster, id: u64, region_id: u64) -> (PeerState, Region) {
     let kv = &cluster.nodes[&id].engines.kv;
     let state = read_region_state(kv, region_id).unwrap().unwrap();
@@ -86,7 +86,7 @@ fn conf_ver(region: &Region) -> u64 {
     region.region_epoch.unwrap().conf_ver
 }
 
-/// True if one of the store's shards owns a peer of the region.
+/// Returns whether one of the store's shards owns a peer of the region.
 fn has_peer(cluster: &Cluster, id: u64, region_id: u64) -> bool {
     let shards = cluster.nodes[&id].core.shards();
     let mut peers = shards.iter().flat_map(|shard| shard.peers());
@@ -98,7 +98,7 @@ fn peer_on(cluster: &Cluster, region_id: u64, store_id: u64) -> metapb::Peer {
     *find_peer_on(region.unwrap(), store_id).unwrap()
 }
 
-/// A region, its leader's store, and the two other stores with a peer.
+/// Returns a region ID, the store of its leader, and the stores of its two followers.
 fn some_region(cluster: &Cluster) -> (u64, u64, [u64; 2]) {
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -108,7 +108,7 @@ fn some_region(cluster: &Cluster) -> (u64, u64, [u64; 2]) {
     (region_id, leader, [others[0], others[1]])
 }
 
-/// True if nothing of the region's log and hard state is in a store's raft engine.
+/// Returns whether a store's Raft engine has neither a log nor a hard state for the region.
 fn no_raft_state(cluster: &Cluster, id: u64, region_id: u64) -> bool {
     let raft = &cluster.nodes[&id].engines.raft;
     let entry = raft
@@ -117,7 +117,7 @@ fn no_raft_state(cluster: &Cluster, id: u64, region_id: u64) -> bool {
     read_raft_state(raft, region_id).unwrap().is_none() && entry.is_none()
 }
 
-/// True if a store has destroyed its peer of the region whole, and shows it nowhere.
+/// Returns whether a store has completely destroyed its peer of the region.
 fn is_gone(cluster: &Cluster, id: u64, region_id: u64) -> bool {
     let kv = &cluster.nodes[&id].engines.kv;
     let state = read_region_state(kv, region_id).unwrap();
@@ -143,7 +143,7 @@ fn tombstone_message(region: &Region, to: metapb::Peer, conf_ver: u64) -> RaftMe
     }
 }
 
-/// A leader's first heartbeat to a peer.
+/// Builds a leader's first heartbeat to a peer.
 fn heartbeat(region: &Region, leader: u64, to: metapb::Peer, conf_ver: u64) -> RaftMessage {
     let from = *find_peer_on(region, leader).unwrap();
     first_message(
@@ -199,14 +199,14 @@ fn vote_request(term: u64, pre_vote: bool) -> Message {
     }
 }
 
-/// The hard state of a region in a store's raft engine.
+/// Returns a region's hard state from a store's Raft engine.
 fn hard_state(cluster: &Cluster, id: u64, region_id: u64) -> Option<HardState> {
     let raft = &cluster.nodes[&id].engines.raft;
     let state = read_raft_state(raft, region_id).unwrap()?;
     state.hard_state
 }
 
-/// A region of three of four stores, and the store without a peer.
+/// Returns a region with peers on three of four stores, and the ID of the fourth store.
 fn region_and_spare_store(cluster: &Cluster) -> (Region, u64) {
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -215,7 +215,7 @@ fn region_and_spare_store(cluster: &Cluster) -> (Region, u64) {
     (region, spare.unwrap())
 }
 
-/// No store makes or installs snapshots from now on.
+/// Stops all stores from generating and installing snapshots.
 fn hold_jobs(cluster: &mut Cluster) {
     for node in cluster.nodes.values_mut() {
         node.jobs_work = false;

@@ -1,11 +1,12 @@
-//! Removed peers that did not hear of it: how they learn, and from whom they do not.
+//! Stale peers, which missed their own removal: how they learn of it, and which messages they
+//! ignore.
 
 use super::*;
 
-/// A removed learner that did not hear of it asks when it has been without a leader, and is
-/// told. A member that asks goes on.
+/// A learner that missed its removal asks the other peers after some time without a leader, and is
+/// told that it was removed. A peer that asks but is still a member keeps running.
 #[test]
-fn stale_peer_collected() {
+fn stale_peer_is_collected_after_asking_the_other_peers() {
     let mut cluster = cluster(3);
     let (region_id, _, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);
@@ -20,7 +21,7 @@ fn stale_peer_collected() {
     cluster.run(Duration::from_secs(2));
     assert!(
         has_peer(&cluster, other, region_id),
-        "nobody can have told it"
+        "the peer cannot know of its removal yet"
     );
     let metrics = cluster.nodes[&other].core.metrics().clone();
     assert!(metrics.stale_checks.get() > 0);
@@ -28,7 +29,7 @@ fn stale_peer_collected() {
     cluster.until("the stale peer is destroyed", |cluster| {
         is_gone(cluster, other, region_id)
     });
-    // The others of that store were without a leader as well, and are members.
+    // The store's other peers also had no leader, but they are still members.
     for region in cluster.regions.clone() {
         let stays = region.id != region_id && find_peer_on(&region, other).is_some();
         assert!(!stays || has_peer(&cluster, other, region.id), "{region:?}");
@@ -36,9 +37,9 @@ fn stale_peer_collected() {
     written(cluster.put("a", "1"));
 }
 
-/// A removed voter asks for votes: that is answered in the same way, at once.
+/// A removed voter is told of its removal as soon as it requests votes.
 #[test]
-fn stale_peer_collected_when_it_asks_for_votes() {
+fn stale_peer_is_collected_when_it_requests_votes() {
     let options = StoreOptions::default();
     let mut cluster = Cluster::new(3, options);
     cluster.elect_all();
@@ -53,9 +54,9 @@ fn stale_peer_collected_when_it_asks_for_votes() {
     });
 }
 
-/// A peer that was created, and removed before it got its snapshot.
+/// The peer is created and then removed before it receives its snapshot.
 #[test]
-fn stale_peer_collected_before_its_snapshot() {
+fn stale_peer_is_collected_before_it_has_a_snapshot() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     hold_jobs(&mut cluster);
@@ -84,10 +85,10 @@ fn stale_peer_collected_before_its_snapshot() {
     );
 }
 
-/// The tombstone of a peer that never got its snapshot has an epoch and knows no members: a
-/// member that lags must not be told by it that it was removed.
+/// The tombstone of a peer that never received its snapshot has an epoch but no member list. Its
+/// store must not tell a lagging member that it was removed.
 #[test]
-fn stale_peer_is_not_told_by_a_tombstone_that_knows_no_members() {
+fn tombstone_without_members_does_not_remove_a_lagging_peer() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     let leader = cluster.leader(region.id);
@@ -95,7 +96,7 @@ fn stale_peer_is_not_told_by_a_tombstone_that_knows_no_members() {
     let member = *followers
         .find(|peer| Some(peer.store_id) != leader)
         .unwrap();
-    // It applies neither change.
+    // This member applies neither of the two changes.
     cluster.cut.insert(member.store_id);
     hold_jobs(&mut cluster);
     let with_learner = changed(
@@ -114,7 +115,7 @@ fn stale_peer_is_not_told_by_a_tombstone_that_knows_no_members() {
     assert_eq!(tombstone.peers, [gone], "it never knew the others");
     assert!(conf_ver(&tombstone) > conf_ver(&region));
 
-    // The member asks, as one does after a long absence, and nobody else can answer.
+    // The member requests a pre-vote, and only the store with the tombstone can respond.
     let lagging = conf_ver(&region_on(&cluster, member.store_id, region.id).unwrap());
     assert!(lagging < conf_ver(&tombstone));
     let all = region.peers.iter().map(|peer| peer.store_id);
@@ -133,10 +134,10 @@ fn stale_peer_is_not_told_by_a_tombstone_that_knows_no_members() {
     });
 }
 
-/// A peer is never destroyed by a word that is not newer than what it has applied, or that
-/// is not for it.
+/// A tombstone message destroys a peer only if it is addressed to that peer and has a newer
+/// `conf_ver` than the peer has applied.
 #[test]
-fn stale_peer_collected_by_a_newer_word_only() {
+fn peer_is_destroyed_only_by_a_newer_tombstone_message() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     let region = region_on(&cluster, leader, region_id).unwrap();

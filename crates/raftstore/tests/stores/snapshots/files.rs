@@ -1,15 +1,14 @@
-//! The files: offered again or made anew, held, collected, and refused.
+//! Snapshot files: when they are resent, regenerated, retained, deleted and refused.
 
 use super::*;
 
-/// A leader's snapshot that never was answered counts as failed after its time, and is sent
-/// again.
+/// A snapshot transfer that gets no response times out, and the leader sends the snapshot again.
 #[test]
-fn a_sending_without_an_answer_is_given_up_in_time() {
+fn snapshot_transfer_without_a_response_times_out() {
     let (mut cluster, region, away) = one_away();
     let leader = cluster.leader(region).unwrap();
     cluster.options.snapshot_send_timeout = 3 * SECOND;
-    cluster.answer_snapshots = false;
+    cluster.deliver_snapshots = false;
     cluster.cut.remove(&away);
     cluster.run(2 * SECOND);
     let sent = |cluster: &Cluster| cluster.nodes[&leader].core.metrics().snapshots_sent.get();
@@ -17,23 +16,23 @@ fn a_sending_without_an_answer_is_given_up_in_time() {
     assert!(first > 0, "no snapshot was sent");
     cluster.run(5 * SECOND);
     assert_eq!(sent(&cluster), first, "one at a time");
-    // The default is ten minutes.
+    // The default timeout is ten minutes.
     cluster.run(Duration::from_secs(601));
-    assert!(sent(&cluster) > first, "it was not given up");
-    cluster.answer_snapshots = true;
+    assert!(sent(&cluster) > first, "the transfer did not time out");
+    cluster.deliver_snapshots = true;
     cluster.run(Duration::from_secs(601));
-    cluster.until("it arrives in the end", |cluster| {
+    cluster.until("the snapshot arrives", |cluster| {
         cluster.stored(away, "b").as_deref() == Some("29")
     });
 }
 
-/// A snapshot whose files were found damaged, or were removed, is not offered again and
-/// again: the next one is made as soon as a sending has failed.
+/// A snapshot whose files are damaged or missing is not resent. The leader generates a new one as
+/// soon as a transfer fails.
 #[test]
-fn a_snapshot_whose_files_are_gone_is_made_anew() {
+fn snapshot_with_damaged_files_is_regenerated() {
     let (mut cluster, region, away) = one_away();
     let leader = cluster.leader(region).unwrap();
-    cluster.answer_snapshots = false;
+    cluster.deliver_snapshots = false;
     cluster.cut.remove(&away);
     let generated = |cluster: &Cluster| {
         let made = cluster.nodes[&leader].core.snapshots().list();
@@ -50,7 +49,7 @@ fn a_snapshot_whose_files_are_gone_is_made_anew() {
         .local_regions()
         .entry(region)
         .unwrap();
-    cluster.answer_snapshots = true;
+    cluster.deliver_snapshots = true;
     let failed = StoreEvent::SnapshotSent {
         region_id: region,
         to_peer_id: entry.peer.id,
@@ -67,12 +66,12 @@ fn a_snapshot_whose_files_are_gone_is_made_anew() {
     );
 }
 
-/// One that is here still is offered again, and not made anew, when a sending has failed.
+/// After a failed transfer, a snapshot whose files still exist is resent, not regenerated.
 #[test]
-fn a_snapshot_whose_sending_failed_is_offered_again() {
+fn snapshot_is_resent_after_a_failed_transfer() {
     let (mut cluster, region, away) = one_away();
     let leader = cluster.leader(region).unwrap();
-    cluster.answer_snapshots = false;
+    cluster.deliver_snapshots = false;
     cluster.cut.remove(&away);
     let metrics = cluster.nodes[&leader].core.metrics().clone();
     let made = metrics.snapshots_generated.get();
@@ -90,17 +89,17 @@ fn a_snapshot_whose_sending_failed_is_offered_again() {
             ok: false,
         };
         cluster.event(leader, failed);
-        cluster.until("it is sent again", |_| {
+        cluster.until("the snapshot is resent", |_| {
             metrics.snapshots_sent.get() == sending
         });
     }
     assert_eq!(metrics.snapshots_generated.get(), made + 1);
 }
 
-/// Files that were received stay while a region is installed from them, and while it may be
-/// told to; once it has applied as much, they go with the next collection.
+/// Received files are kept while they are being installed or may still be needed. Once the peer has
+/// applied their index, the next collection deletes them.
 #[test]
-fn received_files_go_once_they_are_of_no_use() {
+fn received_files_are_deleted_once_no_longer_needed() {
     let (mut cluster, region, away) = one_away();
     let options = cluster.options.clone();
     let received = |cluster: &Cluster| {
@@ -115,12 +114,12 @@ fn received_files_go_once_they_are_of_no_use() {
         let worker = &mut cluster.nodes.get_mut(&away).unwrap().workers.region;
         worker.step(now, 1).unwrap()
     };
-    // One of a place that was never reached here, which nobody has told raft of.
+    // A snapshot that is ahead of this peer, and that its Raft core does not know about.
     let leader = cluster.leader(region).unwrap();
     received_from(&cluster, leader, away, region);
     assert_eq!(collect(&mut cluster, Duration::ZERO), None);
     collect(&mut cluster, options.snapshot_gc_interval);
-    assert_eq!(received(&cluster), 1, "it may be wanted");
+    assert_eq!(received(&cluster), 1, "the snapshot may still be needed");
 
     cluster.nodes.get_mut(&away).unwrap().jobs_work = false;
     cluster.put("b", "later").unwrap();
@@ -142,10 +141,10 @@ fn received_files_go_once_they_are_of_no_use() {
     assert_eq!(received(&cluster), 0);
 }
 
-/// A change of the region's peers that reaches the directory while a snapshot waits for
-/// raft to take it does not give the snapshot's reservation away.
+/// If a membership change reaches `LocalRegions` while a snapshot waits for the Raft core, the
+/// snapshot keeps its reservation.
 #[test]
-fn a_reservation_outlives_a_change_of_peers() {
+fn reservation_survives_a_membership_change() {
     let cluster = Cluster::new(3, short_logs());
     let (store, region_id) = (1, 2);
     let node = &cluster.nodes[&store];
@@ -179,10 +178,10 @@ fn a_reservation_outlives_a_change_of_peers() {
     assert_eq!(uses(), 0);
 }
 
-/// The shard gives the reservation back only when it has seen the snapshot, and the new region may change
-/// before that.
+/// The shard releases a reservation only after it has seen the snapshot. The new region of a split
+/// may change before then.
 #[test]
-fn a_reservation_from_before_a_split_holds_no_range_of_the_new_region() {
+fn reservation_from_before_a_split_does_not_block_the_new_region() {
     let cluster = Cluster::new(3, short_logs());
     let (store, region_id) = (1, 2);
     let (mut fsm, local_regions) = store_fsm(&cluster, store);
@@ -210,10 +209,10 @@ fn a_reservation_from_before_a_split_holds_no_range_of_the_new_region() {
     assert_eq!(*local_regions.entry(77).unwrap().region, new);
 }
 
-/// Two leaders made a snapshot at the same place of the log; their files are not the same
-/// bytes, so neither are their ids. The one that is offered is the one that is held.
+/// Two leaders generated snapshots at the same log index. Their files differ, so their IDs differ
+/// too. The reservation must hold the snapshot that was offered.
 #[test]
-fn a_snapshot_is_taken_beside_another_of_the_same_index() {
+fn two_snapshots_at_the_same_index_can_both_be_reserved() {
     let cluster = Cluster::new(3, short_logs());
     let (store, region_id) = (1, 2);
     let (mut fsm, _) = store_fsm(&cluster, store);
@@ -241,7 +240,7 @@ fn a_snapshot_is_taken_beside_another_of_the_same_index() {
     }
 }
 
-/// The store FSM of a store that was loaded from what the cluster's store holds.
+/// Loads a separate store FSM from the engines of one of the cluster's stores.
 fn store_fsm(cluster: &Cluster, id: u64) -> (StoreFsm<MemEngine>, Arc<LocalRegionsCell>) {
     let node = &cluster.nodes[&id];
     let mut fsm = StoreFsm::new(id, node.core.snapshots().clone());
@@ -259,7 +258,7 @@ fn store_fsm(cluster: &Cluster, id: u64) -> (StoreFsm<MemEngine>, Arc<LocalRegio
     (fsm, loaded.local_regions)
 }
 
-/// Makes a snapshot on one store and takes its files to another; the raft message for it.
+/// Generates a snapshot on `from`, copies its files to `to`, and returns its Raft message.
 fn received_from(cluster: &Cluster, from: u64, to: u64, region_id: u64) -> RaftMessage {
     let source = &cluster.nodes[&from];
     let view = source.engines.kv.snapshot();
@@ -284,7 +283,7 @@ fn received_from(cluster: &Cluster, from: u64, to: u64, region_id: u64) -> RaftM
     message
 }
 
-/// The description of a snapshot without files.
+/// Builds the metadata of a snapshot that has no files.
 fn bare_snapshot(region: &Region) -> SnapshotMeta {
     let mut meta = SnapshotMeta {
         index: 1_000,
@@ -315,7 +314,8 @@ fn message_with(meta: &SnapshotMeta, region_id: u64, from: Peer, to: Peer) -> Ra
     }
 }
 
-/// A snapshot message whose description names another region is refused. The peer takes the next one.
+/// A snapshot message whose metadata names another region is refused. The peer still accepts the
+/// next snapshot.
 #[test]
 fn bad_input_snapshot_that_describes_another_region() {
     let (mut cluster, region_id, away) = one_away();
@@ -331,13 +331,13 @@ fn bad_input_snapshot_that_describes_another_region() {
     let forged = message_with(&bare_snapshot(other), region_id, *from.unwrap(), entry.peer);
     cluster.event(away, StoreEvent::Message(forged));
     cluster.cut.remove(&away);
-    cluster.until("it follows again", |cluster| {
+    cluster.until("the follower has caught up", |cluster| {
         cluster.stored(away, "b").as_deref() == Some("29")
     });
 }
 
-/// A snapshot message without its files, or for a region that is not here, is dropped with a
-/// counter, and the offer of it is refused before a byte is sent.
+/// A snapshot message is dropped and counted if its files are missing or its region is not on this
+/// store. An offer for such a region is refused before any data is sent.
 #[test]
 fn bad_input_snapshot_for_absent_region() {
     let mut cluster = Cluster::new(3, short_logs());
@@ -354,12 +354,12 @@ fn bad_input_snapshot_for_absent_region() {
             metrics.snapshots_begun.get(),
         )
     };
-    // Of this region, but the files are not here.
+    // The region is on this store, but the files are missing.
     let before = counts(&cluster);
     let bare = message_with(&meta, 2, from, entry.peer);
     cluster.event(1, StoreEvent::Message(bare));
     assert_eq!(counts(&cluster), (before.0, before.1 + 1, before.2));
-    // Of a region that is not here at all.
+    // The region is not on this store.
     region.id = 99;
     let mut foreign = meta.clone();
     foreign.region = Some(region.clone());
@@ -372,7 +372,7 @@ fn bad_input_snapshot_for_absent_region() {
         core.check_snapshot(&foreign, &entry.peer),
         Err(SnapshotError::NoSuchRegion { region_id: 99 })
     );
-    // For a peer of this region that lives elsewhere.
+    // The region is on this store, but the target peer is on another one.
     let elsewhere = meta.region.as_ref().unwrap().peers[1..].iter();
     let other = elsewhere.clone().find(|peer| peer.store_id != 1).unwrap();
     assert!(core.check_snapshot(&meta, other).is_err());
@@ -380,8 +380,8 @@ fn bad_input_snapshot_for_absent_region() {
     cluster.put("b", "still served").unwrap();
 }
 
-/// What a snapshot was received for is done once it is installed: its files go with the next
-/// collection, long before they are old.
+/// Once a snapshot is installed, the next collection deletes its files, long before
+/// `snapshot_keep_time` has passed.
 #[test]
 fn received_files_are_removed_once_they_are_installed() {
     let (mut cluster, region, away) = one_away();
@@ -406,10 +406,10 @@ fn received_files_are_removed_once_they_are_installed() {
     assert_eq!(cluster.stored(away, "b").as_deref(), Some("29"));
 }
 
-/// What a worker has read for a snapshot is what the snapshot holds, told once: it is made at a
-/// rate by that. Jobs that read nothing cost nothing.
+/// The worker reports each byte that it reads for a snapshot exactly once, because generation is
+/// rate-limited by that count. Jobs that read nothing report zero.
 #[test]
-fn a_worker_tells_what_it_read_for_snapshots() {
+fn worker_reports_the_bytes_that_it_reads_for_snapshots() {
     let (mut cluster, region, _) = one_away();
     for number in 0..9 {
         cluster.put(&format!("b{number}"), "value").unwrap();
@@ -418,14 +418,14 @@ fn a_worker_tells_what_it_read_for_snapshots() {
     let node = cluster.nodes.get_mut(&leader).unwrap();
     let now = cluster.now;
     let worker = &mut node.workers.region;
-    // That of snapshots which the cluster has made so far.
+    // Discard the count from the snapshots generated so far.
     worker.take_read_bytes();
     worker.push(RegionJob::Generate { region_id: region });
     assert!(!worker.has_unpaced_work(now));
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     while worker.has_work(now) {
         worker.step(now, 16).unwrap();
-        told.push(worker.take_read_bytes());
+        reported.push(worker.take_read_bytes());
     }
     let of_region = node.core.local_regions().entry(region).unwrap();
     let (start, end) = (&of_region.region.start_key, &of_region.region.end_key);
@@ -441,9 +441,9 @@ fn a_worker_tells_what_it_read_for_snapshots() {
             .unwrap();
     }
     assert!(held > 0, "the region has keys");
-    assert_eq!(told.iter().sum::<u64>(), held, "{told:?}");
-    let pieces = told.iter().filter(|read| **read > 0).count();
-    assert!(pieces > 1, "{told:?}: it is told piece by piece");
+    assert_eq!(reported.iter().sum::<u64>(), held, "{reported:?}");
+    let pieces = reported.iter().filter(|read| **read > 0).count();
+    assert!(pieces > 1, "{reported:?}: bytes are reported incrementally");
     let worker = &mut node.workers.region;
     worker.push(RegionJob::Generate { region_id: 999 });
     let cleared = Region {

@@ -1,19 +1,20 @@
-//! The log behind a snapshot: for whom it is held, and when it is let go.
+//! When the leader retains the log after a snapshot for a follower, and when it releases it.
 
 use super::*;
 
 use strata_raftstore::LogHold;
 
-/// A leader that sends a snapshot which does not arrive, beside writes of some kilobytes: the
-/// cluster, region, leader and follower, and the index of the snapshot. The limit of bytes is 1 KiB.
-fn sending(change: impl FnOnce(&mut Cluster, u64)) -> (Cluster, u64, u64, u64, u64) {
+/// Sets up a leader whose snapshot never arrives, then writes several kilobytes against a log size
+/// limit of 1 KiB. Returns the cluster, the region, the leader, the follower and the snapshot
+/// index.
+fn start_stalled_snapshot(change: impl FnOnce(&mut Cluster, u64)) -> (Cluster, u64, u64, u64, u64) {
     let (mut cluster, region, away) = one_away_with(StoreOptions {
         log_gc_size_limit: 1 << 10,
         ..short_logs()
     });
     let leader = cluster.leader(region).unwrap();
     change(&mut cluster, 6 - leader - away);
-    cluster.answer_snapshots = false;
+    cluster.deliver_snapshots = false;
     cluster.cut.remove(&away);
     let hold = |cluster: &Cluster| hold_of(cluster, leader, region);
     cluster.until("the log is held", |cluster| {
@@ -44,8 +45,8 @@ fn truncated(cluster: &Cluster, id: u64, region: u64) -> u64 {
 }
 
 #[test]
-fn log_behind_a_snapshot_is_held_while_there_is_news_of_it() {
-    let (mut cluster, region, leader, away, since) = sending(|_, _| {});
+fn log_is_held_while_the_snapshot_makes_progress() {
+    let (mut cluster, region, leader, away, since) = start_stalled_snapshot(|_, _| {});
     let peer = hold_of(&cluster, leader, region).held_for[0].peer;
     for second in 1..=100 {
         let progress = StoreEvent::SnapshotProgress {
@@ -61,7 +62,7 @@ fn log_behind_a_snapshot_is_held_while_there_is_news_of_it() {
     assert!(hold.held_for[0].bytes > 20_000, "{hold:?}");
     assert_eq!(truncated(&cluster, leader, region), since);
 
-    // It stands still: after a minute it holds nothing.
+    // The transfer stalls, so the log is released after a minute.
     cluster.run(Duration::from_secs(50));
     assert_eq!(truncated(&cluster, leader, region), since);
     cluster.run(Duration::from_secs(15));
@@ -70,36 +71,36 @@ fn log_behind_a_snapshot_is_held_while_there_is_news_of_it() {
     assert_eq!(hold_of(&cluster, away, region), LogHold::default());
 }
 
-/// Stores of earlier versions do not say how much room they have, and a long log might keep them
-/// from starting again.
+/// Stores of earlier versions do not report their free space, and a long log might prevent them
+/// from restarting.
 #[test]
-fn log_is_held_up_to_four_limits_beside_a_follower_of_an_earlier_version() {
-    let (cluster, region, leader, _, since) = sending(|cluster, other| {
+fn older_follower_caps_the_held_log_at_four_times_the_limit() {
+    let (cluster, region, leader, _, since) = start_stalled_snapshot(|cluster, other| {
         cluster.earlier_versions.insert(other);
     });
     assert!(truncated(&cluster, leader, region) > since);
-    let room = hold_of(&cluster, leader, region).capacity_bytes;
-    assert_eq!(room, Some(4 << 10));
+    let space = hold_of(&cluster, leader, region).capacity_bytes;
+    assert_eq!(space, Some(4 << 10));
 }
 
 #[test]
-fn log_is_held_as_far_as_the_disk_of_a_follower_allows() {
-    let (cluster, region, leader, _, since) = sending(|cluster, other| {
+fn free_space_of_a_follower_caps_the_held_log() {
+    let (cluster, region, leader, _, since) = start_stalled_snapshot(|cluster, other| {
         let held_logs = cluster.nodes[&other].core.held_logs();
         held_logs.set_free_space(12 << 10);
     });
     assert!(truncated(&cluster, leader, region) > since);
-    let room = hold_of(&cluster, leader, region).capacity_bytes;
-    assert_eq!(room, Some(6 << 10));
+    let space = hold_of(&cluster, leader, region).capacity_bytes;
+    assert_eq!(space, Some(6 << 10));
 }
 
-/// Until it has caught up; the snapshot alone is not enough.
+/// The log is retained until the follower has caught up, not just until it has the snapshot.
 #[test]
-fn log_is_held_for_a_follower_that_takes_what_is_behind_its_snapshot() {
-    let (mut cluster, region, leader, away, since) = sending(|_, _| {});
-    // The snapshot arrives with the next attempt, and nothing behind it.
+fn log_is_held_until_the_follower_catches_up_after_its_snapshot() {
+    let (mut cluster, region, leader, away, since) = start_stalled_snapshot(|_, _| {});
+    // The next attempt delivers the snapshot, but none of the entries after it.
     cluster.no_entries_to.insert(away);
-    cluster.answer_snapshots = true;
+    cluster.deliver_snapshots = true;
     let peer = hold_of(&cluster, leader, region).held_for[0].peer;
     let failed = StoreEvent::SnapshotSent {
         region_id: region,
@@ -114,10 +115,10 @@ fn log_is_held_for_a_follower_that_takes_what_is_behind_its_snapshot() {
     write_kilobytes(&mut cluster);
     assert_eq!(truncated(&cluster, leader, region), since);
     cluster.no_entries_to.clear();
-    cluster.until("the follower has all", |cluster| {
+    cluster.until("the follower has caught up", |cluster| {
         cluster.stored(away, "b") == cluster.stored(leader, "b")
     });
-    cluster.until("the log is let go", |cluster| {
+    cluster.until("the log is released", |cluster| {
         truncated(cluster, leader, region) > since + 100
     });
     let snapshots = cluster.nodes[&away]
@@ -128,7 +129,7 @@ fn log_is_held_for_a_follower_that_takes_what_is_behind_its_snapshot() {
     assert_eq!(snapshots, 1);
 }
 
-/// Who has got a snapshot from the last leader needs none from the next one.
+/// A follower that received a snapshot from the previous leader needs none from the new one.
 #[test]
 fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
     let (mut cluster, region, away) = one_away_with(StoreOptions {
@@ -143,7 +144,7 @@ fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
     let to_store_id = 6 - old - away;
     let moved = cluster.call(region, RequestBody::TransferLeader { to_store_id });
     assert!(matches!(moved, Ok(RegionResponse::Done)), "{moved:?}");
-    cluster.until("it leads", |cluster| {
+    cluster.until("the target leads", |cluster| {
         cluster.leader(region) == Some(to_store_id)
     });
     cluster.run(SECOND / 2);
@@ -154,7 +155,7 @@ fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
         .entry(region)
         .unwrap();
     let last = before.view.numbers().last;
-    // On its way to the limit of its log it asks the others for room.
+    // As its log approaches the size limit, the leader asks the followers for their free space.
     for _ in 0..7 {
         cluster.put("b", &"x".repeat(100)).unwrap();
     }
@@ -162,7 +163,7 @@ fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
     write_kilobytes(&mut cluster);
     cluster.run(5 * SECOND);
     assert!(truncated(&cluster, to_store_id, region) <= last);
-    // It gets nothing for a minute.
+    // The follower receives no entries for a minute.
     cluster.run(Duration::from_secs(61));
     assert!(truncated(&cluster, to_store_id, region) > last + 50);
 }

@@ -1,14 +1,14 @@
-//! The install: what reads see of it, and what a crash in each phase leaves.
+//! Snapshot installation: its effect on reads, and recovery from a crash in each phase.
 
 use super::*;
 
-/// While the data are being replaced nobody reads them: neither who asks now, nor a read
-/// that was on its way when the install began.
+/// No read sees data that is being replaced, whether it arrives during the installation or was
+/// already in flight.
 #[test]
 fn reads_never_see_a_range_that_is_being_replaced() {
     let (mut cluster, region, away) = one_away();
     cluster.nodes.get_mut(&away).unwrap().jobs_work = false;
-    // A read that the store has let go and that no reader has served yet.
+    // The data epoch of a read that has been admitted but not yet served.
     let before = cluster.nodes[&away]
         .core
         .local_regions()
@@ -24,7 +24,7 @@ fn reads_never_see_a_range_that_is_being_replaced() {
         .local_regions()
         .entry(region)
         .unwrap();
-    assert_ne!(view.view.data_epoch(), epoch, "a late read is told apart");
+    assert_ne!(view.view.data_epoch(), epoch, "a late read can be detected");
     let mut header = cluster.header(region);
     header.replica_read = true;
     let response = cluster.send_with(away, header.clone(), get("b"));
@@ -45,13 +45,13 @@ fn reads_never_see_a_range_that_is_being_replaced() {
     assert_eq!(cluster.stored(away, "b9"), None);
 }
 
-/// A read that was issued before the install and is served after it began is refused, for
-/// its engine snapshot is younger than the clearing.
+/// A read that is admitted before an installation starts and served afterwards is refused, because
+/// its engine snapshot could show the cleared range.
 #[test]
-fn a_read_on_its_way_is_refused_when_an_install_begins() {
+fn read_in_flight_is_refused_when_an_install_begins() {
     let (mut cluster, region, away) = one_away();
     cluster.cut.remove(&away);
-    cluster.until("it follows again", |cluster| {
+    cluster.until("the follower has caught up", |cluster| {
         cluster.stored(away, "b").as_deref() == Some("29")
     });
     let mut header = cluster.header(region);
@@ -66,7 +66,7 @@ fn a_read_on_its_way_is_refused_when_an_install_begins() {
     let node = cluster.nodes.get_mut(&away).unwrap();
     let (token, effects) = node.core.execute(now, request, reply);
     token.detach();
-    // The read index round goes to the leader and back by hand.
+    // Deliver the messages of the ReadIndex round manually.
     let mut pending: Vec<(u64, StoreEffect)> = effects.into_iter().map(|e| (away, e)).collect();
     let mut task = None;
     while let Some((id, effect)) = pending.pop() {
@@ -83,7 +83,7 @@ fn a_read_on_its_way_is_refused_when_an_install_begins() {
                     pending.extend(more.into_iter().map(|e| (to_store_id, e)));
                 }
             }
-            other => cluster.carry_out_one(id, other),
+            other => cluster.run_effect(id, other),
         }
     }
     let task = task.expect("the round confirmed the read");
@@ -100,21 +100,21 @@ fn a_read_on_its_way_is_refused_when_an_install_begins() {
     );
 }
 
-/// The answer of a read index round that was asked for before the install, at an index that
-/// had been applied here long ago, comes in the middle of it: the read waits for the end.
+/// A ReadIndex response that was requested before an installation arrives during it. Although its
+/// index was applied long ago, the read waits until the installation is complete.
 #[test]
-fn a_read_index_that_comes_in_the_middle_of_an_install_waits_for_its_end() {
+fn read_confirmed_during_an_install_waits_for_it_to_finish() {
     let mut cluster = Cluster::new(3, short_logs());
     cluster.elect_all();
     let region = cluster.region_of(b"b");
     cluster.put("b", "old").unwrap();
-    // A new leader holds the log for followers that lag.
+    // Wait until the new leader no longer retains its log for lagging followers.
     cluster.run(11 * SECOND);
     let leader = cluster.leader(region).unwrap();
     let away = (1..=3).find(|id| *id != leader).unwrap();
     let third = (1..=3).find(|id| *id != leader && *id != away).unwrap();
 
-    // The follower asks; the leader's answer is held on its way.
+    // The follower sends its ReadIndex request, and the test holds back the leader's response.
     let mut header = cluster.header(region);
     header.replica_read = true;
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -135,7 +135,7 @@ fn a_read_index_that_comes_in_the_middle_of_an_install_waits_for_its_end() {
             messages,
         } = effect
         else {
-            cluster.carry_out_one(id, effect);
+            cluster.run_effect(id, effect);
             continue;
         };
         for message in messages {
@@ -150,9 +150,9 @@ fn a_read_index_that_comes_in_the_middle_of_an_install_waits_for_its_end() {
             pending.extend(more.into_iter().map(|e| (to_store_id, e)));
         }
     }
-    let held = held.expect("the leader has answered");
+    let held = held.expect("the leader has responded");
 
-    // The log goes on without the follower, which does not tick: it asks no second time.
+    // The log grows without the follower. The follower does not tick, so it does not retry.
     cluster.no_entries_to.insert(away);
     for number in 0..30 {
         cluster.put("b", &number.to_string()).unwrap();
@@ -169,10 +169,7 @@ fn a_read_index_that_comes_in_the_middle_of_an_install_waits_for_its_end() {
     assert_eq!(local_state(&cluster, away, region), PeerState::Applying);
     cluster.event(away, StoreEvent::Message(held));
     let early = receiver.try_recv();
-    assert!(
-        early.is_err(),
-        "answered from a range in between: {early:?}"
-    );
+    assert!(early.is_err(), "read a partly installed range: {early:?}");
     cluster.release_jobs(away);
     let value = cluster.wait(&receiver).unwrap();
     assert!(
@@ -181,10 +178,10 @@ fn a_read_index_that_comes_in_the_middle_of_an_install_waits_for_its_end() {
     );
 }
 
-/// Rule `install-repeated` at the peers: the power goes after each of the writes of an install, with
-/// what was not synced, and the store comes back whole.
+/// Rule `install-repeated`, tested on complete stores: power is cut after each write of an
+/// installation, losing unsynced data, and the store recovers fully.
 #[test]
-fn crash_rule_snapshot_install_by_phase() {
+fn crash_rule_snapshot_install_recovers_from_every_phase() {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Phase {
         KvBatch,
@@ -230,7 +227,7 @@ fn crash_rule_snapshot_install_by_phase() {
         );
         cluster.start_with(away, engines, node.files.crash_hard());
         cluster.put("b", "after").unwrap();
-        cluster.until("the store is whole", |cluster| {
+        cluster.until("the store has recovered", |cluster| {
             cluster.stored(away, "b").as_deref() == Some("after")
                 && local_state(cluster, away, region) == PeerState::Normal
         });
@@ -238,11 +235,11 @@ fn crash_rule_snapshot_install_by_phase() {
     }
 }
 
-/// The documents report "unexpected raft log index: lastIndex 9 < appliedIndex 26" after a
-/// restart. A snapshot empties the log; what is appended behind it, the end of the log and
-/// the applied index agree after a crash that keeps only what was synced.
+/// Known fault of other implementations: "unexpected raft log index: lastIndex 9 < appliedIndex 26"
+/// after a restart. A snapshot empties the log. After more appends and a crash that loses unsynced
+/// writes, the last index must not be below the applied index.
 #[test]
-fn last_index_below_applied_index_after_restart() {
+fn last_index_is_not_below_applied_index_after_restart() {
     let (mut cluster, region, away) = one_away();
     cluster.cut.remove(&away);
     cluster.until("the snapshot is installed", |cluster| {
@@ -267,7 +264,7 @@ fn last_index_below_applied_index_after_restart() {
             applied.applied_index
         );
         cluster.start_with(away, engines, node.files.crash_hard());
-        cluster.until("it follows again", |cluster| {
+        cluster.until("the follower has caught up", |cluster| {
             cluster.stored(away, "b").as_deref() == Some("more 4")
         });
     }

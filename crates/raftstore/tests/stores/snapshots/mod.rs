@@ -1,5 +1,5 @@
-//! Followers that come back by a snapshot, step by step: what reads see meanwhile, what a
-//! crash in each phase leaves, and snapshots that must not be taken.
+//! Followers that catch up from a snapshot: reads during the installation, crashes in each phase,
+//! and snapshots that must be refused.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -37,13 +37,13 @@ fn short_logs() -> StoreOptions {
     }
 }
 
-/// A cluster of three in which one store was away until the log it needs was compacted;
-/// cluster, region of "b" and the store that was away, which still is.
+/// Creates three stores and partitions one of them until the entries that it needs are compacted.
+/// Returns the cluster, the region of "b", and that store, which is still partitioned.
 fn one_away() -> (Cluster, u64, u64) {
     one_away_with(short_logs())
 }
 
-/// The same with other settings.
+/// Like `one_away`, with the given options.
 fn one_away_with(options: StoreOptions) -> (Cluster, u64, u64) {
     let mut cluster = Cluster::new(3, options);
     cluster.elect_all();

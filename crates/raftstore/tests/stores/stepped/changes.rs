@@ -18,7 +18,7 @@ fn options() -> StoreOptions {
     }
 }
 
-/// Three stores, and a snapshot of the region that holds the keys of these tests.
+/// Starts three stores and takes a snapshot of the region that holds the test keys.
 fn start(options: StoreOptions) -> (Cluster, RegionSnapshot) {
     let mut cluster = Cluster::new(3, options);
     cluster.elect_all();
@@ -78,7 +78,7 @@ fn transfer(cluster: &mut Cluster, region_id: u64, to_store_id: u64) {
 }
 
 #[test]
-fn changes_reach_every_replica_and_later_snapshots_only() {
+fn changes_reach_every_replica_but_not_earlier_snapshots() {
     let (mut cluster, before) = start(options());
     let families = [
         ChangedFamily::Default,
@@ -165,7 +165,7 @@ fn a_new_leaders_snapshot_waits_for_the_entries_of_earlier_terms() {
 }
 
 #[test]
-fn changes_are_refused_in_another_term_of_the_same_leader() {
+fn changes_from_an_earlier_term_of_the_same_leader_are_refused() {
     let (mut cluster, before) = start(options());
     let region_id = before.region.id;
     let leader = cluster.leader(region_id).unwrap();
@@ -180,9 +180,9 @@ fn changes_are_refused_in_another_term_of_the_same_leader() {
     written(replicate(&mut cluster, &after, vec![put("a")]));
 }
 
-/// Whether they arrive while the split is in the log, or after it.
+/// Changes are refused whether they arrive before or after the split is applied.
 #[test]
-fn changes_are_refused_in_another_range_version() {
+fn changes_computed_before_a_split_are_refused() {
     let (mut cluster, before) = start(options());
     let region_id = before.region.id;
     let leader = cluster.leader(region_id).unwrap();
@@ -212,7 +212,7 @@ fn changes_are_refused_in_another_range_version() {
 }
 
 #[test]
-fn changes_wait_for_the_level_of_the_cluster() {
+fn changes_require_the_transaction_cluster_level() {
     let (mut cluster, snapshot) = start(StoreOptions {
         cluster_level: ClusterLevel::new(TRANSACTION_LEVEL - 1),
         ..options()
@@ -289,7 +289,7 @@ fn changes_have_a_deadline_only_until_they_are_proposed() {
 }
 
 #[test]
-fn proposed_changes_are_answered_only_after_lost_leadership_is_published() {
+fn proposed_changes_fail_only_after_the_leader_visibly_steps_down() {
     let (mut cluster, snapshot) = start(options());
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
@@ -307,9 +307,9 @@ fn proposed_changes_are_answered_only_after_lost_leadership_is_published() {
     );
 }
 
-/// The new log is shorter than the index of the changes, so no applied entry ever answers them.
+/// The new log ends before the index of the changes, so no applied entry triggers their responses.
 #[test]
-fn overwritten_changes_are_answered_when_their_peer_leads_again() {
+fn overwritten_changes_fail_when_their_peer_is_reelected() {
     let (mut cluster, snapshot) = start(StoreOptions {
         park_time: Duration::from_secs(60),
         ..options()

@@ -1,9 +1,9 @@
-//! Who leads and who keeps silent, what leaders report, and what stores that were away get.
+//! Leader election and transfer, region reports, and recovery of restarted stores.
 
 use super::*;
 
 #[test]
-fn first_leaders_are_spread() {
+fn initial_leaders_are_spread_across_stores() {
     let cluster = cluster(3);
     for region in &cluster.regions {
         assert_eq!(
@@ -45,7 +45,7 @@ fn heartbeats_do_not_wait_for_the_disk() {
 }
 
 #[test]
-fn hand_over_moves_the_leadership() {
+fn transfer_leader_moves_leadership_to_the_target() {
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     for to in [2, 3, 1, 1] {
@@ -135,7 +135,8 @@ fn leaders_report_their_regions() {
     assert_eq!(leaders(&cluster), all, "when asked");
 }
 
-/// The scheduler would take a peer that is missing from the list for caught up, and promote it.
+/// The scheduler would consider a peer that is not listed as pending to be caught up, and promote
+/// it.
 #[test]
 fn leader_that_steps_down_does_not_report_all_peers_as_caught_up() {
     let mut options = StoreOptions::default();
@@ -159,7 +160,7 @@ fn leader_that_steps_down_does_not_report_all_peers_as_caught_up() {
 }
 
 #[test]
-fn store_that_is_not_admitted_keeps_silent() {
+fn store_sends_no_messages_until_it_is_admitted() {
     let mut cluster = Cluster::new(
         3,
         StoreOptions {

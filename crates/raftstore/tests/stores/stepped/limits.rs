@@ -26,12 +26,12 @@ fn set_rate(cluster: &mut Cluster, bytes_per_second: Option<usize>) {
 }
 
 #[test]
-fn throttled_writes_complete_in_order_at_the_rate_and_the_excess_is_refused() {
+fn throttled_writes_keep_their_order_and_the_excess_is_refused() {
     let mut cluster = cluster_with(StoreOptions::default());
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
     set_rate(&mut cluster, Some(100 * KIB));
-    // Three seconds of writes, of which `max_write_wait` admits two.
+    // Send three seconds' worth of writes. `max_write_wait` admits two seconds' worth.
     let value = "v".repeat(KIB - 16);
     let responses: Vec<_> = (0..300)
         .map(|number| {
@@ -73,7 +73,7 @@ fn throttled_writes_complete_in_order_at_the_rate_and_the_excess_is_refused() {
 }
 
 #[test]
-fn the_regions_share_the_entry_cache_and_a_lagging_follower_still_catches_up() {
+fn entry_cache_stays_bounded_while_a_follower_lags() {
     let entry_cache_bytes = 256 * KIB as u64;
     let mut cluster = cluster_with(StoreOptions {
         entry_cache_bytes,

@@ -18,7 +18,7 @@ fn cluster_at(level: u64) -> Cluster {
     cluster
 }
 
-/// Loads keys, with the lengths of their values and their expiry times, into the region of the key `a`.
+/// Loads tuples of key, value length and expiry time into the region of the key `a`.
 fn load(cluster: &mut Cluster, pairs: &[(&'static str, usize, u64)]) -> Outcome {
     let pair = |&(key, bytes, expires_at_ms): &(&'static str, usize, u64)| StoredPair {
         key: key.into(),
@@ -34,7 +34,7 @@ fn load(cluster: &mut Cluster, pairs: &[(&'static str, usize, u64)]) -> Outcome 
 }
 
 #[test]
-fn a_load_waits_for_the_level_of_the_cluster() {
+fn load_requires_the_restore_cluster_level() {
     let refusal = load(&mut cluster_at(RESTORE_LEVEL - 1), &[("a", 1, 0)]).unwrap_err();
     assert_eq!(refusal, InvalidRequest::BackupsNotYet.into());
 }
@@ -54,7 +54,7 @@ fn loaded_values_expire_at_their_own_times() {
 }
 
 #[test]
-fn bad_input_only_a_single_value_may_fill_an_entry_and_no_key_may_be_outside() {
+fn bad_input_oversized_or_out_of_range_load_is_refused() {
     let mut cluster = cluster_at(RESTORE_LEVEL);
     for pairs in [
         &[("a", ENTRY_BYTES_MAX + 1, 0)][..],

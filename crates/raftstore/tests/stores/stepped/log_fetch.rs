@@ -10,7 +10,8 @@ fn overflow_entry_cache(cluster: &mut Cluster) {
     written(cluster.put("a-last", "1"));
 }
 
-/// While the fetches of `stalled` hang, the region works and `lagging` stays behind. Then it catches up.
+/// Asserts that the region serves writes while the log fetches of `stalled` hang, and that
+/// `lagging` catches up only after they resume.
 fn assert_only_catch_up_waits(cluster: &mut Cluster, stalled: u64, lagging: u64) {
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id);

@@ -1,4 +1,4 @@
-//! Whole stores, stepped: elections, writes and reads, what waits and what is lost.
+//! Elections, writes and reads on stepped stores.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ fn one_store_puts_and_gets() {
 }
 
 #[test]
-fn three_stores_hold_the_same() {
+fn writes_reach_all_three_stores() {
     let mut cluster = cluster(3);
     for at in 0..20 {
         written(cluster.put(&format!("key-{at}"), &format!("value-{at}")));

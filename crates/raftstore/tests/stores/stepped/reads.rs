@@ -1,9 +1,9 @@
-//! Reads: under the lease, by read index, of ranges, of both versions of the API.
+//! Lease reads, ReadIndex reads and scans, in both API versions.
 
 use super::*;
 
 #[test]
-fn scans_are_clipped_and_directed() {
+fn scans_respect_their_bounds_limit_and_direction() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     for key in ["a", "b", "c", "d"] {
@@ -67,7 +67,7 @@ fn checksums_are_the_same_on_all_replicas() {
 }
 
 #[test]
-fn replicas_answer_by_read_index() {
+fn followers_serve_reads_by_read_index() {
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -106,10 +106,9 @@ fn leader_reads_under_its_lease() {
     );
 }
 
-/// The lease of a leader that is cut off runs out before another can lead; from then on it
-/// answers no read.
+/// A partitioned leader's lease expires before another leader is elected. It then serves no reads.
 #[test]
-fn cut_off_leader_answers_no_stale_read() {
+fn partitioned_leader_serves_no_stale_read() {
     let mut cluster = cluster(3);
     written(cluster.put("a", "old"));
     let region_id = cluster.region_of(b"a");
@@ -130,9 +129,9 @@ fn cut_off_leader_answers_no_stale_read() {
     assert_eq!(cluster.stored(old, "a").as_deref(), Some("new"));
 }
 
-/// Keys of API v2 live where their encodings do, apart from keys of API v1.
+/// API v2 keys are routed by their encoded form, and stored separately from API v1 keys.
 #[test]
-fn keys_of_both_versions_live_side_by_side() {
+fn api_v1_and_v2_keys_are_stored_separately() {
     use strata_proto::stratapb::{Mutation, WriteCommand};
     use strata_storage::keys;
     let mut cluster = cluster(1);
@@ -149,7 +148,7 @@ fn keys_of_both_versions_live_side_by_side() {
     };
     let put = RequestBody::Write(vec![command(Body::Write(put))]);
     written(cluster.call(region_id, put));
-    // The region begins with the keyspace in both spaces.
+    // In both raw spaces, scan from the start of the keyspace, where the region starts.
     let encoded = keys::compared_form(RawSpace::RawV2, b"r\0\0\x01").into_owned();
     let scan = |space| {
         let start = match space {
@@ -176,9 +175,9 @@ fn keys_of_both_versions_live_side_by_side() {
     }
 }
 
-/// Rounds that nobody waits for any more leave their places to reads that wait for one.
+/// When all reads of a ReadIndex round have timed out, its slot is freed for a waiting read.
 #[test]
-fn read_gets_the_round_of_those_that_were_given_up() {
+fn timed_out_read_index_rounds_free_a_slot_for_waiting_reads() {
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();

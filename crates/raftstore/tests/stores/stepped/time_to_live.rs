@@ -1,4 +1,4 @@
-//! Values with a time to live: the clock of the region decides.
+//! Values with a TTL, which expire by the region clock.
 
 use super::*;
 
@@ -13,8 +13,8 @@ fn clock_of(cluster: &Cluster, id: u64, region_id: u64) -> u64 {
         .clock_ms
 }
 
-/// A value is gone when the log says so: the read that finds it expired by the leader's
-/// wall clock moves the region's clock first.
+/// Values expire only through the log. A read that finds a value expired by the leader's wall clock
+/// first advances the region clock.
 #[test]
 fn ttl_expires_by_region_clock() {
     let mut cluster = cluster(3);
@@ -29,7 +29,7 @@ fn ttl_expires_by_region_clock() {
     assert_eq!(
         clock_of(&cluster, leader, region_id),
         written_at,
-        "an idle region stands still"
+        "an idle region's clock does not advance"
     );
 
     let replica_read = |cluster: &mut Cluster| {
@@ -55,7 +55,7 @@ fn ttl_expires_by_region_clock() {
         None,
         "expired once, expired everywhere"
     );
-    // Further reads and commands need no further entry.
+    // Later reads and commands need no additional clock entry.
     assert_eq!(cluster.get("a"), None);
     let verdict = cluster.call(
         region_id,
@@ -71,7 +71,7 @@ fn ttl_expires_by_region_clock() {
     assert_eq!(metrics.clock_proposals.get(), 1);
 }
 
-/// The wall clock of a new leader may lie behind: what has expired stays so.
+/// An expired value stays expired, even if the new leader's wall clock is behind.
 #[test]
 fn ttl_stays_expired_on_a_leader_with_an_older_clock() {
     let mut cluster = cluster(3);
@@ -88,10 +88,10 @@ fn ttl_stays_expired_on_a_leader_with_an_older_clock() {
     assert_eq!(cluster.get("a"), None);
 }
 
-/// A leader's wall clock was an hour ahead, and is set right: what is written from now on lives for as
-/// long as it should, under the next leader and after restarts, too.
+/// A leader's wall clock was an hour ahead and is corrected. Values written afterwards expire on
+/// time, including under the next leader and after restarts.
 #[test]
-fn ttl_lasts_as_long_as_ever_after_a_clock_that_was_ahead() {
+fn ttl_stays_accurate_after_a_fast_clock_is_corrected() {
     const HOUR_MS: u64 = 3_600_000;
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
@@ -126,9 +126,9 @@ fn ttl_lasts_as_long_as_ever_after_a_clock_that_was_ahead() {
     }
 }
 
-/// Within a second of a clock entry the region's clock alone decides.
+/// For one second after a clock entry, expiry depends only on the region clock.
 #[test]
-fn ttl_clock_entries_are_at_most_one_a_second() {
+fn ttl_reads_propose_at_most_one_clock_entry_per_second() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.call(
@@ -149,7 +149,7 @@ fn ttl_clock_entries_are_at_most_one_a_second() {
 }
 
 #[test]
-fn ttl_is_told_in_seconds() {
+fn remaining_ttl_is_reported_in_seconds() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.call(
@@ -173,10 +173,10 @@ fn ttl_is_told_in_seconds() {
     assert_eq!(ttl(&mut cluster, "c"), None);
 }
 
-/// A clock entry and the message of a newer leader that come in one drain do not get into
-/// each other's way: the read is served by the region's clock.
+/// A read that needs a clock entry arrives in the same batch as an append from a newer leader. The
+/// two do not conflict, and the read is served at the current region clock.
 #[test]
-fn clock_entry_does_not_meet_a_newer_leader_in_one_drain() {
+fn read_needing_a_clock_entry_survives_a_simultaneous_leader_change() {
     use strata_proto::eraftpb::{Entry, Message, MessageType};
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
@@ -256,14 +256,14 @@ fn expired_data_advances_the_clock_of_an_idle_region_once() {
             is_due,
         }];
         let (kv, core) = (&cluster.nodes[&id].engines.kv, &cluster.nodes[&id].core);
-        let behind = strata_raftstore::ClockPublisher::default().publish(
+        let lagging = strata_raftstore::ClockPublisher::default().publish(
             kv,
             core.local_regions().load(),
             &expired,
         );
         let state = read_durable_apply_state(kv, region_id).unwrap().unwrap();
         (
-            Vec::from_iter(behind.unwrap()),
+            Vec::from_iter(lagging.unwrap()),
             state.region_clock_ms >= expired_at_ms,
         )
     };

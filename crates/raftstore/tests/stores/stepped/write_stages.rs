@@ -1,4 +1,4 @@
-//! The histograms of the stages of writes: what is counted, and what the stages last.
+//! The write stage histograms: which writes they count, and how long each stage takes.
 
 use strata_raftstore::HistogramSnapshot;
 
@@ -15,14 +15,14 @@ fn stage(cluster: &Cluster, wanted: &str) -> HistogramSnapshot {
     found.1.snapshot()
 }
 
-/// Count and sum of a stage.
+/// Returns a stage's sample count and total time.
 fn count_and_time(cluster: &Cluster, wanted: &str) -> (u64, Duration) {
     let found = stage(cluster, wanted);
     (found.count, Duration::from_micros(found.sum_us))
 }
 
 #[test]
-fn each_stage_lasts_as_long_as_what_it_waits_for() {
+fn each_stage_records_its_own_delay() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     let node = cluster.nodes.get_mut(&1).unwrap();
@@ -33,7 +33,11 @@ fn each_stage_lasts_as_long_as_what_it_waits_for() {
     cluster.now += WAIT_FOR_APPLY;
     cluster.release_apply(1);
     cluster.now += WRITE_DATA;
-    assert_eq!(stage(&cluster, "total").count, 0, "it is not answered yet");
+    assert_eq!(
+        stage(&cluster, "total").count,
+        0,
+        "there is no response yet"
+    );
     cluster.release_data(1);
     assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
     let total = WAIT_FOR_DISK + WAIT_FOR_APPLY + WRITE_DATA;
@@ -54,10 +58,10 @@ fn each_stage_lasts_as_long_as_what_it_waits_for() {
 }
 
 #[test]
-fn a_write_that_waits_to_be_proposed_does_so_in_that_stage() {
+fn waiting_for_a_leader_counts_towards_the_propose_stage() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
     let region_id = cluster.region_of(b"a");
-    // Nobody leads yet: it is parked.
+    // There is no leader yet, so the request is parked.
     let response = cluster.send(1, region_id, write(&[("a", Some("1"), 0)]));
     let sent = cluster.now;
     assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
@@ -69,7 +73,7 @@ fn a_write_that_waits_to_be_proposed_does_so_in_that_stage() {
 }
 
 #[test]
-fn writes_that_share_an_entry_are_counted_each() {
+fn writes_that_share_an_entry_are_counted_separately() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     cluster.nodes.get_mut(&1).unwrap().disk_works = false;
@@ -99,7 +103,7 @@ fn writes_that_share_an_entry_are_counted_each() {
 }
 
 #[test]
-fn what_is_refused_or_no_longer_waited_for_is_not_counted() {
+fn refused_and_timed_out_writes_are_not_counted() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     cluster.event(1, StoreEvent::DiskNearlyFull(Some(SHORTAGE)));

@@ -1,11 +1,11 @@
-//! Writes: what shares an entry, what waits for the disk, what is refused.
+//! Writes: batching into entries, waiting for the disk, and refusals.
 
 use super::*;
 
-/// An entry that a quorum of others has committed is not applied, and not answered, while
-/// it is not synced in this store's own raft engine.
+/// Even if the followers have committed an entry, the leader does not apply it or respond until the
+/// entry is synced in its own Raft engine.
 #[test]
-fn crash_rule_applied_synced() {
+fn crash_rule_entry_is_applied_only_after_it_is_synced() {
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -21,12 +21,15 @@ fn crash_rule_applied_synced() {
     );
     assert_eq!(applied(&cluster, leader, region_id), before);
     assert_eq!(cluster.stored(leader, "a"), None);
-    assert!(response.try_recv().is_err(), "answered before the own sync");
+    assert!(
+        response.try_recv().is_err(),
+        "responded before the local sync"
+    );
 
     cluster.release_disk(leader);
     assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
-    // The kv engine is not synced: after a power cut it may hold less than the log, which
-    // the start check accepts, and the log brings it back.
+    // The data engine is not synced, so after a power cut it may lag behind the log. The startup
+    // check accepts this, and the store replays the log.
     let node = cluster.nodes.remove(&leader).unwrap();
     let engines = Engines::new(
         node.engines.kv.crash_keeping(0),
@@ -47,7 +50,7 @@ fn crash_rule_applied_synced() {
 }
 
 #[test]
-fn writes_of_one_drain_share_an_entry() {
+fn writes_that_arrive_together_share_an_entry() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.put("a", "0"));
@@ -98,7 +101,7 @@ fn writes_of_one_drain_share_an_entry() {
 }
 
 #[test]
-fn disk_nearly_full_refuses_writes_that_need_room() {
+fn nearly_full_disk_refuses_writes_that_need_space() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.put("a", "0"));
@@ -116,13 +119,13 @@ fn disk_nearly_full_refuses_writes_that_need_room() {
         let response = cluster.send(1, region_id, body);
         assert_eq!(cluster.wait(&response).unwrap_err(), full);
     }
-    assert_eq!(cluster.get("a").as_deref(), Some("0"), "reads go on");
-    let makes_room = [
+    assert_eq!(cluster.get("a").as_deref(), Some("0"), "reads continue");
+    let frees_space = [
         RequestBody::Write(vec![cas("a", Some("0"), None)]),
         write(&[("a", None, 0)]),
         RequestBody::Write(vec![delete_range("a", "b")]),
     ];
-    for body in makes_room {
+    for body in frees_space {
         let response = cluster.send(1, region_id, body);
         written(cluster.wait(&response));
     }
@@ -132,7 +135,7 @@ fn disk_nearly_full_refuses_writes_that_need_room() {
 }
 
 #[test]
-fn few_rewrites_share_an_entry() {
+fn number_of_read_modify_writes_per_entry_is_limited() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.put("a", "0"));
@@ -160,7 +163,7 @@ fn few_rewrites_share_an_entry() {
 }
 
 #[test]
-fn append_keeps_what_was_there() {
+fn append_extends_the_existing_value() {
     let mut cluster = cluster(1);
     let append = |value: &str| {
         RequestBody::Write(vec![command(Body::Append(AppendCommand {
@@ -176,7 +179,7 @@ fn append_keeps_what_was_there() {
     assert_eq!(cluster.get("a").as_deref(), Some("xyz"));
 }
 
-/// The limit is the leader's, and stands in the entry.
+/// The size limit comes from the leader and is stored in the entry.
 #[test]
 fn append_keeps_the_expiry_and_stays_below_the_entry_limit() {
     let options = StoreOptions {
@@ -231,10 +234,10 @@ fn system_region_runs_its_state_machine() {
     }
 }
 
-/// Committed entries beyond the limit of the backlog are not held in memory: they come from
-/// the log again when it is their turn, and their requests are answered as ever.
+/// Committed entries beyond the backlog limit are not kept in memory. They are reread from the log
+/// when they can be applied, and their requests complete normally.
 #[test]
-fn backlog_of_apply_is_bounded() {
+fn apply_backlog_is_bounded() {
     let options = StoreOptions {
         max_apply_backlog_bytes: 2000,
         ..StoreOptions::default()
@@ -249,16 +252,16 @@ fn backlog_of_apply_is_bounded() {
     for at in 0..30 {
         written(cluster.put(&format!("a{at}"), &value));
     }
-    // The follower learns of the last ones with a heartbeat.
+    // A heartbeat tells the follower that the last entries are committed.
     cluster.run(Duration::from_millis(200));
     let held: usize = cluster.nodes[&slow].held.iter().map(held_bytes).sum();
-    // A part may wait for a credit of the apply shard.
+    // Some entries may still be waiting for a credit from the apply shard.
     assert!((1000..4000).contains(&held), "{held} bytes are held");
     cluster.release_apply(slow);
     cluster.run(Duration::from_millis(500));
     assert_eq!(cluster.stored(slow, "a29"), Some(value.clone()));
 
-    // The same on the leader, where requests wait for the entries.
+    // Repeat this on the leader, where requests wait for the entries.
     cluster.nodes.get_mut(&leader).unwrap().apply_works = false;
     let responses: Vec<_> = (0..4)
         .map(|at| {
@@ -294,10 +297,10 @@ fn held_bytes(effect: &strata_raftstore::StoreEffect) -> usize {
     }
 }
 
-/// Small writes fit into every limit of bytes by the hundred thousand. Those that would wait too
-/// long are refused as they come, and none any more when the others are executed.
+/// Hundreds of thousands of small writes fit within the byte limits. Writes that would wait too
+/// long are refused on arrival, until the backlog has been executed.
 #[test]
-fn writes_that_come_faster_than_they_are_executed_are_busy_at_once() {
+fn overload_refuses_new_writes_immediately() {
     const BURST: usize = 1000;
     let options = StoreOptions {
         max_write_wait: Duration::from_millis(100),
@@ -315,14 +318,14 @@ fn writes_that_come_faster_than_they_are_executed_are_busy_at_once() {
     let burst: Vec<_> = (0..BURST).map(|_| send(&mut cluster)).collect();
     assert!(
         burst.iter().all(|one| one.try_recv().is_err()),
-        "a burst is taken"
+        "a burst is accepted"
     );
-    // Longer than the longest wait, shorter than an election timeout.
+    // Wait longer than `max_write_wait`, but less than an election timeout.
     cluster.run(Duration::from_millis(200));
     for _ in 0..10 {
         let refused = send(&mut cluster)
             .try_recv()
-            .expect("it is answered at once");
+            .expect("the write is refused immediately");
         assert!(
             matches!(refused, Err(Error::ServerIsBusy { .. })),
             "{refused:?}"
@@ -333,7 +336,7 @@ fn writes_that_come_faster_than_they_are_executed_are_busy_at_once() {
     }
     cluster.run(Duration::from_millis(50));
     for one in &burst {
-        written(one.try_recv().expect("what was accepted is executed"));
+        written(one.try_recv().expect("accepted writes are executed"));
     }
     let next = send(&mut cluster);
     written(cluster.wait(&next));

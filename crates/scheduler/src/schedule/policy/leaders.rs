@@ -1,7 +1,7 @@
 //! Evens out the load of hot regions and the number of leaders.
 //!
-//! The two policies cannot undo each other: a move by load narrows a gap in load, and a move by number widens
-//! none.
+//! The two policies cannot undo each other: a transfer by load narrows a load gap, and a transfer
+//! by leader count never widens one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,13 @@ use super::is_worth_moving;
 use crate::schedule::operator::{Plan, Reason};
 use crate::schedule::view::{RegionView, View};
 
-/// Least difference in load between two stores, in keys per second, that justifies a transfer.
+/// Minimum difference in load between two stores, in keys per second, that justifies a transfer.
 const LOAD_GAP_MIN: u64 = 1000;
-/// Load fluctuates, so a difference below the higher load divided by this is left alone.
+/// Load fluctuates, so a difference below 1/`LOAD_TOLERANCE` of the higher load is ignored.
 const LOAD_TOLERANCE: u64 = 4;
 
-/// Region 1 stays: moving it interrupts every client's timestamps.
+/// Plans a transfer that evens out leader counts. Region 1 is exempt, because moving its leader
+/// interrupts timestamp allocation for every client.
 pub(in crate::schedule) fn by_number(view: &View, region: &RegionView) -> Option<Plan> {
     let from = view.store(region.leader);
     let candidates = view.leader_candidates(region).filter(|store| {
@@ -41,8 +42,9 @@ pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<P
         .then(|| Plan::transfer(Reason::BalanceLoad, region, to.id))
 }
 
-/// For a store that gives up its leaders, which must work without region 1: the `targets` to try for each
-/// region, ordered so that all get about as many.
+/// Orders the `targets` to try for each region, so that each target receives about the same number
+/// of leaders. A store uses this to transfer all its leaders away, which must work without region
+/// 1.
 pub fn spread_leaders<'a>(
     regions: impl Iterator<Item = &'a Region>,
     targets: &BTreeSet<u64>,

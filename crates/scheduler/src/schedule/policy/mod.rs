@@ -6,17 +6,18 @@ pub(super) mod replicas;
 
 use super::view::{RegionView, StoreView, View};
 
-/// A difference between two stores below the larger figure divided by this is left alone.
+/// A difference between two stores is ignored up to 1/`TOLERANCE` of the larger value.
 const TOLERANCE: u64 = 20;
 
-/// Whether moving `weight` narrows a gap by a margin. It never reverses the gap, so nothing oscillates.
+/// Returns whether moving `weight` narrows a significant gap. A move never reverses the gap, so
+/// balancing cannot oscillate.
 fn is_worth_moving(from: u64, to: u64, weight: u64) -> bool {
     let gap = from.saturating_sub(to);
     gap >= 2 * weight && gap > from / TOLERANCE
 }
 
-/// The best store for a new voter beside `staying`. Limits play no part: waiting for this store is cheaper
-/// than moving the replica a second time.
+/// Returns the best store for a new voter alongside the voters in `staying`. Concurrency limits are
+/// ignored, because waiting for this store is cheaper than moving the replica twice.
 fn best_target<'a>(
     view: &'a View,
     region: &RegionView,
@@ -25,13 +26,13 @@ fn best_target<'a>(
 ) -> Option<&'a StoreView> {
     let is_new = |store: &StoreView| region.peer_on(store.id).is_none();
     let candidates = view.stores.iter().filter(|store| {
-        store.has_room_for(region)
+        store.has_space_for(region)
             && region
                 .voters()
                 .chain(staying.clone())
                 .all(|id| id != store.id)
     });
-    // A learner that a lost operator left behind has the data already.
+    // Prefer a learner left by a lost operator, because it already has the data.
     candidates.min_by_key(|store| {
         (
             is_avoided(store),

@@ -1,11 +1,11 @@
-//! Gives each region its number of voters, all on stores that stay, and no learners. This also cleans up
-//! whatever a lost operator has left behind.
+//! Ensures that each region has the right number of voters, none on a lost or draining store, and
+//! no learners. This also cleans up after lost operators.
 
 use super::best_target;
 use crate::schedule::operator::{Plan, Reason, can_spare};
 use crate::schedule::view::{RegionView, View};
 
-/// Why a region has to change, if it does.
+/// Returns the reason why a region must change, if any.
 pub(in crate::schedule) fn need(view: &View, region: &RegionView) -> Option<Reason> {
     let (wanted, voters) = (view.wanted_voters(region)?, region.voters().count());
     let leaving = region
@@ -21,8 +21,8 @@ pub(in crate::schedule) fn need(view: &View, region: &RegionView) -> Option<Reas
     reasons.chain(missing).chain(surplus).min()
 }
 
-/// The next change of a region with that [`need`], or why there is none. `failed`: targets on which the
-/// region has not caught up in time.
+/// Plans the next change for a region with this [`need`], or returns why none is possible. `failed`
+/// lists targets on which the region did not catch up in time.
 pub(in crate::schedule) fn plan(
     view: &View,
     region: &RegionView,
@@ -65,7 +65,7 @@ pub(in crate::schedule) fn plan(
         });
         to.extend(target.map(|store| store.id));
     }
-    // Two voters fail twice as often as one.
+    // A group of two voters is twice as likely to become unavailable as a single voter.
     let makes_pair = from.is_none() && voters + to.len() == 2;
     if !to.is_empty() && !makes_pair {
         return Ok(Plan { reason, from, to });

@@ -4,7 +4,8 @@ use super::{best_target, is_worth_moving};
 use crate::schedule::operator::{Plan, Reason};
 use crate::schedule::view::{RegionView, View};
 
-/// `smallest` is the size of the smallest store, which spares most searches in a balanced cluster.
+/// Plans a move for the region. `smallest` is the size of the smallest store, which avoids most
+/// searches in a balanced cluster.
 pub(in crate::schedule) fn plan(view: &View, region: &RegionView, smallest: u64) -> Option<Plan> {
     view.wanted_voters(region)?;
     if !region.voters().all(|id| view.is_healthy(region, id)) {

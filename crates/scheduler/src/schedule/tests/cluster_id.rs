@@ -8,13 +8,13 @@ fn new_cluster() -> Model {
     Model::new(3, 2, |_| vec![1, 2, 3])
 }
 
-/// What a store shows that has the leader's decisions.
+/// Returns the ID that clients see on a store that knows the leader's decisions.
 fn shown(model: &Model) -> Option<u64> {
     client_cluster_id(&model.leader_state.decisions([], &model.known()), HASHED)
 }
 
 #[test]
-fn a_new_cluster_draws_its_id_once() {
+fn new_cluster_generates_its_id_once() {
     let mut model = new_cluster();
     model.level = 0;
     model.run(2);
@@ -31,7 +31,7 @@ fn a_new_cluster_draws_its_id_once() {
 }
 
 #[test]
-fn an_id_of_an_earlier_leader_counts_only_if_it_is_written_first() {
+fn id_from_an_earlier_leader_wins_only_if_written_first() {
     for (is_late, expected) in [(false, 4711), (true, 5)] {
         let mut model = new_cluster();
         model.level = 0;
@@ -69,7 +69,7 @@ fn a_cluster_with_one_old_store_keeps_the_hashed_id() {
 }
 
 #[test]
-fn a_store_list_from_below_the_level_keeps_the_hashed_id() {
+fn store_list_created_at_an_earlier_level_keeps_the_hashed_id() {
     let mut model = new_cluster();
     for level in [strata_raftstore::CLIENT_CLUSTER_ID_LEVEL - 1, KNOWN_LEVEL] {
         model.level = level;

@@ -4,11 +4,11 @@ use strata_proto::pdpb::PeerStats;
 
 use super::*;
 
-/// Region 2 holds all keys, at epoch 5:5.
+/// Creates a cluster in which region 2 holds all keys, at epoch 5:5.
 fn model() -> Model {
     let mut model = Model::new(3, 1, |_| vec![1, 2, 3]);
     model.run(1);
-    assert!(hear(&mut model, at(5, 5)));
+    assert!(receive(&mut model, at(5, 5)));
     model
 }
 
@@ -38,20 +38,20 @@ fn with_pending_peers() -> RegionHeartbeatRequest {
     }
 }
 
-/// True if the report was replicated.
-fn hear(model: &mut Model, report: RegionHeartbeatRequest) -> bool {
+/// Sends a report and returns whether it was replicated.
+fn receive(model: &mut Model, report: RegionHeartbeatRequest) -> bool {
     let updates = model.send(1, vec![report]).updates;
-    let is_news = !updates.is_empty();
+    let has_changed = !updates.is_empty();
     model.replicate(updates);
-    is_news
+    has_changed
 }
 
-/// Asserts whether the last report is replicated, and what is known afterwards.
+/// Asserts whether the last report is replicated, and the scheduler's resulting view of the region.
 fn check(reports: &[RegionHeartbeatRequest], is_replicated: bool, known: &RegionHeartbeatRequest) {
     let mut model = model();
     let replicated: Vec<_> = reports
         .iter()
-        .map(|report| hear(&mut model, report.clone()))
+        .map(|report| receive(&mut model, report.clone()))
         .collect();
     assert_eq!(replicated.last(), Some(&is_replicated));
     let kept = model.leader_state.reports().region(2).unwrap();
@@ -80,8 +80,8 @@ fn ranges(model: &Model, start: &str, end: &str) -> Vec<u64> {
 
 fn split() -> Model {
     let mut model = model();
-    hear(&mut model, report(region(3, "", "m", 5, 6)));
-    hear(&mut model, report(region(2, "m", "", 5, 6)));
+    receive(&mut model, report(region(3, "", "m", 5, 6)));
+    receive(&mut model, report(region(2, "m", "", 5, 6)));
     model
 }
 
@@ -91,22 +91,22 @@ fn region_is_not_updated_by_the_same_report() {
 }
 
 #[test]
-fn region_update_of_the_version() {
+fn region_is_updated_by_a_newer_version() {
     check(&[at(5, 6)], true, &at(5, 6));
 }
 
 #[test]
-fn region_update_of_version_and_conf_ver() {
+fn region_is_updated_by_a_newer_version_and_conf_ver() {
     check(&[at(6, 6)], true, &at(6, 6));
 }
 
 #[test]
-fn region_with_stale_version() {
+fn region_report_with_stale_version_is_ignored() {
     check(&[at(6, 4)], false, &at(5, 5));
 }
 
 #[test]
-fn region_with_stale_conf_ver() {
+fn region_report_with_stale_conf_ver_is_ignored() {
     check(&[at(4, 6)], false, &at(5, 5));
 }
 
@@ -144,7 +144,7 @@ fn region_changes_its_leader_and_the_old_one_is_ignored() {
 fn region_changes_its_approximate_size_once_it_is_measured() {
     let mut model = model();
     for (approximate_size, known) in [(7, 7), (0, 7), (1, 1)] {
-        hear(
+        receive(
             &mut model,
             RegionHeartbeatRequest {
                 approximate_size,
@@ -164,17 +164,17 @@ fn region_changes_its_approximate_size_once_it_is_measured() {
 }
 
 #[test]
-fn heartbeat_of_half_a_split_leaves_no_hole() {
+fn heartbeat_from_one_part_of_a_split_leaves_no_gap() {
     let mut model = model();
-    hear(&mut model, report(region(3, "g", "m", 5, 7)));
+    receive(&mut model, report(region(3, "g", "m", 5, 7)));
     assert_eq!(ranges(&model, "", ""), [2, 3, 2]);
 }
 
 #[test]
-fn region_split_and_merge() {
+fn directory_follows_a_region_split_and_merge() {
     let mut model = split();
-    hear(&mut model, at(5, 7));
-    assert!(!hear(&mut model, report(region(3, "", "m", 5, 6))));
+    receive(&mut model, at(5, 7));
+    assert!(!receive(&mut model, report(region(3, "", "m", 5, 6))));
     assert_eq!(ranges(&model, "", ""), [2]);
 }
 
@@ -203,7 +203,7 @@ fn region_counts_follow_a_split() {
 #[test]
 fn get_stores_with_their_region_counts() {
     let mut model = model();
-    hear(&mut model, without_store_3());
+    receive(&mut model, without_store_3());
     assert_eq!(
         model.status().replicas,
         BTreeMap::from([(1, 2), (2, 2), (3, 1)])
@@ -211,11 +211,11 @@ fn get_stores_with_their_region_counts() {
 }
 
 #[test]
-fn get_region_with_info_on_its_down_stores() {
+fn get_region_includes_info_on_its_down_stores() {
     let mut model = model();
     model.now += 20 * SECOND;
     model.send(2, Vec::new());
-    hear(&mut model, with_pending_peers());
+    receive(&mut model, with_pending_peers());
     let down = PeerStats {
         peer: with_pending_peers().pending_peers.pop(),
         down_seconds: 20,
@@ -235,7 +235,7 @@ fn get_region_with_info_on_its_down_stores() {
 fn concurrent_reports_of_a_region_are_handled_in_order() {
     let mut model = model();
     let in_flight = model.send(1, vec![at(6, 5)]).updates;
-    assert!(!hear(&mut model, at(8, 5)) && !hear(&mut model, at(7, 5)));
+    assert!(!receive(&mut model, at(8, 5)) && !receive(&mut model, at(7, 5)));
     model.replicate(in_flight);
     assert_eq!(
         model.leader_state.directory().by_id(2),
@@ -246,10 +246,10 @@ fn concurrent_reports_of_a_region_are_handled_in_order() {
 #[test]
 fn a_peer_is_stale_only_if_a_newer_membership_excludes_it() {
     let mut model = model();
-    hear(&mut model, without_store_3());
+    receive(&mut model, without_store_3());
     for (conf_ver, index, is_stale) in [(5, 2, true), (5, 1, false), (7, 2, false)] {
         let peer = Some(at(5, 5).region.unwrap().peers[index]);
-        let question = RegionHeartbeatRequest {
+        let inquiry = RegionHeartbeatRequest {
             leader: None,
             down_peers: vec![PeerStats {
                 peer,
@@ -258,7 +258,7 @@ fn a_peer_is_stale_only_if_a_newer_membership_excludes_it() {
             ..at(conf_ver, 5)
         };
         assert_eq!(
-            model.send(3, vec![question]).reply.stale_peers.len(),
+            model.send(3, vec![inquiry]).reply.stale_peers.len(),
             usize::from(is_stale)
         );
     }

@@ -18,7 +18,7 @@ fn store_loads(model: &Model) -> [u64; 3] {
 }
 
 #[test]
-fn hot_leaders_spread_and_cold_ones_restore_the_numbers() {
+fn hot_leaders_spread_and_cold_ones_even_out_the_counts() {
     let model = loaded([(3, 5000), (6, 5000), (9, 5000)]);
     assert_eq!(store_loads(&model), [5000; 3]);
     assert_eq!(model.leaders(), [4; 3]);
@@ -32,7 +32,7 @@ fn a_single_hot_region_and_light_load_move_nothing() {
 }
 
 #[test]
-fn uneven_loads_come_to_rest_without_raising_the_peak() {
+fn uneven_loads_converge_without_raising_the_peak() {
     for seed in 1..50_u64 {
         let mut model = Model::balanced(3);
         model.loads = (2..14)

@@ -163,7 +163,7 @@ fn a_move_keeps_its_learner_when_the_epoch_changes() {
 }
 
 #[test]
-fn a_single_replica_is_moved_but_not_doubled() {
+fn single_replica_can_be_moved_but_a_second_cannot_be_added() {
     let mut model = Model::new(2, 4, |id| vec![id % 2 + 1]);
     model.run(60);
     assert!(

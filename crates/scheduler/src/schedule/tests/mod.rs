@@ -1,4 +1,4 @@
-//! The scheduler against model stores, which execute each step at once.
+//! Tests the scheduler against model stores, which execute each step immediately.
 
 mod cluster_id;
 mod heartbeats;
@@ -64,7 +64,7 @@ fn store(id: u64) -> (Store, StoreCondition) {
 }
 
 impl Model {
-    /// `place` gives the stores of each region, its leader first.
+    /// Creates a cluster. `place` returns the stores of each region, starting with its leader.
     fn new(stores: u64, regions: u64, place: impl Fn(u64) -> Vec<u64>) -> Self {
         let key = |id: u64| {
             if (3..regions + 2).contains(&id) {
@@ -119,7 +119,7 @@ impl Model {
         }
     }
 
-    /// Twelve regions with three replicas, at rest.
+    /// Creates a balanced cluster of twelve regions with three replicas each.
     fn balanced(stores: u64) -> Self {
         let mut model = Model::new(stores, 12, |id| {
             (id..id + 3).map(|n| n % stores + 1).collect()
@@ -222,7 +222,8 @@ impl Model {
         }
     }
 
-    /// Like a real store, it refuses a step for another epoch or for a region that it does not lead.
+    /// Executes a step. Like a real store, it ignores a step for another epoch or for a region that
+    /// it does not lead.
     fn execute(&mut self, store_id: u64, step: RegionStep) {
         let report = self.regions.get_mut(&step.region_id).unwrap();
         let region = report.region.as_mut().unwrap();
@@ -285,7 +286,7 @@ impl Model {
         &self.regions[&region_id].region.as_ref().unwrap().peers
     }
 
-    /// Of user regions, by store.
+    /// Counts each store's peers with this role, in user regions only.
     fn count(&self, role: PeerRole) -> Vec<usize> {
         let mut counts = vec![0; self.stores.len()];
         let peers = self.regions.keys().skip(1).flat_map(|id| self.peers(*id));
@@ -302,7 +303,7 @@ impl Model {
             .collect()
     }
 
-    /// Promotions in user regions.
+    /// Counts the promotions in user regions.
     fn moves(&self) -> usize {
         let changes = self
             .executed
@@ -314,7 +315,7 @@ impl Model {
             .count()
     }
 
-    /// Runs until a new scheduler, for which no region rests, finds nothing to do.
+    /// Runs until a new scheduler leader, which has no cooldowns, finds nothing to do.
     fn converge(&mut self) {
         for _ in 0..20 {
             let before = self.executed.len();
@@ -328,9 +329,6 @@ impl Model {
                 return;
             }
         }
-        panic!(
-            "scheduling does not come to rest: {:?}",
-            self.executed.last()
-        );
+        panic!("scheduling does not converge: {:?}", self.executed.last());
     }
 }

@@ -10,17 +10,17 @@ fn assert_spreads(replicas: u64) {
 }
 
 #[test]
-fn balance_with_replicas_1() {
+fn balance_spreads_replicas_with_factor_1() {
     assert_spreads(1);
 }
 
 #[test]
-fn balance_with_replicas_3() {
+fn balance_spreads_replicas_with_factor_3() {
     assert_spreads(3);
 }
 
 #[test]
-fn balance_with_replicas_5() {
+fn balance_spreads_replicas_with_factor_5() {
     assert_spreads(5);
 }
 
@@ -40,7 +40,7 @@ fn growing_from_three_to_five_stores_moves_little_more_than_necessary() {
 }
 
 #[test]
-fn bad_layouts_of_unequal_regions_converge_and_stay() {
+fn skewed_layouts_of_unequal_regions_converge() {
     let layouts: [fn(u64) -> Vec<u64>; 3] = [
         |_| vec![1, 2, 3],
         |id| vec![1, 2 + id % 4, 6 + id % 15],
@@ -106,7 +106,7 @@ fn an_unfit_store_gets_no_leader() {
 }
 
 #[test]
-fn a_manual_transfer_stands_for_ten_minutes() {
+fn manual_transfer_is_not_undone_for_ten_minutes() {
     let mut model = Model::new(3, 3, |_| vec![1, 2, 3]);
     let mut agent = Agent::default();
     (2..5).for_each(|id| agent.pin(model.now, id));
@@ -124,7 +124,7 @@ fn a_manual_transfer_stands_for_ten_minutes() {
 }
 
 #[test]
-fn a_stopping_store_spreads_its_leaders_whatever_their_ids() {
+fn stopping_store_spreads_its_leaders_evenly_over_the_targets() {
     let regions: Vec<_> = (1..=1000).map(|n| region(n * 4, "", "", 1, 1)).collect();
     let spread = spread_leaders(regions.iter(), &BTreeSet::from([2, 3]));
     assert_eq!(
@@ -251,7 +251,7 @@ fn a_drain_says_why_it_is_stuck() {
 }
 
 #[test]
-fn the_number_of_replicas_goes_up_and_down() {
+fn replica_count_can_be_raised_and_lowered() {
     let mut model = Model::new(1, 10, |_| vec![1]);
     model.run(2);
     assert!(
@@ -271,7 +271,7 @@ fn the_number_of_replicas_goes_up_and_down() {
 }
 
 #[test]
-fn a_repair_gives_up_a_target_that_never_catches_up() {
+fn repair_abandons_a_target_that_never_catches_up() {
     let mut model = Model::new(5, 1, |_| vec![1, 2, 3]);
     model.lagging.insert(4);
     model.run(2);
@@ -315,7 +315,7 @@ fn a_lost_store_does_not_block_a_drain_with_one_replica() {
 }
 
 #[test]
-fn a_pause_stops_balancing_and_an_unfit_store_does_not() {
+fn balancing_stops_while_paused_but_continues_despite_an_unfit_store() {
     let mut model = Model::new(5, 12, |_| vec![1, 2, 3]);
     model.stores.get_mut(&4).unwrap().1.disk_slow = true;
     model.run(2);

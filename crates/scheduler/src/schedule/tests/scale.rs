@@ -6,14 +6,14 @@ use super::*;
 
 const STORES: u64 = 100;
 const REGIONS: u64 = 100_000;
-/// Passes over all regions within which the policies must come to rest.
+/// The policies must converge within this many passes over all regions.
 const PASSES_MAX: usize = 10;
 
 fn region_bytes(id: u64) -> u64 {
     (1 + id * 7919 % 256) * MIB
 }
 
-/// The stores, all healthy, with a single region.
+/// Creates a cluster of healthy stores with a single region.
 fn idle_stores() -> Model {
     let mut model = Model::new(STORES, 1, |_| vec![1, 2, 3]);
     model.run(30);
@@ -31,8 +31,9 @@ fn region_view((region, leader): &(Region, u64)) -> RegionView<'_> {
     }
 }
 
-/// Runs the policies over all regions with their leaders, and completes each plan at once: with the limits on
-/// snapshots, the same moves would take simulated days. Returns the view before, the moves and the transfers.
+/// Runs the policies over all regions and completes each plan immediately. With the snapshot
+/// limits, the same moves would take simulated days. Returns each store's size and leader count
+/// before the pass, and the numbers of moves and transfers.
 fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u64) {
     let mut view = View::new(&model.leader_state, model.now, &model.settings);
     (regions.iter()).for_each(|region| view.count_region(&region_view(region)));
@@ -91,12 +92,12 @@ fn policies_balance_a_hundred_stores_and_then_make_no_move() {
             (region, peers[0].store_id)
         }));
         let mut all_moves = 0;
-        let at_rest = (0..PASSES_MAX).find_map(|_| {
+        let converged = (0..PASSES_MAX).find_map(|_| {
             let (stores, moves, transfers) = pass(&model, &mut regions);
             all_moves += moves;
             (moves + transfers == 0).then_some(stores)
         });
-        let stores = at_rest.unwrap_or_else(|| panic!("{name}: scheduling does not come to rest"));
+        let stores = converged.unwrap_or_else(|| panic!("{name}: scheduling does not converge"));
         let [size_gap, leader_gap] = [0, 1].map(|figure| {
             let values = BTreeSet::from_iter(stores.iter().map(|store| store[figure]));
             let (least, most) = (values.first().unwrap(), values.last().unwrap());
@@ -109,7 +110,7 @@ fn policies_balance_a_hundred_stores_and_then_make_no_move() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the time is only printed")]
-fn round_over_a_hundred_stores_keeps_the_limits_on_operators() {
+fn round_over_a_hundred_stores_respects_the_operator_limits() {
     let mut model = Model::new(STORES, REGIONS, |id| {
         let replicas = if id == SYSTEM_REGION_ID { 5 } else { 3 };
         (id..id + replicas).map(|n| n % 50 + 1).collect()

@@ -27,7 +27,7 @@ fn more_regions_than_the_transfer_limit_are_spread_evenly() {
 }
 
 #[test]
-fn an_unfit_store_is_skipped_and_a_manual_transfer_stands() {
+fn scatter_skips_unfit_stores_and_manually_placed_leaders() {
     let mut model = model();
     model.stores.get_mut(&3).unwrap().1.disk_slow = true;
     for region_id in 2..12 {
@@ -45,7 +45,7 @@ fn an_unfit_store_is_skipped_and_a_manual_transfer_stands() {
 }
 
 #[test]
-fn no_client_waits_forever() {
+fn scatter_request_is_refused_or_expires_if_it_cannot_run() {
     let mut model = model();
     assert!(
         !model.leader_state.scatter(model.now, 1) && !model.leader_state.scatter(model.now, 999)
@@ -58,7 +58,7 @@ fn no_client_waits_forever() {
 }
 
 #[test]
-fn balancing_restores_the_totals_with_other_regions() {
+fn balancing_after_a_scatter_moves_only_other_regions() {
     let mut model = model();
     model.settings.balance_delay = SECOND;
     assert!((2..302).all(|id| model.leader_state.scatter(model.now, id)));

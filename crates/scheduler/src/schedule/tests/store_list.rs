@@ -1,9 +1,9 @@
-//! Joins, silence and removal.
+//! Stores that join, fall silent or are removed.
 
 use super::*;
 
 #[test]
-fn silence_adds_up_over_terms_and_starts_repair_without_removal() {
+fn silence_accumulates_across_terms_and_triggers_repair() {
     let mut model = Model::balanced(4);
     model.down.insert(4);
     for _ in 0..3 {
@@ -38,7 +38,7 @@ fn a_join_at_a_known_address_starts_repair_at_once() {
         id: 0,
         ..store(3).0
     };
-    // The first attempt is interrupted, and the second takes over its id.
+    // The first attempt is interrupted, and the second reuses its ID.
     for incarnation in [77, 4] {
         let update = model
             .leader_state
@@ -59,7 +59,7 @@ fn a_join_at_a_known_address_starts_repair_at_once() {
 }
 
 #[test]
-fn a_store_that_never_starts_gets_nothing_and_its_id_is_not_reused() {
+fn store_that_never_starts_gets_no_replicas_and_its_id_is_not_reused() {
     let mut model = Model::balanced(3);
     model.join(4);
     model.down.insert(4);
@@ -67,7 +67,7 @@ fn a_store_that_never_starts_gets_nothing_and_its_id_is_not_reused() {
     assert!(model.change(Change::Drain(1)).is_err());
     model.change(Change::Drain(4)).unwrap();
     model.run(2);
-    // Reports do not bring it back.
+    // The store stays removed even if it reports.
     model.down.clear();
     model.run(30);
     assert_eq!(
@@ -140,7 +140,7 @@ fn the_wait_for_a_joining_store_ends_with_a_refusal_that_names_it() {
         "{refusal}"
     );
     assert_eq!(move_peer(&mut model), Err(ChangeRefused::Invalid(refusal)));
-    // It does not hold up a store that joins in its place.
+    // The stuck store does not block another store that joins in its place.
     model.join(5);
     assert_eq!(
         model
@@ -213,7 +213,7 @@ fn a_late_change_of_an_earlier_leader_has_no_effect() {
 }
 
 #[test]
-fn a_store_forgotten_at_any_level_is_repaired() {
+fn replicas_of_a_forgotten_store_are_replaced_at_any_level() {
     for level in [2, KNOWN_LEVEL] {
         let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
         model.level = level;
@@ -222,7 +222,7 @@ fn a_store_forgotten_at_any_level_is_repaired() {
         model.run(20);
         let update = model
             .leader_state
-            .leave_out(model.now, 3, None, None)
+            .forget_store(model.now, 3, None, None)
             .unwrap();
         model.replicate(update);
         model.level = KNOWN_LEVEL;
@@ -245,10 +245,10 @@ fn forget_needs_both_majorities_of_a_joint_configuration() {
         .for_each(|peer| peer.set_role(PeerRole::IncomingVoter));
     let refused = model
         .leader_state
-        .leave_out(model.now, 3, None, Some(&joint));
+        .forget_store(model.now, 3, None, Some(&joint));
     assert_eq!(
         refused,
-        Err(LeaveOutRefused::Needed {
+        Err(ForgetRefused::Needed {
             region_id: 1,
             store_id: 3
         })
@@ -256,7 +256,7 @@ fn forget_needs_both_majorities_of_a_joint_configuration() {
 }
 
 #[test]
-fn reports_of_another_incarnation_are_no_sign_of_life() {
+fn reports_from_another_incarnation_do_not_keep_a_store_alive() {
     let mut model = Model::balanced(3);
     model.stores.get_mut(&3).unwrap().1.incarnation = 77;
     model.run(20);
@@ -264,7 +264,7 @@ fn reports_of_another_incarnation_are_no_sign_of_life() {
 }
 
 #[test]
-fn a_restarted_store_lags_until_its_leaders_confirm_it() {
+fn restarted_store_lags_until_leaders_confirm_it_has_caught_up() {
     let mut model = Model::balanced(3);
     let (store, condition) = model.stores.get_mut(&3).unwrap();
     (store.start_timestamp, condition.catching_up) = (9, true);

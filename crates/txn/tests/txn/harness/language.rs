@@ -58,7 +58,7 @@ pub fn timestamp(text: &str) -> u64 {
         None if text == "max" => u64::MAX,
         None => text
             .parse()
-            .unwrap_or_else(|_| panic!("{text} is no timestamp")),
+            .unwrap_or_else(|_| panic!("{text} is not a timestamp")),
         Some((physical, "")) => Timestamp::compose(physical.parse().unwrap(), 0).0,
         Some((physical, logical)) => {
             Timestamp::compose(physical.parse().unwrap(), logical.parse().unwrap()).0
@@ -85,7 +85,7 @@ pub fn mutation(text: &str) -> Mutation {
     }
 }
 
-/// A command whose options are taken one by one.
+/// A parsed command, whose options are consumed one by one.
 pub struct Line<'a> {
     pub verb: &'a str,
     timestamps: Vec<u64>,
@@ -347,7 +347,7 @@ impl<'a> Line<'a> {
             lock_ttl: self.number("ttl").unwrap_or(TTL_MS),
             for_update_ts: self.number("for-update").unwrap_or(start_version),
             is_first_lock: self.flag("first"),
-            // Unlike on the wire, a request waits only if it says so.
+            // Unlike on the wire, a request waits only if `--wait` is given.
             wait_timeout: self.number("wait").map_or(-1, |wait_ms| wait_ms as i64),
             return_values: self.flag("values"),
             min_commit_ts: self.ts("min-commit"),

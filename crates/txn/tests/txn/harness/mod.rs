@@ -1,9 +1,9 @@
 //! Two stores with the production `TxnService` and `Coordinator`, stepped on the test's thread.
 //!
-//! `world`     regions, the engine and the clock, behind the traits `Host` and `SystemHost`.
-//! `view`      snapshots that count the work done on them.
-//! `language`  requests as text; its header lists the commands.
-//! `render`    responses and stored records as text.
+//! * `world`: regions, the engine and the clock, which implement `Host` and `SystemHost`.
+//! * `view`: snapshots that count the work done on them.
+//! * `language`: requests as text; its header lists the commands.
+//! * `render`: responses and stored records as text.
 //!
 //! A future is polled only when it has been woken, so a lost wake-up shows as a call that does not complete.
 
@@ -34,7 +34,7 @@ pub use view::Work;
 pub use world::{Gate, State};
 use world::{Node, World, respond};
 
-/// The time that a call has unless it says otherwise, as with the Rust client.
+/// The default timeout of a call, as in the Rust client.
 pub const CALL_TIME: Duration = Duration::from_secs(2);
 pub const HOUR: Duration = Duration::from_secs(3600);
 pub const KEY_BYTES_MAX: usize = 4096;
@@ -74,8 +74,8 @@ impl Call {
     }
 }
 
-/// At first one region holds all keys, and store 1 leads it. Time starts at zero, and so do timestamps: until the
-/// clock moves, region 1 gives out 1, 2 and so on, which leaves the small numbers to the test.
+/// Initially one region holds all keys, and store 1 leads it. Time and timestamps start at zero.
+/// Until the clock moves, region 1 allocates 1, 2 and so on, so tests can use small timestamps.
 pub struct Cluster {
     world: Arc<World>,
     pool: RefCell<LocalPool>,
@@ -165,7 +165,7 @@ impl Cluster {
         self.state().closed.push(gate);
     }
 
-    /// How much work waits at a gate.
+    /// Returns how many pieces of work are waiting at a gate.
     pub fn held(&self, gate: Gate) -> usize {
         self.state()
             .parked
@@ -184,7 +184,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Stops holding new work back. What is held already stays so.
+    /// Stops holding new work back. Work that is already held stays held.
     pub fn open(&self, gate: Gate) {
         self.state().closed.retain(|closed| *closed != gate);
     }
@@ -196,7 +196,7 @@ impl Cluster {
         }
     }
 
-    /// The address of the leader of the region that holds `key`.
+    /// Returns a context that addresses the leader of the region that holds `key`.
     pub fn context(&self, key: &[u8]) -> Context {
         let state = self.state();
         let replica = &state.regions[state.position(&memcomparable::encode(key))];
@@ -208,7 +208,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a request. An abort is part of the response; the error is what a client sees as a region error.
+    /// Sends a request. An abort is part of the response; an `Err` is what a client sees as a
+    /// region error.
     pub fn send(
         &self,
         store_id: u64,
@@ -223,7 +224,7 @@ impl Cluster {
         ))
     }
 
-    /// Starts a command of the language that sends one request.
+    /// Starts a single-request command, written in the test language.
     pub fn start(&self, text: &str) -> Call {
         let mut line = Line::parse(text);
         let time = line.number("timeout").map_or(CALL_TIME, ms);
@@ -256,7 +257,7 @@ impl Cluster {
         })
     }
 
-    /// Runs any command of the language. It must complete while the clock stands still.
+    /// Runs any command of the test language. It must complete without the clock advancing.
     #[track_caller]
     pub fn run(&self, text: &str) -> Vec<String> {
         match text.split_whitespace().collect::<Vec<_>>()[..] {
@@ -290,8 +291,8 @@ impl Cluster {
         vec!["ok".to_owned()]
     }
 
-    /// Runs lines of the form `COMMAND => OUTPUT`. Without the arrow the output is `ok`; a line that starts with it
-    /// continues the output. `...` matches any text.
+    /// Runs lines of the form `COMMAND => OUTPUT`. Without an arrow, the expected output is `ok`. A
+    /// line that starts with an arrow continues the output. `...` matches any text.
     #[track_caller]
     pub fn script(&self, text: &str) {
         let mut steps: Vec<(&str, String)> = Vec::new();
@@ -310,7 +311,8 @@ impl Cluster {
         }
     }
 
-    /// Writes records as they are, each with its key and timestamp, behind the back of the stores.
+    /// Writes raw records directly to the engine, each with its key and timestamp, bypassing the
+    /// stores.
     pub fn plant(&self, cf: Cf, records: impl IntoIterator<Item = (String, Option<u64>, Vec<u8>)>) {
         let mut batch = WriteBatch::default();
         for (key, ts, record) in records {
@@ -335,7 +337,7 @@ impl Cluster {
         );
     }
 
-    /// The work on snapshots since the last call.
+    /// Returns the work done on snapshots since the last call.
     pub fn take_work(&self) -> Work {
         std::mem::take(&mut self.world.work.lock())
     }
@@ -359,13 +361,13 @@ impl Cluster {
             .reachable_point(now_ts, &self.state().gc)
     }
 
-    /// Gives garbage collection the time for a round and the pass after it.
+    /// Advances the clock enough for a GC round and the pass after it.
     pub fn advance_round(&self) {
         let gc = self.world.gc_options;
         self.advance(gc.round_interval() + 10 * gc.report_interval());
     }
 
-    /// Requests a safe point from running garbage collection, and waits until it has been used.
+    /// Requests a safe point from the running GC, and waits until GC has reached it.
     #[track_caller]
     pub fn collect(&self, safe_point: u64) {
         self.state().gc.requested = safe_point;
@@ -380,7 +382,7 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// The services and the world refer to each other.
+    /// Breaks the reference cycle between the services and the world.
     fn drop(&mut self) {
         let mut state = self.state();
         let cycles = (

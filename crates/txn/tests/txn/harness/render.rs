@@ -1,5 +1,5 @@
-//! Responses and stored records as text. Fields that are zero or empty are left out, and an error starts with the
-//! name of its field.
+//! Renders responses and stored records as text. Zero and empty fields are omitted, and an error
+//! starts with the name of its field.
 //!
 //! Records are decoded here from the documented formats, so that a change of a format fails the tests.
 
@@ -155,7 +155,7 @@ pub fn refusal(refusal: Refusal) -> String {
     }
 }
 
-/// One line for each error, or else the result.
+/// Returns one line per error, or the result if there are no errors.
 fn errors_or(errors: impl IntoIterator<Item = KeyError>, result: impl Into<String>) -> Vec<String> {
     let errors: Vec<String> = errors.into_iter().map(|error| key_error(&error)).collect();
     if errors.is_empty() {
@@ -191,7 +191,7 @@ fn pairs(error: Option<KeyError>, pairs: &[KvPair]) -> Vec<String> {
     errors_or(error, joined(pairs.iter().map(pair)))
 }
 
-/// Clients accept only these three forms.
+/// Renders a status, which must have one of the three forms that clients accept.
 fn status(it: &CheckTxnStatusResponse) -> String {
     let form = match (it.commit_version, it.lock_ttl, &it.lock_info) {
         (0, 0, None) => "rolled back".to_owned(),
@@ -304,7 +304,7 @@ fn record(cf: Cf, engine_key: &[u8], stored: &[u8]) -> Option<String> {
     Some(format!("{}@{} {rest}", show(&key), show_ts(ts)))
 }
 
-/// One line for each record. A record that cannot be decoded is shown raw.
+/// Renders one line per record. A record that cannot be decoded is shown raw.
 pub fn dump(engine: &MemEngine, is_raw: bool) -> Vec<String> {
     let mut lines = Vec::new();
     for cf in [

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use strata_storage::{Cf, Direction, EngineError, MemSnapshot, ReadView, Visitor};
 
-/// Reads of the engine.
+/// Counts of engine reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     /// Gets, and starts of scans.

@@ -1,7 +1,8 @@
-//! What surrounds the services: regions, one engine for all replicas, region 1 and the clock.
+//! The fake environment of the services: regions, one engine for all replicas, region 1 and the
+//! clock.
 //!
-//! It keeps the promises of `strata_raftstore::Changes`: changes are proposed only in their term and before their
-//! deadline, and applied only in their range version.
+//! It provides the guarantees of `strata_raftstore::Changes`: changes are proposed only in their
+//! term and before their deadline, and applied only in their range version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,9 +38,10 @@ pub enum Gate {
     Job,
     /// After changes are proposed, before they are applied.
     Apply,
-    /// After region 1 has answered a request for a timestamp, before the store hears of it.
+    /// After region 1 has allocated a timestamp, before the store receives the response.
     Sync,
-    /// The same for the report of a lock wait.
+    /// After region 1 has handled the report of a lock wait, before the store receives the
+    /// response.
     Detection,
 }
 
@@ -62,7 +64,7 @@ impl Replica {
 #[derive(Default)]
 pub struct State {
     pub now: Duration,
-    /// In the order of their keys.
+    /// The regions in key order.
     pub regions: Vec<Replica>,
     pub level: u64,
     pub outdated_store: Option<u64>,
@@ -74,14 +76,14 @@ pub struct State {
     pub is_cold: bool,
     pub region_1_is_down: bool,
     pub gc: GcState,
-    /// The last timestamp that region 1 has given out.
+    /// The last timestamp that region 1 has allocated.
     pub last_ts: u64,
     /// All proposals so far, with their regions.
     pub proposals: Vec<(u64, Changes)>,
     pub snapshots: usize,
     pub jobs: usize,
     pub syncs: usize,
-    /// Reports of lock waits that began, and that ended.
+    /// The numbers of `BeginWait` and `EndWait` reports.
     pub waits: (usize, usize),
     pub(super) closed: Vec<Gate>,
     pub(super) parked: Vec<(Gate, ReadJob)>,
@@ -101,7 +103,7 @@ impl State {
             .expect("regions cover all keys")
     }
 
-    /// The new region takes the keys from `key` on.
+    /// Splits at `key`. The new region gets the right half.
     pub(super) fn split(&mut self, key: &[u8]) {
         let boundary = Bytes::from(memcomparable::encode(key));
         let (place, id) = (self.position(&boundary), self.regions.len() as u64 + 2);
@@ -123,7 +125,7 @@ impl State {
         self.regions[place].term += 1;
     }
 
-    /// The region that a request addresses, if this store leads it in that range version.
+    /// Returns the region that a request addresses, if this store leads it in that range version.
     fn addressed(&self, store_id: u64, header: &RequestHeader) -> Result<&Replica, Error> {
         let region_id = header.region_id;
         let replica = self
@@ -190,7 +192,8 @@ impl World {
         self.state.lock().services[store_id as usize - 1].clone()
     }
 
-    /// Moves the clock to the next timer and fires it. False: there is none until then, and the clock is at `until`.
+    /// Moves the clock to the next timer and fires it. If none is due by `until`, moves the clock
+    /// there and returns false.
     pub fn fire_timer(&self, until: Duration) -> bool {
         let mut state = self.state.lock();
         let next = state
@@ -259,7 +262,7 @@ impl World {
         Ok(())
     }
 
-    /// An election loses the entries that are not applied yet.
+    /// Applies changes, unless an election since their proposal has discarded them.
     fn apply(
         &self,
         store_id: u64,
@@ -314,7 +317,8 @@ impl SystemHost for World {
         Box::pin(ready(Ok(self.state.lock().gc.clone())))
     }
 
-    /// Unlike the scheduler, it does not correct a point that is too high: the tests see what was asked for.
+    /// Unlike the scheduler, this does not lower a point that is too high, so tests see what was
+    /// requested.
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         match update.change {
             Some(Change::BeginRound(point)) => self.state.lock().gc.txn_safe_point = point,

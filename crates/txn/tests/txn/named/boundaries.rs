@@ -1,8 +1,9 @@
-//! Each comparison of timestamps, one step before equality, at it, and one step after.
+//! Tests each timestamp comparison just below, at and just above its boundary.
 
 use crate::harness::Cluster;
 
-/// Runs `steps` three times, with `TS` at 19, 20 and 21, or with `MS` at 99, 100 and 101. Its last line must have these outputs.
+/// Runs `steps` three times, with `TS` at 19, 20 and 21, or with `MS` at 99, 100 and 101. The last
+/// step must produce the corresponding output.
 #[track_caller]
 fn around(steps: &str, outputs: [&str; 3]) {
     for (offset, output) in outputs.into_iter().enumerate() {
@@ -18,7 +19,7 @@ const LOCKED: &str = "locked: ...";
 const TOO_OLD: &str = "abort: ... too old ...";
 
 #[test]
-fn a_commit_must_reach_the_minimum_of_its_lock() {
+fn commit_ts_must_reach_the_locks_min_commit_ts() {
     let outputs = [
         "commit_ts_expired: a attempted=19 min_commit=20",
         "ok",
@@ -29,13 +30,13 @@ fn a_commit_must_reach_the_minimum_of_its_lock() {
 }
 
 #[test]
-fn a_commit_must_follow_its_start() {
+fn commit_ts_must_be_after_start_ts() {
     let refused = "abort: commit timestamp ... is not after start timestamp 20";
     around("prewrite 20 a=1\ncommit 20 TS a", [refused, refused, "ok"]);
 }
 
 #[test]
-fn a_reader_pushes_the_minimum_past_its_own_timestamp() {
+fn reader_pushes_min_commit_ts_past_its_own_timestamp() {
     let status = "prewrite 10 a=1 --min-commit=20\nstatus 10 a --caller=TS";
     around(
         status,
@@ -125,7 +126,7 @@ fn a_lock_request_may_have_a_for_update_ts_before_its_start() {
 }
 
 #[test]
-fn a_pessimistic_lock_is_replaced_or_released_from_its_for_update_ts_on() {
+fn older_for_update_ts_cannot_replace_or_release_a_pessimistic_lock() {
     let lock = "lock 10 a --for-update=20";
     around(
         &format!("{lock}\nunlock 10 a --for-update=TS\nscan_lock max"),
@@ -147,7 +148,7 @@ fn a_pessimistic_lock_is_replaced_or_released_from_its_for_update_ts_on() {
 }
 
 #[test]
-fn a_computed_commit_timestamp_follows_reads_and_stays_within_its_maximum() {
+fn computed_commit_ts_is_after_reads_and_within_max_commit_ts() {
     around(
         "get TS z => none\nprewrite 10 a=1 --async --min-commit=21",
         ["ok min_commit=21", "ok min_commit=21", "ok min_commit=22"],
@@ -159,7 +160,7 @@ fn a_computed_commit_timestamp_follows_reads_and_stays_within_its_maximum() {
 }
 
 #[test]
-fn the_transaction_safe_point_refuses_what_started_at_it() {
+fn transaction_that_started_at_the_safe_point_is_too_old() {
     for write in ["prewrite TS a=1", "lock TS a"] {
         around(
             &format!("safe_points 20 0\n{write}"),

@@ -42,7 +42,7 @@ fn lock_only_if_exists_skips_missing_keys() {
 }
 
 #[test]
-fn a_lock_for_an_insert_fails_on_a_value() {
+fn lock_for_an_insert_fails_if_the_key_exists() {
     script(
         "write 10 20 b=1
          lock 30 a b --assert=not-exist => already_exist: b
@@ -63,7 +63,7 @@ fn a_late_lock_request_fails() {
 }
 
 #[test]
-fn unlocking_spares_later_prewritten_and_foreign_locks() {
+fn pessimistic_rollback_keeps_newer_prewritten_and_foreign_locks() {
     script(
         "lock 10 a b --for-update=20
          lock 10 c --for-update=30 --primary=a
@@ -88,7 +88,7 @@ fn a_prewrite_keeps_the_higher_ttl_and_min_commit_ts_of_its_lock() {
 }
 
 #[test]
-fn a_lost_lock_is_replaced_only_if_nothing_was_committed_since_the_start() {
+fn prewrite_after_a_lost_lock_succeeds_only_without_a_conflict() {
     script(
         "write 15 18 b=0
          lock 11 c
@@ -99,7 +99,7 @@ fn a_lost_lock_is_replaced_only_if_nothing_was_committed_since_the_start() {
 }
 
 #[test]
-fn a_prewrite_checks_which_statement_took_the_lock() {
+fn prewrite_checks_the_expected_for_update_ts_of_its_lock() {
     script(
         "lock 10 a --for-update=20
          prewrite 10 a=1 --for-update=30 --locked-at=30 => abort: PessimisticLockNotFound: ...
@@ -108,7 +108,7 @@ fn a_prewrite_checks_which_statement_took_the_lock() {
 }
 
 #[test]
-fn keys_without_a_pessimistic_lock_are_checked_as_their_action_says() {
+fn pessimistic_action_determines_the_check_of_an_unlocked_key() {
     script(
         "write 15 18 a=0
          prewrite 11 b=0
@@ -128,7 +128,7 @@ fn one_phase_commit_removes_pessimistic_locks() {
 }
 
 #[test]
-fn an_expired_pessimistic_primary_leaves_a_record_only_for_a_prewritten_secondary() {
+fn resolving_a_pessimistic_lock_leaves_no_rollback_record() {
     script(
         "lock 10 a
          status 10 a --current=200ms --pessimistic => rolled back (TtlExpirePessimisticRollback)

@@ -1,4 +1,4 @@
-//! Each command by itself: what it returns, and which records it leaves.
+//! Each command in isolation: what it returns, and which records it leaves.
 
 mod boundaries;
 mod locking;

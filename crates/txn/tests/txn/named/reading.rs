@@ -12,7 +12,7 @@ fn get_value_returns_its_commit_timestamp_on_request() {
 }
 
 #[test]
-fn get_value_ts_includes_the_commit_timestamp() {
+fn get_value_at_its_commit_ts_is_visible() {
     script(
         "write 50 54 a=1
          get 53 a => none
@@ -22,7 +22,7 @@ fn get_value_ts_includes_the_commit_timestamp() {
 }
 
 #[test]
-fn get_empty_store() {
+fn get_on_an_empty_store_finds_nothing() {
     script(
         "get 100 a => none
          get max a => none",
@@ -30,7 +30,7 @@ fn get_empty_store() {
 }
 
 #[test]
-fn get_none_where_only_locks_and_rollbacks_were_written() {
+fn get_returns_none_if_a_key_has_only_lock_and_rollback_records() {
     script(
         "write 50 54 lock:a
          rollback 60 a
@@ -39,7 +39,7 @@ fn get_none_where_only_locks_and_rollbacks_were_written() {
 }
 
 #[test]
-fn get_versions_each_at_its_time() {
+fn get_returns_the_versions_visible_at_each_timestamp() {
     script(
         "write 50 54 a=1
          write 60 66 a=2
@@ -55,7 +55,7 @@ fn get_versions_each_at_its_time() {
 }
 
 #[test]
-fn get_deleted_and_written_again() {
+fn get_misses_a_deleted_key_until_it_is_rewritten() {
     script(
         "write 50 54 a=1
          write 60 66 del:a
@@ -68,7 +68,7 @@ fn get_deleted_and_written_again() {
 }
 
 #[test]
-fn get_locked_only_from_the_start_of_the_lock() {
+fn get_reports_locked_only_at_or_after_the_locks_start_ts() {
     script(
         "write 50 54 a=1
          prewrite 200 a=2 --primary=p
@@ -79,7 +79,7 @@ fn get_locked_only_from_the_start_of_the_lock() {
 }
 
 #[test]
-fn reads_pass_locks_that_cannot_change_their_result() {
+fn reads_ignore_locks_that_cannot_change_their_result() {
     script(
         "write 10 20 a=1 b=1 c=1
          prewrite 30 lock:a
@@ -92,7 +92,7 @@ fn reads_pass_locks_that_cannot_change_their_result() {
 }
 
 #[test]
-fn the_latest_version_is_read_below_a_primary_lock_unless_it_is_async() {
+fn read_at_max_ts_ignores_a_primary_lock_unless_it_is_async() {
     script(
         "write 10 20 a=1 b=1
          prewrite 30 a=2
@@ -103,7 +103,7 @@ fn the_latest_version_is_read_below_a_primary_lock_unless_it_is_async() {
 }
 
 #[test]
-fn reads_use_what_the_client_knows_of_other_transactions() {
+fn reads_honour_the_clients_resolved_and_committed_locks() {
     script(
         "write 10 20 a=1 b=1 c=1
          prewrite 30 a=2 b=v*300 del:c
@@ -135,7 +135,7 @@ fn batch_get_returns_values_and_locks_in_the_order_of_the_request() {
 }
 
 #[test]
-fn scan_empty_ranges() {
+fn scan_of_an_empty_range_returns_nothing() {
     script(
         "scan 100 => none
          write 10 20 b=1
@@ -147,7 +147,7 @@ fn scan_empty_ranges() {
 }
 
 #[test]
-fn scan_limit_zero() {
+fn scan_with_limit_zero_returns_nothing() {
     script(
         "write 10 20 a=1
          prewrite 30 b=2
@@ -156,7 +156,7 @@ fn scan_limit_zero() {
 }
 
 #[test]
-fn scan_all_in_both_directions() {
+fn scan_returns_all_keys_in_both_directions() {
     script(
         "write 10 20 a=1 b=v*300 c=3
          write 30 40 a=4 lock:b
@@ -226,9 +226,10 @@ fn scans_are_clipped_to_the_region_but_must_start_in_it() {
     );
 }
 
-/// The Go client sends it there, and would retry a region error for 40 seconds.
+/// The Go client sends such a scan to the first region, and would retry a region error for 40
+/// seconds.
 #[test]
-fn a_reverse_scan_without_a_bound_ends_at_once_in_the_first_region() {
+fn unbounded_reverse_scan_in_the_first_region_returns_nothing() {
     script(
         "write 10 20 a=1 m=2
          scan 30 --reverse => m=2, a=1

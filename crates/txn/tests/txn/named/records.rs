@@ -3,7 +3,7 @@
 use crate::harness::script;
 
 #[test]
-fn put_lock_stores_the_whole_claim() {
+fn put_lock_stores_all_lock_fields() {
     script(
         "prewrite 42 a=1 --primary=p --ttl=700 --min-commit=43
          dump => lock a Put start=42 primary=p ttl=700 min_commit=43 value=1",
@@ -21,7 +21,7 @@ fn put_write_stores_the_kind_at_the_commit_timestamp() {
 }
 
 #[test]
-fn put_value_stores_only_long_values_apart() {
+fn put_value_stores_only_long_values_separately() {
     script(
         "prewrite 42 a=v*255 b=v*256
          dump => lock a Put start=42 primary=a ttl=100 value=v*255
@@ -61,7 +61,7 @@ fn delete_value_removes_only_the_rolled_back_version() {
 }
 
 #[test]
-fn get_value_simple() {
+fn get_value_simple_read_returns_the_committed_value() {
     script(
         "write 40 42 a=1 b=v*300 c=''
          get 43 a => 1
@@ -71,7 +71,7 @@ fn get_value_simple() {
 }
 
 #[test]
-fn get_value_missing() {
+fn get_value_of_a_missing_key_returns_none() {
     script(
         "write 40 42 a=1 b=2 aaaaaaaa=3
          get 43 aa => none
@@ -81,7 +81,7 @@ fn get_value_missing() {
 }
 
 #[test]
-fn get_value_too_early() {
+fn get_value_too_early_returns_none() {
     script(
         "write 40 42 a=1
          get 41 a => none
@@ -90,7 +90,7 @@ fn get_value_too_early() {
 }
 
 #[test]
-fn get_value_overwritten() {
+fn get_value_of_an_overwritten_key_returns_the_new_value() {
     script(
         "write 40 42 a=v*300
          write 50 52 a=w*300
@@ -99,7 +99,7 @@ fn get_value_overwritten() {
 }
 
 #[test]
-fn get_value_not_overwritten() {
+fn get_value_not_yet_overwritten_returns_the_old_value() {
     script(
         "write 40 42 a=v*300
          write 50 52 a=w*300
@@ -108,7 +108,7 @@ fn get_value_not_overwritten() {
 }
 
 #[test]
-fn get_value_deleted() {
+fn get_value_of_a_deleted_key_returns_none() {
     script(
         "write 40 42 a=1
          write 50 52 del:a
@@ -117,7 +117,7 @@ fn get_value_deleted() {
 }
 
 #[test]
-fn get_value_not_deleted() {
+fn get_value_not_yet_deleted_returns_the_value() {
     script(
         "write 40 42 a=1
          write 50 52 del:a
@@ -139,7 +139,7 @@ fn current_write_is_found_by_its_start_timestamp() {
 }
 
 #[test]
-fn most_recent_write_is_the_one_that_a_conflict_names() {
+fn conflict_reports_the_most_recent_write() {
     script(
         "write 40 42 a=1
          write 50 52 del:a

@@ -3,7 +3,7 @@
 use crate::harness::script;
 
 #[test]
-fn empty_rollback() {
+fn empty_rollback_changes_nothing() {
     script(
         "prewrite 10 a=1
          rollback 10
@@ -21,7 +21,7 @@ fn rollback_replaces_the_lock_with_a_record() {
 }
 
 #[test]
-fn rollback_duplicate_keys() {
+fn rollback_accepts_duplicate_keys() {
     script(
         "prewrite 10 a=1 b=2
          rollback 10 a b a
@@ -31,7 +31,7 @@ fn rollback_duplicate_keys() {
 }
 
 #[test]
-fn rollback_missing_prewrite() {
+fn rollback_of_a_missing_prewrite_leaves_a_record() {
     script(
         "rollback 10 a
          dump => write a@10 Rollback start=10",
@@ -39,7 +39,7 @@ fn rollback_missing_prewrite() {
 }
 
 #[test]
-fn rollback_committed_fails_for_all_keys() {
+fn rollback_fails_entirely_if_one_key_is_committed() {
     script(
         "prewrite 10 a=1 b=2
          commit 10 20 b
@@ -50,7 +50,7 @@ fn rollback_committed_fails_for_all_keys() {
 }
 
 #[test]
-fn rollback_duplicate_request() {
+fn duplicate_rollback_is_idempotent() {
     script(
         "prewrite 10 a=1
          rollback 10 a
@@ -60,7 +60,7 @@ fn rollback_duplicate_request() {
 }
 
 #[test]
-fn rollback_other_txn_keeps_its_lock() {
+fn rollback_keeps_the_lock_of_another_txn() {
     script(
         "prewrite 8 a=v*300
          rollback 10 a
@@ -93,7 +93,7 @@ fn cleanup_reports_a_commit_and_leaves_live_async_locks() {
 }
 
 #[test]
-fn check_txn_status_ttl_expired() {
+fn check_txn_status_rolls_back_if_the_ttl_has_expired() {
     script(
         "prewrite 5ms a=v*300
          status 5ms a --current=106ms => rolled back (TtlExpireRollback)
@@ -102,7 +102,7 @@ fn check_txn_status_ttl_expired() {
 }
 
 #[test]
-fn check_txn_status_ttl_not_expired() {
+fn check_txn_status_keeps_the_lock_if_the_ttl_has_not_expired() {
     script(
         "prewrite 5ms a=1
          status 5ms a --current=105ms+9 => live: a Put start=5ms primary=a ttl=100
@@ -111,7 +111,7 @@ fn check_txn_status_ttl_not_expired() {
 }
 
 #[test]
-fn check_txn_status_rolled_back() {
+fn check_txn_status_reports_a_rolled_back_transaction() {
     script(
         "rollback 10 a
          prewrite 20 a=1
@@ -122,7 +122,7 @@ fn check_txn_status_rolled_back() {
 }
 
 #[test]
-fn check_txn_status_committed() {
+fn check_txn_status_reports_a_committed_transaction() {
     script(
         "write 10 20 a=1
          status 10 a --current=max --rollback-missing => committed at 20
@@ -131,7 +131,7 @@ fn check_txn_status_committed() {
 }
 
 #[test]
-fn check_txn_status_no_lock_no_write() {
+fn check_txn_status_with_no_lock_and_no_write_rolls_back_on_request() {
     script(
         "status 10 a => txn_not_found: a start=10
          status 10 a --rollback-missing --pessimistic => rolled back (LockNotExistDoNothing)
@@ -142,7 +142,7 @@ fn check_txn_status_no_lock_no_write() {
 }
 
 #[test]
-fn extreme_ttls_keep_their_meaning() {
+fn zero_and_maximum_ttls_are_handled_correctly() {
     script(
         "prewrite 10 a=1 --ttl=0
          status 10 a --current=11 => live: a Put start=10 primary=a ttl=0
@@ -154,7 +154,7 @@ fn extreme_ttls_keep_their_meaning() {
 }
 
 #[test]
-fn an_expired_async_lock_is_rolled_back_only_by_force() {
+fn expired_async_lock_is_rolled_back_only_with_force_sync_commit() {
     script(
         "prewrite 10 a=1 --async --secondaries=b => ok min_commit=11
          advance 101
@@ -177,7 +177,7 @@ fn heartbeats_only_extend_the_ttl() {
 }
 
 #[test]
-fn empty_resolve() {
+fn empty_resolve_changes_nothing() {
     script(
         "resolve 10 20
          prewrite 10 a=1
@@ -187,7 +187,7 @@ fn empty_resolve() {
 }
 
 #[test]
-fn resolve_commit() {
+fn resolve_commits_only_the_given_transaction() {
     script(
         "prewrite 10 a=1 del:c
          prewrite 11 b=2
@@ -199,7 +199,7 @@ fn resolve_commit() {
 }
 
 #[test]
-fn resolve_rollback() {
+fn resolve_with_rollback_affects_only_the_given_transaction() {
     script(
         "prewrite 10 a=v*300 del:c
          prewrite 11 b=2
@@ -211,7 +211,7 @@ fn resolve_rollback() {
 }
 
 #[test]
-fn resolve_commit_written_keys_stay_as_they_are() {
+fn resolve_with_commit_leaves_written_keys_unchanged() {
     script(
         "write 10 20 a=1
          rollback 11 b
@@ -223,7 +223,7 @@ fn resolve_commit_written_keys_stay_as_they_are() {
 }
 
 #[test]
-fn resolve_rollback_written_keys_stay_as_they_are() {
+fn resolve_with_rollback_leaves_written_keys_unchanged() {
     script(
         "write 10 20 a=1
          rollback 11 b
@@ -235,7 +235,7 @@ fn resolve_rollback_written_keys_stay_as_they_are() {
 }
 
 #[test]
-fn resolving_takes_several_transactions_or_some_keys() {
+fn resolve_accepts_several_transactions_or_a_list_of_keys() {
     script(
         "prewrite 10 a=1
          prewrite 11 b=2
@@ -250,7 +250,7 @@ fn resolving_takes_several_transactions_or_some_keys() {
     );
 }
 
-/// The Rust client's GC ignores the primary lock's minimum.
+/// The Rust client's GC ignores the primary lock's `min_commit_ts`.
 #[test]
 fn resolving_a_region_commits_an_async_transaction_at_its_own_timestamp() {
     script(
@@ -267,7 +267,7 @@ fn resolving_a_region_commits_an_async_transaction_at_its_own_timestamp() {
 
 /// The Rust client's GC asks for a commit if any secondary key is locked.
 #[test]
-fn resolving_a_region_cannot_commit_a_part_of_an_async_transaction() {
+fn resolve_cannot_commit_an_incomplete_async_transaction() {
     script(
         "prewrite 10 a=1 b=1 --async --secondaries=b,c => ok min_commit=11
          advance 101
@@ -278,9 +278,10 @@ fn resolving_a_region_cannot_commit_a_part_of_an_async_transaction() {
     );
 }
 
-/// A missing secondary key hides the fallback from the Rust client's GC, which then asks for a commit.
+/// If a secondary key is missing, the Rust client's GC does not notice the fallback to two-phase
+/// commit, and requests a commit.
 #[test]
-fn resolving_a_region_cannot_commit_a_part_of_a_transaction_that_fell_back() {
+fn resolve_cannot_commit_an_incomplete_transaction_after_fallback() {
     for primary_is_resolved in ["", "rollback 10 a"] {
         script(&format!(
             "prewrite 10 a=1 --async --secondaries=b,c => ok min_commit=11

@@ -3,7 +3,7 @@
 use crate::harness::script;
 
 #[test]
-fn empty_prewrite() {
+fn empty_prewrite_writes_nothing() {
     script(
         "prewrite 10 --primary=a
          dump => empty",
@@ -11,7 +11,7 @@ fn empty_prewrite() {
 }
 
 #[test]
-fn single_prewrite() {
+fn single_prewrite_writes_a_lock_and_its_value() {
     script(
         "prewrite 10 a=v*300
          dump => lock a Put start=10 primary=a ttl=100
@@ -20,7 +20,7 @@ fn single_prewrite() {
 }
 
 #[test]
-fn prewrite_locked_lists_all_locks_and_writes_nothing() {
+fn prewrite_of_locked_keys_lists_all_locks_and_writes_nothing() {
     script(
         "prewrite 10 a=1 c=1
          prewrite 11 a=2 b=2 c=2 => locked: a Put start=10 primary=a ttl=100
@@ -31,7 +31,7 @@ fn prewrite_locked_lists_all_locks_and_writes_nothing() {
 }
 
 #[test]
-fn prewrite_written_after_its_start_conflicts() {
+fn prewrite_conflicts_with_a_key_written_after_its_start() {
     script(
         "write 80 101 a=1
          prewrite 100 b=2 a=2 => conflict: a Optimistic with start=80 commit=101
@@ -40,7 +40,7 @@ fn prewrite_written_after_its_start_conflicts() {
 }
 
 #[test]
-fn prewrite_written_no_conflict_up_to_its_start() {
+fn prewrite_has_no_conflict_with_a_key_written_up_to_its_start() {
     script(
         "write 80 100 a=1
          prewrite 100 a=2
@@ -50,7 +50,7 @@ fn prewrite_written_no_conflict_up_to_its_start() {
 }
 
 #[test]
-fn multiple_prewrites_of_different_keys() {
+fn multiple_prewrites_of_different_keys_succeed() {
     script(
         "prewrite 10 a=1
          prewrite 11 b=2
@@ -60,7 +60,7 @@ fn multiple_prewrites_of_different_keys() {
 }
 
 #[test]
-fn prewrite_overwrite_keeps_the_first_value() {
+fn repeated_prewrite_does_not_overwrite_the_first_value() {
     script(
         "prewrite 10 a=1
          prewrite 10 a=2
@@ -70,7 +70,7 @@ fn prewrite_overwrite_keeps_the_first_value() {
 }
 
 #[test]
-fn prewrite_multiple_kinds_of_mutation() {
+fn prewrite_accepts_multiple_kinds_of_mutation() {
     script(
         "prewrite 10 a=1 del:b lock:c insert:d=4 absent:e --primary=b
          dump => lock a Put start=10 primary=b ttl=100 value=1
@@ -92,7 +92,7 @@ fn inserts_fail_on_keys_that_have_a_value() {
 }
 
 #[test]
-fn assertions_name_the_last_change() {
+fn failed_assertion_reports_the_last_change() {
     script(
         "write 10 20 a=1 del:b
          prewrite 30 a=2 --assert=not-exist => assertion_failed: a NotExist start=10 commit=20
@@ -136,7 +136,7 @@ fn one_phase_commit_writes_no_locks() {
     );
 }
 
-/// The Rust client would commit at zero.
+/// Otherwise the Rust client would commit at timestamp zero.
 #[test]
 fn a_prewrite_that_only_checks_still_returns_a_timestamp() {
     script(
@@ -147,7 +147,7 @@ fn a_prewrite_that_only_checks_still_returns_a_timestamp() {
 }
 
 #[test]
-fn empty_commit() {
+fn empty_commit_changes_nothing() {
     script(
         "prewrite 10 a=1
          commit 10 20
@@ -156,7 +156,7 @@ fn empty_commit() {
 }
 
 #[test]
-fn single_commit() {
+fn single_commit_turns_the_lock_into_a_write_record() {
     script(
         "prewrite 10 a=v*300
          commit 10 20 a
@@ -166,7 +166,7 @@ fn single_commit() {
 }
 
 #[test]
-fn commit_overwrite_keeps_the_older_version() {
+fn commit_of_an_overwrite_keeps_the_older_version() {
     script(
         "write 10 20 a=1
          prewrite 30 a=2
@@ -177,7 +177,7 @@ fn commit_overwrite_keeps_the_older_version() {
 }
 
 #[test]
-fn commit_multiple_keys_and_no_others() {
+fn commit_of_multiple_keys_leaves_other_locks_alone() {
     script(
         "prewrite 10 a=1 del:b c=3
          prewrite 11 d=4
@@ -190,7 +190,7 @@ fn commit_multiple_keys_and_no_others() {
 }
 
 #[test]
-fn recommit_key_under_a_later_lock() {
+fn recommit_of_a_key_leaves_a_later_lock_alone() {
     script(
         "write 10 20 a=1
          prewrite 30 a=2
@@ -201,7 +201,7 @@ fn recommit_key_under_a_later_lock() {
 }
 
 #[test]
-fn commit_conflict_rollback() {
+fn commit_fails_on_conflict_with_a_rollback() {
     script(
         "prewrite 10 a=1 b=1
          rollback 10 c
@@ -213,7 +213,7 @@ fn commit_conflict_rollback() {
 }
 
 #[test]
-fn commit_conflict_race_with_another_lock() {
+fn commit_fails_on_conflict_after_losing_a_race_for_the_lock() {
     script(
         "prewrite 11 a=1
          commit 10 20 a => txn_lock_not_found: a
@@ -222,7 +222,7 @@ fn commit_conflict_race_with_another_lock() {
 }
 
 #[test]
-fn commit_conflict_repeat_keeps_the_first_timestamp() {
+fn repeated_commit_with_a_conflicting_timestamp_keeps_the_first() {
     script(
         "write 10 20 a=1
          commit 10 20 a
@@ -232,16 +232,16 @@ fn commit_conflict_repeat_keeps_the_first_timestamp() {
 }
 
 #[test]
-fn commit_missing_prewrite() {
+fn commit_fails_if_the_prewrite_is_missing() {
     script(
         "commit 10 20 a => txn_lock_not_found: a
          dump => empty",
     );
 }
 
-/// Its first attempt may have completed an async commit.
+/// The prewrite's first attempt may have completed an async commit.
 #[test]
-fn a_repeated_prewrite_is_not_failed_by_a_key_that_it_only_checks() {
+fn repeated_prewrite_ignores_new_conflicts_on_check_only_keys() {
     script(
         "prewrite 10 a=1 absent:b --async --max-commit=max => ok min_commit=11
          write 20 30 b=1

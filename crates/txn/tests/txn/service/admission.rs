@@ -1,4 +1,4 @@
-//! The cluster level, the use of API v1, a nearly full disk, and what operators can inspect.
+//! The cluster level, the API v1 mode, a nearly full disk, and what operators can inspect.
 
 use strata_proto::kvrpcpb::{MvccGetByKeyRequest, MvccGetByStartTsRequest, Op};
 use strata_proto::stratapb::Version1Use;
@@ -14,7 +14,7 @@ fn undecided(raw_v1_bytes: u64) -> Cluster {
 }
 
 #[test]
-fn below_the_level_calls_name_the_outdated_store() {
+fn calls_below_the_transaction_level_name_the_outdated_store() {
     let cluster = Cluster::new();
     cluster.state().level = TRANSACTION_LEVEL - 1;
     cluster.state().outdated_store = Some(7);
@@ -33,7 +33,7 @@ fn below_the_level_calls_name_the_outdated_store() {
 }
 
 #[test]
-fn a_call_waits_for_a_level_that_is_about_to_rise() {
+fn call_waits_briefly_for_the_transaction_level() {
     let cluster = Cluster::new();
     cluster.state().level = TRANSACTION_LEVEL - 1;
     let early = cluster.start("prewrite 10 a=1");
@@ -73,7 +73,7 @@ fn the_first_v1_write_waits_for_the_decision_of_region_1() {
 }
 
 #[test]
-fn only_v1_writes_decide() {
+fn only_v1_writes_decide_the_api_v1_mode() {
     let cluster = undecided(0);
     cluster.script(
         "get 10 a => none
@@ -89,7 +89,7 @@ fn only_v1_writes_decide() {
 }
 
 #[test]
-fn above_64_mib_of_raw_data_only_an_operator_decides() {
+fn v1_transactions_need_operator_consent_above_64_mib_of_raw_data() {
     let cluster = undecided((64 << 20) + 1);
     for line in ["prewrite 10 a=1", "lock 10 a", "rollback 10 a"] {
         cluster.script(&format!("{line} => abort: ... 64 MiB of raw API v1 data... `strata cluster set api-v1 transactional`"));

@@ -5,7 +5,7 @@ use strata_storage::Cf;
 use crate::harness::{Cluster, Gate, ms};
 
 #[test]
-fn only_what_no_read_from_the_safe_point_on_can_see_is_deleted() {
+fn gc_deletes_only_versions_hidden_at_the_safe_point() {
     let cluster = Cluster::new();
     cluster.script(
         "write 10 11 kept=v*300 deleted=v*300 again=1 locked=1
@@ -95,7 +95,7 @@ fn every_slice_of_a_long_history_leaves_a_correct_state() {
 }
 
 #[test]
-fn a_pass_that_is_interrupted_is_completed_in_each_part_of_the_region() {
+fn gc_pass_completes_after_an_election_or_a_split() {
     for event in ["elect a 1", "elect a 2", "split b", "split b\nelect b 2"] {
         let cluster = Cluster::new();
         cluster.plant_versions("a", 5000);
@@ -111,7 +111,7 @@ fn a_pass_that_is_interrupted_is_completed_in_each_part_of_the_region() {
 }
 
 #[test]
-fn a_region_without_garbage_costs_no_read_of_its_versions_and_no_entry() {
+fn gc_neither_scans_nor_writes_a_region_without_garbage() {
     let cluster = Cluster::new();
     cluster.script("write 10 11 a=1 b=1 c=1\nwrite 90 91 a=2");
     cluster.start_gc();
@@ -158,7 +158,7 @@ fn a_pass_seeks_past_versions_that_are_too_new() {
 }
 
 #[test]
-fn bad_input_corrupt_write_record_keeps_only_its_key_from_collection() {
+fn bad_input_corrupt_write_record_blocks_gc_only_for_its_key() {
     let cluster = Cluster::new();
     cluster.script("write 10 11 a=1 b=1 c=1\nwrite 20 21 a=2 del:b c=2");
     cluster.plant(Cf::Write, [("b".to_owned(), Some(15), b"?".to_vec())]);

@@ -2,7 +2,7 @@
 
 use crate::harness::{Cluster, Gate, ms};
 
-/// Longer than a wait goes unreported, and much shorter than it may last.
+/// Long enough for a wait to be reported, but much shorter than its timeout.
 const DETECTION_MS: u64 = 50;
 
 #[test]
@@ -63,7 +63,7 @@ fn a_woken_waiter_conflicts_only_with_a_newer_commit() {
 }
 
 #[test]
-pub(super) fn a_release_that_is_queued_behind_the_waiter_is_not_missed() {
+pub(super) fn waiter_does_not_miss_a_release_queued_after_it() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a");
     cluster.hold(Gate::Snapshot);
@@ -74,7 +74,7 @@ pub(super) fn a_release_that_is_queued_behind_the_waiter_is_not_missed() {
 }
 
 #[test]
-fn a_wait_ends_at_its_timeout_after_one_second_or_at_the_deadline() {
+fn wait_is_limited_by_its_timeout_its_deadline_and_one_second() {
     for (options, waited) in [
         ("--wait=300", 300),
         ("--wait=0", 1000),
@@ -151,7 +151,7 @@ fn a_waiter_that_is_dropped_passes_its_turn_on() {
 }
 
 #[test]
-fn a_deadlock_of_two_across_stores_fails_the_request_that_closes_it() {
+fn deadlock_across_stores_fails_the_request_that_closes_the_cycle() {
     let cluster = Cluster::new();
     cluster.script("split m\nelect m 2\nlock 10 a\nlock 20 m");
     let first = cluster.start("lock 10 m --primary=a --wait=0");
@@ -166,7 +166,7 @@ fn a_deadlock_of_two_across_stores_fails_the_request_that_closes_it() {
 }
 
 #[test]
-fn a_deadlock_of_three_lists_the_whole_cycle() {
+fn three_way_deadlock_reports_the_whole_cycle() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a\nlock 20 b\nlock 30 c");
     let chain = ["lock 10 b --wait=0", "lock 20 c --wait=0"].map(|line| cluster.start(line));
@@ -193,7 +193,7 @@ fn a_deadlock_is_found_after_the_lock_has_changed_hands() {
 }
 
 #[test]
-fn a_wait_that_has_ended_is_no_part_of_a_cycle() {
+fn finished_wait_does_not_count_towards_a_cycle() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a\nlock 20 b");
     let ended = cluster.start("lock 10 b --wait=100");
@@ -275,9 +275,10 @@ fn a_rollback_leaves_later_requests_and_other_keys_waiting() {
 }
 
 #[test]
-fn a_cancelled_request_gets_no_lock_wherever_the_rollback_finds_it() {
+fn request_cancelled_at_any_stage_leaves_no_lock() {
     for rollback in ["unlock 20 a", "unlock 20"] {
-        // Woken, but behind another waiter; taking its snapshot; writing its lock.
+        // The request is woken but queued after another waiter, taking its snapshot, or writing its
+        // lock.
         for (gate, steps) in [(Gate::Snapshot, 0), (Gate::Snapshot, 1), (Gate::Apply, 0)] {
             let cluster = Cluster::new();
             cluster.script("prewrite 10 a=1");
@@ -331,7 +332,7 @@ fn commits_and_lock_requests_can_be_in_one_cycle() {
 }
 
 #[test]
-fn a_commit_without_a_cycle_waits_for_older_and_newer_locks() {
+fn blocked_prewrite_without_a_cycle_returns_the_lock() {
     let cluster = Cluster::new();
     cluster.script(
         "lock 10 a
@@ -352,9 +353,9 @@ fn a_commit_without_a_cycle_waits_for_older_and_newer_locks() {
     slow.expect("locked: a ...");
 }
 
-/// Its caller may have given up without telling the store.
+/// The caller may have abandoned the request without telling the store.
 #[test]
-fn a_woken_waiter_in_a_stream_must_ask_again() {
+fn woken_waiter_in_a_stream_must_retry() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a --streamed");
     let [streamed, unary, last] = ["20 a --streamed", "30 a", "40 a --streamed"]
@@ -369,7 +370,7 @@ fn a_woken_waiter_in_a_stream_must_ask_again() {
 }
 
 #[test]
-fn of_two_crossing_optimistic_commits_the_younger_may_wait() {
+fn mutually_blocked_optimistic_prewrites_both_return_the_lock() {
     Cluster::new().script(
         "prewrite 10 a=1
          prewrite 20 b=2

@@ -1,4 +1,4 @@
-//! Latches, snapshots and in-flight locks: what waits for what.
+//! The ordering of commands by latches, snapshots and in-flight locks.
 
 use crate::harness::{CALL_TIME, Cluster, Gate, ms};
 
@@ -28,7 +28,7 @@ fn a_writer_takes_its_snapshot_after_the_previous_one_is_applied() {
 }
 
 #[test]
-fn a_response_that_changes_nothing_waits_for_the_latch_and_needs_a_leader() {
+fn command_without_changes_still_needs_the_latch_and_a_leader() {
     let cluster = Cluster::new();
     cluster.script("prewrite 10 a=1");
     cluster.hold(Gate::Apply);
@@ -68,7 +68,7 @@ fn latches_and_in_flight_locks_outlive_a_dropped_future() {
 }
 
 #[test]
-fn a_command_that_gives_up_before_it_proposes_frees_its_place() {
+fn command_cancelled_before_proposing_leaves_the_latch_queue() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Snapshot);
     let holder = cluster.start("prewrite 10 a=1");
@@ -161,7 +161,7 @@ fn a_read_waits_for_every_prewrite_in_its_range() {
 }
 
 #[test]
-fn a_read_does_not_wait_for_what_it_cannot_see() {
+fn read_does_not_wait_for_writes_that_it_cannot_see() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let _writes = [
@@ -223,7 +223,7 @@ fn a_read_raises_max_ts_before_it_takes_its_snapshot() {
 }
 
 #[test]
-fn commands_leave_the_calling_thread_only_for_the_disk_or_for_size() {
+fn only_large_or_uncached_commands_use_a_reader_thread() {
     let cluster = Cluster::new();
     let commands = |key: &str| format!("write 10 20 {key}=v*300\nget 30 {key} => v*300");
     cluster.script(&commands("a"));
@@ -244,7 +244,11 @@ fn a_command_that_waits_for_a_reader_thread_ends_at_its_deadline() {
     cluster.advance(CALL_TIME);
     call.expect("region_error: DeadlineExceeded");
     cluster.release(Gate::Job);
-    assert_eq!(cluster.take_work().seeks, 0, "nobody wants the result");
+    assert_eq!(
+        cluster.take_work().seeks,
+        0,
+        "the cancelled job does not run"
+    );
     cluster.script("prewrite 11 a=2");
 }
 

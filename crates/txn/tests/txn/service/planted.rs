@@ -5,7 +5,7 @@ use strata_raft::planted::{Fault, plant};
 use super::*;
 
 #[test]
-fn planted_fault_of_each_scripted_rule_fails_its_test() {
+fn planted_fault_in_each_ordering_rule_fails_its_test() {
     let tests: [(Fault, fn()); 6] = [
         (
             Fault::ChangesInAnotherVersion,
@@ -17,11 +17,11 @@ fn planted_fault_of_each_scripted_rule_fails_its_test() {
         ),
         (
             Fault::ObservedWithoutMaxTs,
-            timestamps::whatever_observes_a_timestamp_raises_max_ts,
+            timestamps::every_command_that_reads_at_a_timestamp_raises_max_ts,
         ),
         (
             Fault::EnqueuedAfterLatch,
-            lock_waits::a_release_that_is_queued_behind_the_waiter_is_not_missed,
+            lock_waits::waiter_does_not_miss_a_release_queued_after_it,
         ),
         (
             Fault::SafePointBeforeSnapshot,
@@ -29,7 +29,7 @@ fn planted_fault_of_each_scripted_rule_fails_its_test() {
         ),
         (
             Fault::RollbackBelowSafePoint,
-            rounds::at_the_transaction_safe_point_no_lock_is_created_and_no_rollback_recorded,
+            rounds::no_lock_or_rollback_record_is_written_at_the_txn_safe_point,
         ),
     ];
     assert_eq!(tests.map(|(fault, _)| fault), Fault::SCRIPTED);

@@ -8,7 +8,7 @@ fn keys(count: usize, suffix: &str) -> String {
     (0..count).map(|n| format!("k{n:04}{suffix} ")).collect()
 }
 
-/// The number of changes in each proposal since the last call.
+/// Returns the number of changes in each proposal since the last call.
 fn take_sizes(cluster: &Cluster) -> Vec<usize> {
     cluster
         .state()
@@ -29,14 +29,14 @@ fn locks_are_resolved_in_steps_of_256() {
         ));
         take_sizes(&cluster);
         cluster.script(&format!("resolve 10 20 {listed}"));
-        // A write record and the removal of the lock.
+        // Each key has two changes: a write record and the removal of its lock.
         assert_eq!(take_sizes(&cluster), [2 * 256, 2 * 256, 2 * 88]);
         cluster.script("scan_lock 10 => none\nget 20 k0599 => 1\nget 20 k0599x => locked: ...");
     }
 }
 
 #[test]
-fn steps_are_shorter_for_long_keys() {
+fn resolve_steps_are_shorter_for_long_keys() {
     let cluster = Cluster::new();
     cluster.script(&format!("lock 10 {} --primary=p", keys(100, "*800")));
     take_sizes(&cluster);
@@ -45,7 +45,7 @@ fn steps_are_shorter_for_long_keys() {
 }
 
 #[test]
-fn other_commands_run_between_the_steps() {
+fn other_commands_run_between_resolve_steps() {
     let cluster = Cluster::new();
     cluster.script(&format!("prewrite 10 {}", keys(300, "=1")));
     cluster.hold(Gate::Apply);
@@ -58,7 +58,7 @@ fn other_commands_run_between_the_steps() {
 }
 
 #[test]
-fn a_split_between_two_steps_sends_the_client_to_the_new_regions() {
+fn split_between_resolve_steps_returns_an_epoch_error() {
     let cluster = Cluster::new();
     cluster.script(&format!("prewrite 10 {}", keys(300, "=1")));
     cluster.hold(Gate::Apply);
@@ -190,7 +190,7 @@ fn destroying_a_range_proposes_nothing_after_its_deadline() {
 }
 
 #[test]
-fn every_step_fits_in_an_entry() {
+fn every_resolve_step_fits_in_a_raft_entry() {
     let cluster = Cluster::with_entry_bytes_max(16 << 10);
     for n in 0..100 {
         cluster.script(&format!("prewrite 10 {n:02}*500=v*255 --primary=p"));

@@ -30,7 +30,7 @@ fn send_heartbeats(cluster: &Cluster, time: Duration) {
 }
 
 #[test]
-fn the_safe_points_follow_the_clock_by_the_life_time() {
+fn safe_points_trail_the_clock_by_the_gc_life_time() {
     for (life_time, lag) in [(3 * HOUR, 12 * MINUTE), (ms(10_000), ms(1500))] {
         let cluster = Cluster::with_life_time(life_time);
         cluster.script("split m\nelect m 2");
@@ -46,7 +46,7 @@ fn the_safe_points_follow_the_clock_by_the_life_time() {
 }
 
 #[test]
-fn a_requested_point_reaches_both_stores() {
+fn requested_safe_point_reaches_both_stores() {
     let cluster = Cluster::new();
     cluster.start_gc();
     for point in [20, 30] {
@@ -88,7 +88,7 @@ fn a_service_holds_the_safe_point_until_it_expires() {
 }
 
 #[test]
-fn a_client_is_told_how_far_the_holds_let_its_point_advance() {
+fn reachable_point_reports_what_holds_the_safe_point_back() {
     let cluster = Cluster::new();
     cluster.state().gc.requested = 40;
     assert_eq!(cluster.reachable_point(), (Timestamp(40), String::new()));
@@ -107,7 +107,7 @@ fn a_client_is_told_how_far_the_holds_let_its_point_advance() {
 }
 
 #[test]
-fn heartbeats_hold_even_a_requested_point_until_they_stop() {
+fn heartbeats_hold_back_a_requested_safe_point_until_they_stop() {
     let cluster = Cluster::new();
     cluster.script("elect a 2\nprewrite 10 a=1");
     cluster.state().gc.requested = 40;
@@ -203,7 +203,7 @@ fn a_round_resolves_older_locks_as_their_primary_keys_decide() {
 }
 
 #[test]
-fn a_round_commits_an_async_commit_exactly_if_all_keys_are_prewritten() {
+fn round_commits_an_async_transaction_only_if_fully_prewritten() {
     let cluster = Cluster::new();
     cluster.script(
         "split m
@@ -226,7 +226,7 @@ fn a_round_commits_an_async_commit_exactly_if_all_keys_are_prewritten() {
 }
 
 #[test]
-fn a_round_checks_more_secondaries_than_one_request_takes() {
+fn round_checks_many_secondaries_in_several_requests() {
     let cluster = Cluster::new();
     let keys: Vec<String> = (0..600).map(|n| format!("k{n:03}")).collect();
     cluster.script(&format!(
@@ -250,7 +250,7 @@ fn a_round_checks_more_secondaries_than_one_request_takes() {
 }
 
 #[test]
-fn a_round_waits_for_a_prewrite_that_passed_the_earlier_safe_point() {
+fn round_waits_for_a_prewrite_admitted_under_the_old_safe_point() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let _write = cluster.start("prewrite 10 a=1 --ttl=max");
@@ -265,7 +265,7 @@ fn a_round_waits_for_a_prewrite_that_passed_the_earlier_safe_point() {
 }
 
 #[test]
-pub(super) fn at_the_transaction_safe_point_no_lock_is_created_and_no_rollback_recorded() {
+pub(super) fn no_lock_or_rollback_record_is_written_at_the_txn_safe_point() {
     script(
         "prewrite 18 a=1 --async => ok min_commit=19
          prewrite 19 b=1
@@ -290,7 +290,7 @@ pub(super) fn at_the_transaction_safe_point_no_lock_is_created_and_no_rollback_r
 }
 
 #[test]
-fn a_store_does_not_report_below_the_level() {
+fn gc_does_not_run_below_the_transaction_level() {
     let cluster = Cluster::new();
     cluster.state().level = 3;
     cluster.state().gc.requested = timestamp("5ms");
@@ -328,7 +328,7 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
 }
 
 #[test]
-fn a_round_commits_an_async_primary_lock_at_the_timestamp_of_a_committed_secondary() {
+fn round_commits_an_async_primary_at_its_secondarys_commit_ts() {
     let cluster = Cluster::new();
     cluster.script(
         "prewrite 10 b=1 --ttl=max --async --primary=a --min-commit=20 => ok min_commit=20
@@ -340,10 +340,10 @@ fn a_round_commits_an_async_primary_lock_at_the_timestamp_of_a_committed_seconda
     cluster.script("batch_get 40 a b --commit-ts => a=1 commit=20, b=1 commit=20");
 }
 
-/// After a read slightly ahead of region 1, an async commit that falls back gives its later locks a minimum that the
-/// commit timestamp need not reach.
+/// After a read slightly ahead of region 1, an async commit that falls back to two phases can give
+/// its later locks a `min_commit_ts` above the eventual commit timestamp.
 #[test]
-fn a_round_commits_a_secondary_lock_below_its_minimum() {
+fn round_commits_a_secondary_lock_below_its_min_commit_ts() {
     let cluster = Cluster::new();
     cluster.script(
         "prewrite 10 a=1 --min-commit=11

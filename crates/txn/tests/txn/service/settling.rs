@@ -1,4 +1,5 @@
-//! Whatever a rollback or resolve request asks for, the transaction's own records decide.
+//! A transaction's own records decide its outcome, regardless of what a rollback or resolve request
+//! asks for.
 
 use crate::harness::{CALL_TIME, Cluster, Gate, ms};
 
@@ -11,7 +12,7 @@ const ROLLBACKS: [&str; 6] = [
     "resolve 10 0 --region=n",
     "resolve 0 0 --txns=10:0 --region=n",
 ];
-/// `a` and `n` in one region, in two on one store, and on two stores.
+/// Keys `a` and `n` in one region, in two regions on one store, and on two stores.
 const LAYOUTS: [&str; 3] = ["", "split m", "split m\nelect m 2"];
 
 const TWO_PHASES: &str = "prewrite 10 a=1\nprewrite 10 n=1 --primary=a";
@@ -31,7 +32,7 @@ fn for_each_rollback(setup: &str, check: impl Fn(&Cluster, &str)) {
     }
 }
 
-/// The response to a request that finds transaction 10 committed at 20.
+/// Returns the expected response to a request that finds transaction 10 committed at 20.
 fn finds_commit(request: &str) -> &str {
     match request.split(' ').next() {
         Some("rollback") => {
@@ -43,7 +44,7 @@ fn finds_commit(request: &str) -> &str {
 }
 
 #[test]
-fn a_rollback_of_a_committed_transaction_commits_the_key() {
+fn rollback_request_commits_the_key_if_its_transaction_has_committed() {
     for setup in [&format!("{TWO_PHASES}\ncommit 10 20 a"), ASYNC] {
         for_each_rollback(setup, |cluster, request| {
             cluster.script(&format!(
@@ -102,7 +103,7 @@ fn a_rollback_waits_for_a_commit_that_is_being_replicated() {
         cluster.open(Gate::Apply);
         let rollback = cluster.start(request);
         assert!(rollback.is_pending());
-        // It holds no latch on `n` meanwhile, unless it also wants `a`.
+        // The waiting rollback holds no latch on `n`, unless it covers the whole region.
         if !request.contains("--region") {
             cluster.script("lock 30 n => locked: n ...");
         }
@@ -114,7 +115,7 @@ fn a_rollback_waits_for_a_commit_that_is_being_replicated() {
 }
 
 #[test]
-fn without_its_primary_key_the_lock_stays_and_the_caller_retries() {
+fn lock_stays_if_its_primary_key_is_unreachable() {
     for request in ROLLBACKS.into_iter().chain(["resolve 10 20 n"]) {
         let cluster = Cluster::new();
         cluster.script(&format!("split m\n{TWO_PHASES}\nadvance 200\nelect a 0"));
@@ -126,7 +127,7 @@ fn without_its_primary_key_the_lock_stays_and_the_caller_retries() {
 }
 
 #[test]
-fn a_request_to_commit_follows_the_primary_key() {
+fn resolve_with_commit_follows_the_outcome_at_the_primary_key() {
     for layout in LAYOUTS {
         for (decision, response, value) in [
             ("commit 10 20 a", "ok", "1 commit=20"),
@@ -163,7 +164,7 @@ fn a_request_to_commit_leaves_no_record_for_a_pessimistic_lock() {
 }
 
 #[test]
-fn ordinary_commits_and_rollbacks_of_one_region_ask_no_other_key() {
+fn single_region_commits_and_rollbacks_need_no_status_check() {
     for (steps, snapshots) in [
         ("commit 10 20 a\ncommit 10 20 n", 2),
         ("rollback 10 a n", 1),
@@ -179,7 +180,7 @@ fn ordinary_commits_and_rollbacks_of_one_region_ask_no_other_key() {
 }
 
 #[test]
-fn the_gc_of_a_client_fails_at_a_transaction_that_may_be_alive() {
+fn client_gc_fails_on_a_transaction_that_may_be_alive() {
     let refused = "abort: transaction 10 may still be running: ...";
     for (setup, check) in [
         (TWO_PHASES, ""),
@@ -212,11 +213,11 @@ fn the_gc_of_a_client_fails_at_a_transaction_that_may_be_alive() {
 }
 
 #[test]
-fn the_gc_of_a_client_ends_any_transaction_up_to_the_safe_point() {
+fn client_gc_rolls_back_any_transaction_up_to_the_safe_point() {
     for (safe_point, response) in [(9, "abort: ..."), (10, "rolled back (TtlExpireRollback)")] {
         let cluster = Cluster::new();
         cluster.script("prewrite 10 a=1 --ttl=max");
-        // The store has not heard of it yet.
+        // The store has not learned this safe point yet.
         cluster.state().gc.txn_safe_point = safe_point;
         cluster.script(&format!("status 10 a --current=max => {response}"));
     }

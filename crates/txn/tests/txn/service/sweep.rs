@@ -1,4 +1,4 @@
-//! Abandoned locks clear by themselves, long before a GC round reaches them.
+//! The sweep resolves abandoned locks long before a GC round reaches them.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::harness::{Cluster, HOUR, ms};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Two regions on two stores, with a life time so long that no round begins.
+/// Starts two regions on two stores, with a GC life time so long that no round begins.
 fn start() -> Cluster {
     let cluster = Cluster::with_life_time(720 * HOUR);
     cluster.script("split m\nelect m 2");
@@ -17,7 +17,7 @@ fn start() -> Cluster {
 }
 
 #[test]
-fn expired_locks_are_resolved_as_their_transactions_decide() {
+fn expired_locks_are_resolved_by_their_transactions_outcome() {
     let cluster = start();
     cluster.script(
         "prewrite 10 a=committed
@@ -53,7 +53,8 @@ fn a_transaction_survives_for_as_long_as_it_sends_heartbeats() {
         "lock 10 a\nlock 10 n --primary=a",
     ] {
         let cluster = start();
-        // The locks have expired from the start, and the first heartbeat comes after a search.
+        // The locks are already expired when they are written, and the first heartbeat arrives
+        // after a search.
         cluster.advance(MINUTE - ms(1000));
         cluster.script(setup);
         for _ in 0..60 {
@@ -99,7 +100,7 @@ fn regions_without_locks_cost_nothing() {
 fn a_new_leader_finds_the_locks_that_its_predecessor_wrote() {
     let cluster = start();
     cluster.advance(MINUTE);
-    // Between two searches, so that store 1 never sees itself without the region.
+    // Leadership moves away and back between two searches, so store 1's sweep never sees the loss.
     cluster.script("elect a 2\nprewrite 10 a=1\nelect a 1");
     cluster.script("prewrite 11 z=1\nsplit t");
     cluster.advance(MINUTE / 2);
@@ -107,7 +108,7 @@ fn a_new_leader_finds_the_locks_that_its_predecessor_wrote() {
 }
 
 #[test]
-fn a_large_transaction_is_cleared_in_one_search_and_costs_one_question_while_it_is_alive() {
+fn sweep_checks_a_large_transaction_once_per_region() {
     let cluster = start();
     cluster.script("prewrite 10 z=1 --ttl=100000");
     for batch in 0..20 {
@@ -117,7 +118,8 @@ fn a_large_transaction_is_cleared_in_one_search_and_costs_one_question_while_it_
     cluster.advance(MINUTE);
     let before = cluster.state().snapshots;
     cluster.advance(MINUTE / 4);
-    // 40 steps in one region, a step for the other region and for API v2 in both, and two status checks.
+    // 40 steps in the large region, three in the other region and for API v2, and two status
+    // checks.
     assert_eq!(cluster.state().snapshots - before, 40 + 3 + 2);
     cluster.script("commit 10 20 z");
     cluster.advance(MINUTE / 4);
@@ -126,7 +128,7 @@ fn a_large_transaction_is_cleared_in_one_search_and_costs_one_question_while_it_
 }
 
 #[test]
-fn an_unreachable_or_corrupt_lock_does_not_keep_the_others() {
+fn unresolvable_or_corrupt_lock_does_not_block_the_sweep() {
     let cluster = start();
     cluster.plant(Cf::Lock, [("a".to_owned(), None, b"\xff".to_vec())]);
     for start_ts in 5..10 {

@@ -3,7 +3,7 @@
 use crate::harness::{CALL_TIME, Cluster, Gate, ms, script};
 
 #[test]
-pub(super) fn whatever_observes_a_timestamp_raises_max_ts() {
+pub(super) fn every_command_that_reads_at_a_timestamp_raises_max_ts() {
     for observer in [
         "get 50 z",
         "batch_get 50 z",
@@ -29,7 +29,7 @@ pub(super) fn whatever_observes_a_timestamp_raises_max_ts() {
 }
 
 #[test]
-fn the_maximum_does_not_raise_max_ts() {
+fn reading_the_latest_version_does_not_raise_max_ts() {
     script(
         "get max z => none
          scan_lock max => none
@@ -112,7 +112,7 @@ fn region_1_is_asked_only_about_timestamps_more_than_a_second_ahead() {
 }
 
 #[test]
-fn a_timestamp_touches_max_ts_only_after_its_check() {
+fn timestamp_raises_max_ts_only_after_it_is_validated() {
     let cluster = Cluster::new();
     cluster.script("get 5 a => none");
     cluster.hold(Gate::Sync);
@@ -123,9 +123,10 @@ fn a_timestamp_touches_max_ts_only_after_its_check() {
     cluster.script("prewrite 20 a=1 --1pc => ok one_pc_commit=21");
 }
 
-/// Region 1's timestamps advance only by one while they are ahead of its clock, as after a failover.
+/// Region 1's timestamps advance by only one while they are ahead of its clock, as after a
+/// failover.
 #[test]
-fn an_acknowledged_commit_without_a_conflict_check_is_visible_at_the_next_timestamp() {
+fn commit_without_a_conflict_check_is_visible_at_the_next_timestamp() {
     for unchecked in ["--for-update=START --actions=skip", "--skip-check"] {
         let cluster = Cluster::new();
         cluster.script("get 1 k => none");
@@ -142,7 +143,7 @@ fn an_acknowledged_commit_without_a_conflict_check_is_visible_at_the_next_timest
 }
 
 #[test]
-fn two_phases_without_a_conflict_check_do_not_reuse_a_computed_commit_timestamp() {
+fn unchecked_two_phase_commit_does_not_reuse_a_computed_commit_ts() {
     let cluster = Cluster::new();
     cluster.script("get 1 k => none");
     cluster.state().last_ts = 30;

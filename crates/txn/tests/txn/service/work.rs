@@ -1,4 +1,4 @@
-//! The cost of reads, counted in seeks and records: it must not grow with a key's history.
+//! The cost of reads, counted in seeks and records, must not grow with a key's history.
 
 use crate::harness::{Cluster, Work};
 
@@ -24,7 +24,7 @@ fn a_get_visits_one_of_100_000_versions() {
 }
 
 #[test]
-fn a_scan_steps_over_few_versions_and_seeks_past_many() {
+fn scan_steps_over_short_histories_and_seeks_past_long_ones() {
     // A run of seeks may end early, so one more seek confirms the end of the range.
     for (versions, seeks_max, records_max) in
         [(1, 2, 20), (10, 2, 200), (1000, 3 + 2 * 20, 18 * 20)]
@@ -145,7 +145,7 @@ fn a_pointer_never_hides_a_commit_with_a_lower_timestamp() {
 }
 
 #[test]
-fn below_its_level_a_long_run_of_rollbacks_has_no_pointers_and_is_read_on_another_thread() {
+fn rollbacks_get_no_pointers_below_the_pointer_level() {
     let cluster = Cluster::new();
     cluster.state().level = strata_raftstore::ROLLBACK_POINTER_LEVEL - 1;
     cluster.script("write 1 2 a=1");
@@ -157,7 +157,7 @@ fn below_its_level_a_long_run_of_rollbacks_has_no_pointers_and_is_read_on_anothe
     assert!(!cluster.run("dump").concat().contains("last_change"));
 }
 
-/// The scanner then seeks from key to key, and must hand every unusual key back to stepping.
+/// The scanner seeks from key to key here, and must fall back to stepping for every unusual key.
 #[test]
 fn a_scan_over_many_keys_with_long_histories_agrees_with_gets() {
     let cluster = Cluster::new();

@@ -1,4 +1,4 @@
-//! Commands and records of any bytes in the scheduler's state machine.
+//! Fuzzes the scheduler's state machine with mutated commands and records.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -63,13 +63,13 @@ fn corpus() -> Vec<Bytes> {
         command::report_region(region(9, "k", "p", 2)),
         command::report_region(region(3, "g", "p", 3)),
         command::report_regions(vec![region(7, "", "c", 2), region(2, "c", "g", 2)]),
-        command::decide_version1(strata_proto::stratapb::Version1Use::Raw),
+        command::decide_v1_mode(strata_proto::stratapb::Version1Use::Raw),
         command::report_regions(vec![region(8, "h", "k", 4)]),
         command::report_regions(vec![region(9, "b", "", 9)]),
     ]
 }
 
-/// No two ranges of a directory overlap, whatever was reported.
+/// Asserts that no two ranges in the directory overlap.
 fn check(state: &SystemState) {
     let regions: Vec<&Region> = state.directory.ranges().collect();
     for pair in regions.windows(2) {
@@ -78,10 +78,10 @@ fn check(state: &SystemState) {
     }
 }
 
-/// Two replicas that run the same commands, whatever these are, answer and write the same; a
-/// command that is refused writes nothing; what was written can be loaded again.
+/// Two replicas that run the same arbitrary commands produce the same responses and writes. A
+/// refused command writes nothing, and the written records can always be loaded.
 #[test]
-fn fuzz_commands_run_alike_and_leave_a_state() {
+fn fuzz_commands_are_deterministic_and_leave_a_valid_state() {
     let corpus = corpus();
     let machine = SchedulerMachine::new(bootstrap());
     let (mut done, mut refused) = (0, 0);
@@ -104,7 +104,7 @@ fn fuzz_commands_run_alike_and_leave_a_state() {
             assert_eq!(responses[0], responses[1], "{request:02x?}");
             let (response, writes) = &responses[0];
             let Ok(response) = response else {
-                // Only a command of another version: the records are whole.
+                // The records are intact, so only a command of a newer version can cause an error.
                 assert!(SystemRequest::decode(&request[..]).unwrap().body.is_none());
                 assert!(writes.is_empty(), "unknown, and written: {writes:?}");
                 continue;
@@ -131,10 +131,10 @@ fn fuzz_commands_run_alike_and_leave_a_state() {
     }
 }
 
-/// Records that a disk has changed under the checksum of the layer below: an error that names
-/// one, or a state.
+/// Records are corrupted in a way that the storage layer's checksums miss. Loading them returns a
+/// state or an error, and never panics.
 #[test]
-fn fuzz_records_and_responses() {
+fn fuzz_corrupt_records_and_responses_cause_no_panic() {
     let machine = SchedulerMachine::new(bootstrap());
     let mut whole = Records::default();
     for request in corpus() {

@@ -1,7 +1,8 @@
-//! Leaves a store that is lost for good out of the cluster.
+//! Removes a permanently lost store from the cluster (`strata store forget`).
 //!
-//! It would block every upgrade, as it cannot report a newer level. Its replicas stay members of their
-//! regions until they are repaired, so each of these must have a majority without it.
+//! Such a store would block every upgrade, because it cannot report a newer level. Its replicas
+//! remain members of their regions until repair replaces them, so each region must have a majority
+//! without it.
 
 use std::time::Duration;
 
@@ -9,65 +10,66 @@ use strata_proto::metapb::{NodeState, PeerRole, Region, Store, StoreState};
 
 use super::set_state;
 use crate::leader_state::{LeaderState, Update};
-use crate::level::is_left_out;
+use crate::level::is_removed_store;
 
-/// Most stores that may be left out: every greeting lists them.
-pub const LEFT_OUT_MAX: usize = 256;
+/// Maximum number of removed stores. Every handshake lists all of them.
+pub const REMOVED_STORES_MAX: usize = 256;
 
-/// Why a store is not left out.
+/// Why a store cannot be forgotten.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LeaveOutRefused {
+pub enum ForgetRefused {
     /// The store is unknown.
     #[error("store {0} does not exist: see `strata store list`")]
     Unknown(u64),
-    /// It has reported lately.
+    /// The store has reported recently.
     #[error(
         "store {0} was active a moment ago; only a permanently lost store can be forgotten, \
          because it cannot rejoin"
     )]
     Alive(u64),
-    /// There are too many.
-    #[error("{LEFT_OUT_MAX} stores have already been removed, which is the limit")]
+    /// The maximum number of stores has already been removed.
+    #[error("{REMOVED_STORES_MAX} stores have already been removed, which is the limit")]
     TooMany,
-    /// A region has no majority without it.
+    /// A region would have no majority without the store.
     #[error(
         "region {region_id} would be permanently unavailable without store {store_id}: start the \
          store, or one of the other removed stores"
     )]
     Needed {
-        /// The region.
+        /// The region that needs the store.
         region_id: u64,
-        /// The store.
+        /// The store to be forgotten.
         store_id: u64,
     },
-    /// Another change of its record is under way.
+    /// Another change to the store's record is in flight.
     #[error("its record is being written")]
     Busy,
 }
 
 impl LeaderState {
-    /// Number of stores, other than this one, that are removed or about to be.
+    /// Returns the number of other stores that are removed or about to be.
     pub(super) fn leaving_stores(&self, store_id: u64) -> usize {
         let others = self.stores().values().filter(|store| store.id != store_id);
         others
-            .filter(|store| self.may_be_left_out(store.id) || store.state() == StoreState::Offline)
+            .filter(|store| self.may_be_removed(store.id) || store.state() == StoreState::Offline)
             .count()
     }
 
-    /// Leaves a store out. `None`: it is left out already. `address`: its address from the command line,
-    /// for a store without a record; `system`: region 1, which the directory does not hold.
+    /// Returns the update that removes a lost store, or `None` if it is already removed. `address`
+    /// is its address from the command line, used if it has no record. `system` is region 1, which
+    /// is not in the directory.
     ///
     /// # Errors
-    /// [`LeaveOutRefused`].
-    pub fn leave_out(
+    /// Returns [`ForgetRefused`] if the store cannot be removed now.
+    pub fn forget_store(
         &mut self,
         now: Duration,
         store_id: u64,
         address: Option<String>,
         system: Option<&Region>,
-    ) -> Result<Option<Update>, LeaveOutRefused> {
+    ) -> Result<Option<Update>, ForgetRefused> {
         let known = self.stores().get(&store_id).cloned();
-        if known.as_ref().is_some_and(is_left_out) {
+        if known.as_ref().is_some_and(is_removed_store) {
             return Ok(None);
         }
         let listed = address.map(|address| Store {
@@ -76,28 +78,28 @@ impl LeaderState {
             ..Store::default()
         });
         let store = known.or(listed);
-        let store = store.ok_or(LeaveOutRefused::Unknown(store_id))?;
+        let store = store.ok_or(ForgetRefused::Unknown(store_id))?;
         if store_id == self.own_store() || !self.reports().is_silent(now, store_id) {
-            return Err(LeaveOutRefused::Alive(store_id));
+            return Err(ForgetRefused::Alive(store_id));
         }
-        if self.leaving_stores(store_id) >= LEFT_OUT_MAX {
-            return Err(LeaveOutRefused::TooMany);
+        if self.leaving_stores(store_id) >= REMOVED_STORES_MAX {
+            return Err(ForgetRefused::TooMany);
         }
         let regions = self.directory().iter().chain(system);
-        let is_gone = |id: u64| id == store_id || self.may_be_left_out(id);
+        let is_gone = |id: u64| id == store_id || self.may_be_removed(id);
         if let Some(region_id) = needs(regions, is_gone, store_id) {
-            return Err(LeaveOutRefused::Needed {
+            return Err(ForgetRefused::Needed {
                 region_id,
                 store_id,
             });
         }
         if self.stores.has_list() {
-            let mut list = self.stores.editable().ok_or(LeaveOutRefused::Busy)?;
+            let mut list = self.stores.editable().ok_or(ForgetRefused::Busy)?;
             set_state(&mut list, store_id, NodeState::Removed);
             return Ok(self.stores.propose(list));
         }
-        if !self.begin_to_leave_out(store_id) {
-            return Err(LeaveOutRefused::Busy);
+        if !self.begin_removal(store_id) {
+            return Err(ForgetRefused::Busy);
         }
         Ok(Some(Update::Store(Box::new(Store {
             state: StoreState::Tombstone.into(),
@@ -106,7 +108,7 @@ impl LeaderState {
     }
 }
 
-/// A region that has no majority without the store and those that are left out already.
+/// Returns a region that would have no majority without this store and the already removed ones.
 fn needs<'a>(
     mut regions: impl Iterator<Item = &'a Region>,
     is_gone: impl Fn(u64) -> bool,
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn store_is_needed_where_no_majority_is_left() {
+    fn store_is_needed_if_a_region_has_no_majority_without_it() {
         let regions = [region(2, &[1, 2, 3]), region(3, &[2, 3, 4])];
         let needs = |regions: &[Region], gone: &[u64], store_id| {
             needs(

@@ -1,0 +1,3 @@
+//! Tests that span the modules of the crate.
+
+mod fuzz;
