@@ -73,7 +73,7 @@ impl ServerCall {
             replicas: Some(1),
             config: config(),
             config_warnings: Vec::new(),
-            program: String::new(),
+            build: String::new(),
         };
         let (running, stopped) = oneshot::channel::<()>();
         let node = runtime.spawn(async move {

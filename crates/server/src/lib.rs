@@ -1,9 +1,13 @@
-//! Services and transport of a StrataKV node: bytes between the network and the stepped core.
+//! A StrataKV node: the services, transport and background tasks around the stepped core.
 //!
-//! One port serves gRPC (TiKV's storage service, PD's service, StrataKV's own) and plain
-//! HTTP. Every handler is a thin adapter: it turns a message into a request of the store
-//! or of the scheduler, waits within the deadline, and turns the result into the answer
-//! that published clients expect.
+//! One port serves gRPC (TiKV's storage service, PD's service and StrataKV's own) and plain HTTP.
+//! Most data handlers convert a message into a request to the store or the transaction layer, wait
+//! until the deadline, and convert the result into the response that published clients expect.
+//!
+//! Other parts have their own logic and state: `pd` forwards calls to the scheduler's leader and
+//! coordinates splits, `rpc` and the batch stream enforce memory budgets, `transport` and
+//! `membership` decide which stores may connect, and `overview` and `findings` diagnose the
+//! cluster.
 
 mod cluster;
 pub mod config;
@@ -33,4 +37,4 @@ pub use config::sizing::MEMORY_MIN;
 pub use rpc::listener::serve_port;
 
 #[cfg(test)]
-mod fuzz_tests;
+mod tests;

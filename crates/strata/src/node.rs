@@ -79,6 +79,6 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         replicas: count(args.replicas),
         config,
         config_warnings,
-        program: PROGRAM.to_owned(),
+        build: PROGRAM.to_owned(),
     })
 }

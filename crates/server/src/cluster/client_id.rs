@@ -1,22 +1,24 @@
-//! The cluster ID that this node shows to clients. A node of a new cluster has none until it has persisted the
-//! first store list, and serves no call that names one; see [`strata_scheduler::client_cluster_id`].
+//! The cluster ID that this node reports to clients. A node of a new cluster has no ID until it has
+//! persisted the first store list, and until then it serves no call that carries a cluster ID. See
+//! [`strata_scheduler::client_cluster_id`].
 
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::Cluster;
 
-/// Why a node of a new cluster does not serve yet.
+/// The reason that a node of a new cluster gives while it is not serving yet.
 pub(super) const BOOTSTRAPPING: &str =
     "waiting for the new cluster to choose its ID, which needs all of its initial nodes";
 
 impl Cluster {
-    /// The ID that clients see; 0 until it is decided. It never changes afterwards.
+    /// Returns the ID that clients see, or 0 until it is decided. It never changes afterwards.
     pub(crate) fn client_cluster_id(&self) -> u64 {
         self.client_id.get().copied().unwrap_or(0)
     }
 
-    /// Waits for the ID. Another node may have given it to the client a moment before this one learns it.
+    /// Waits for the ID, which a client may have learned from another node just before this node
+    /// does.
     ///
     /// # Errors
     /// `Unavailable` at the deadline.
@@ -68,31 +70,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_id_is_shown_before_it_is_persisted() {
+    async fn id_is_not_reported_before_it_is_persisted() {
         let node = new_node(Err("disk full".to_owned()));
-        node.hear(&new_cluster(None)).unwrap();
-        node.hear(&new_cluster(Some((1, 4711)))).unwrap_err();
+        node.merge(&new_cluster(None)).unwrap();
+        node.merge(&new_cluster(Some((1, 4711)))).unwrap_err();
         assert_eq!(node.client_cluster_id(), 0);
         let waited = node.wait_for_client_cluster_id(Instant::now()).await;
         assert_eq!(waited.unwrap_err().code(), tonic::Code::Unavailable);
     }
 
     #[test]
-    fn a_list_with_another_id_is_refused() {
+    fn store_list_with_another_cluster_id_is_refused() {
         let node = new_node(Ok(()));
-        node.hear(&new_cluster(Some((1, 4711)))).unwrap();
+        node.merge(&new_cluster(Some((1, 4711)))).unwrap();
         for other in [0, 5] {
-            node.hear(&new_cluster(Some((2, other)))).unwrap_err();
+            node.merge(&new_cluster(Some((2, other)))).unwrap_err();
         }
         assert_eq!(node.client_cluster_id(), 4711);
         assert_eq!(*node.decisions().known(), new_cluster(Some((1, 4711))));
     }
 
     #[test]
-    fn meeting_an_earlier_version_keeps_the_hashed_id_permanently() {
+    fn hashed_id_is_kept_after_contact_with_an_older_version() {
         let node = new_node(Ok(()));
-        for told in [ClusterDecisions::default(), new_cluster(None)] {
-            node.hear(&told).unwrap();
+        for remote in [ClusterDecisions::default(), new_cluster(None)] {
+            node.merge(&remote).unwrap();
             assert_eq!(node.client_cluster_id(), HASHED);
             assert!(!node.decisions().known().is_new_cluster);
         }

@@ -1,12 +1,15 @@
-//! Decisions of region 1 for all stores, as far as this store knows them: the cluster's level, the store list with
-//! the cluster ID for clients, which stores are left out, and whether keys of API v1 are raw or transactional.
+//! This store's copy of region 1's cluster-wide decisions: the cluster level, the store list with
+//! the client-facing cluster ID, the removed stores, and whether API v1 keys are raw or
+//! transactional.
 //!
-//! Hear   They arrive in greetings and in answers to reports. The level only rises, and a store that is
-//!        left out stays so.
-//! Keep   They are synced to the data engine before they take effect: after a restart, this store must not
-//!        accept a store that the others refuse.
-//! Use    Stores that are left out, or whose program does not know the level, are refused (`transport`).
-//!        Commands of a level may be sent once all stores follow it.
+//! Decisions arrive in handshakes and in responses to reports. The level only increases, and a
+//! removed store stays removed.
+//!
+//! Decisions are synced to the data engine before they take effect, so that after a restart this
+//! store does not accept a store that the others refuse.
+//!
+//! The transport refuses stores that were removed or whose binary does not support the level.
+//! Commands of a new level may be sent once all stores have adopted that level.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -16,17 +19,17 @@ use strata_proto::stratapb::{ClusterDecisions, Version1Use};
 use strata_raftstore::{ClusterLevel, KNOWN_LEVEL};
 use strata_scheduler::REMOVED_STORES_MAX;
 
-/// Writes the record so that it survives a power cut.
+/// Writes the decisions durably, so that they survive a power failure.
 pub(crate) type Persist = Box<dyn Fn(&ClusterDecisions) -> Result<(), String> + Send + Sync>;
 
-/// See the module.
+/// The persisted decisions, and the means to update them.
 pub(crate) struct Decisions {
-    /// Locked only to read or replace the value: every greeting and ping reads it.
+    /// Locked only briefly to read or replace the value, because every handshake and ping reads it.
     known: Mutex<Arc<ClusterDecisions>>,
-    /// Locked while a change is written.
+    /// Held while a change is persisted, to serialize updates.
     writing: Mutex<()>,
     in_use: ClusterLevel,
-    /// The use of API v1 keys that this store requests.
+    /// The API v1 mode that this store requests.
     requested_v1: AtomicI32,
     persist: Persist,
 }
@@ -47,16 +50,16 @@ impl Decisions {
         self.known.lock().clone()
     }
 
-    pub(crate) fn is_left_out(&self, store_id: u64) -> bool {
+    pub(crate) fn is_removed(&self, store_id: u64) -> bool {
         self.known().left_out.contains(&store_id)
     }
 
-    /// The level in use, as the store follows it.
+    /// Returns the cluster level in use, which is shared with the store.
     pub(crate) fn in_use(&self) -> &ClusterLevel {
         &self.in_use
     }
 
-    /// The use of API v1 keys to request from region 1, while that is undecided.
+    /// Returns the API v1 mode to request from region 1, as long as the mode is undecided.
     pub(crate) fn requested_v1(&self) -> Version1Use {
         match self.known().v1() {
             Version1Use::Undecided => {
@@ -67,24 +70,25 @@ impl Decisions {
         }
     }
 
-    /// Requests a use of API v1 keys, with the next reports.
+    /// Requests an API v1 mode in the next reports.
     pub(crate) fn request_v1(&self, requested: Version1Use) {
         self.requested_v1.store(requested.into(), Ordering::Relaxed);
     }
 
-    /// Merges decisions that another store or the leader of region 1 has sent. Blocks while a change is
-    /// synced.
+    /// Merges decisions that another store or the leader of region 1 has sent. Blocks while a
+    /// change is synced.
     ///
     /// # Errors
-    /// This program is too old for the cluster, or the change could not be written. It has no effect then.
-    pub(crate) fn hear(&self, told: &ClusterDecisions) -> Result<(), String> {
+    /// This binary is too old for the cluster, or the change could not be persisted. The decisions
+    /// are then unchanged.
+    pub(crate) fn merge(&self, remote: &ClusterDecisions) -> Result<(), String> {
         let known = self.known();
-        if together(&known, told)? == *known {
+        if merge_decisions(&known, remote)? == *known {
             return Ok(());
         }
         let _writing = self.writing.lock();
         let known = self.known();
-        let next = together(&known, told)?;
+        let next = merge_decisions(&known, remote)?;
         assert!(
             next.level >= known.level && (known.v1 == 0 || next.v1 == known.v1),
             "cluster decisions regressed: {known:?} -> {next:?}"
@@ -96,20 +100,20 @@ impl Decisions {
     }
 }
 
-/// The decisions of both.
-pub(crate) fn together(
-    known: &ClusterDecisions,
-    told: &ClusterDecisions,
+/// Merges the local decisions with those received from another store.
+pub(crate) fn merge_decisions(
+    local: &ClusterDecisions,
+    remote: &ClusterDecisions,
 ) -> Result<ClusterDecisions, String> {
-    if told.level > KNOWN_LEVEL {
+    if remote.level > KNOWN_LEVEL {
         return Err(format!(
             "the cluster is at level {}, but this version supports only up to {KNOWN_LEVEL}; run \
              the same version as the other nodes",
-            told.level
+            remote.level
         ));
     }
-    let level = known.level.max(told.level);
-    let mut left_out = [&known.left_out[..], &told.left_out].concat();
+    let level = local.level.max(remote.level);
+    let mut left_out = [&local.left_out[..], &remote.left_out].concat();
     left_out.sort_unstable();
     left_out.dedup();
     if left_out.len() > REMOVED_STORES_MAX {
@@ -120,15 +124,15 @@ pub(crate) fn together(
     Ok(ClusterDecisions {
         level,
         left_out,
-        in_use: known.in_use.max(told.in_use).min(level),
-        v1: if known.v1 == 0 { told.v1 } else { known.v1 },
-        stores: told
+        in_use: local.in_use.max(remote.in_use).min(level),
+        v1: if local.v1 == 0 { remote.v1 } else { local.v1 },
+        stores: remote
             .stores
             .iter()
-            .chain(&known.stores)
+            .chain(&local.stores)
             .max_by_key(|list| list.version)
             .cloned(),
-        is_new_cluster: known.is_new_cluster && told.is_new_cluster,
+        is_new_cluster: local.is_new_cluster && remote.is_new_cluster,
     })
 }
 
@@ -136,7 +140,7 @@ pub(crate) fn together(
 mod tests {
     use super::*;
 
-    fn told(level: u64, left_out: &[u64]) -> ClusterDecisions {
+    fn decided(level: u64, left_out: &[u64]) -> ClusterDecisions {
         ClusterDecisions {
             stores: None,
             level,
@@ -148,45 +152,45 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_decisions_that_no_cluster_takes() {
+    fn bad_input_impossible_decisions_are_rejected() {
         let persist: Persist = Box::new(|_| panic!("nothing is written"));
-        let decisions = Decisions::new(told(1, &[]), persist);
+        let decisions = Decisions::new(decided(1, &[]), persist);
         let many: Vec<u64> = (10..=10 + REMOVED_STORES_MAX as u64).collect();
-        for wrong in [told(KNOWN_LEVEL + 1, &[]), told(1, &many)] {
-            decisions.hear(&wrong).unwrap_err();
-            assert_eq!(*decisions.known(), told(1, &[]));
+        for wrong in [decided(KNOWN_LEVEL + 1, &[]), decided(1, &many)] {
+            decisions.merge(&wrong).unwrap_err();
+            assert_eq!(*decisions.known(), decided(1, &[]));
         }
     }
 
     #[test]
-    fn news_are_written_once_and_nothing_is_taken_back() {
+    fn new_decisions_are_persisted_once_and_never_reverted() {
         let written = Arc::new(Mutex::new(Vec::new()));
         let log = written.clone();
         let persist: Persist = Box::new(move |record| {
             log.lock().push(record.clone());
             Ok(())
         });
-        let decisions = Decisions::new(told(0, &[]), persist);
-        for (heard, known) in [
-            (told(0, &[]), told(0, &[])),
-            (told(0, &[4]), told(0, &[4])),
-            (told(1, &[3]), told(1, &[3, 4])),
-            (told(0, &[4]), told(1, &[3, 4])),
+        let decisions = Decisions::new(decided(0, &[]), persist);
+        for (remote, known) in [
+            (decided(0, &[]), decided(0, &[])),
+            (decided(0, &[4]), decided(0, &[4])),
+            (decided(1, &[3]), decided(1, &[3, 4])),
+            (decided(0, &[4]), decided(1, &[3, 4])),
         ] {
-            decisions.hear(&heard).unwrap();
+            decisions.merge(&remote).unwrap();
             assert_eq!(*decisions.known(), known);
             assert_eq!(decisions.in_use().get(), known.level);
         }
-        assert_eq!(*written.lock(), [told(0, &[4]), told(1, &[3, 4])]);
-        assert!(decisions.is_left_out(3) && !decisions.is_left_out(1));
+        assert_eq!(*written.lock(), [decided(0, &[4]), decided(1, &[3, 4])]);
+        assert!(decisions.is_removed(3) && !decisions.is_removed(1));
     }
 
     #[test]
-    fn what_could_not_be_written_is_not_followed() {
+    fn decisions_have_no_effect_if_persisting_fails() {
         let persist: Persist = Box::new(|_| Err("disk full".to_owned()));
-        let decisions = Decisions::new(told(0, &[]), persist);
-        decisions.hear(&told(1, &[2])).unwrap_err();
+        let decisions = Decisions::new(decided(0, &[]), persist);
+        decisions.merge(&decided(1, &[2])).unwrap_err();
         assert_eq!(decisions.in_use().get(), 0);
-        assert!(!decisions.is_left_out(2));
+        assert!(!decisions.is_removed(2));
     }
 }

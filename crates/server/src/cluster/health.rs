@@ -1,8 +1,8 @@
-//! Whether this node serves clients, by `grpc.health.v1.Health` and by `/healthz`: one answer for
-//! both.
+//! Reports whether this node serves clients. `grpc.health.v1.Health` and `/healthz` always agree.
 //!
-//! It does once its store takes part in the cluster and knows its ID, until the node begins to stop. Published
-//! clients take a store that does not answer SERVING for dead, and ask until it does.
+//! A node serves from the time its store is admitted and knows the cluster ID until it begins to
+//! shut down. Published clients consider a store dead if it does not respond with SERVING, and poll
+//! it until it does.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use super::Cluster;
 use super::client_id::BOOTSTRAPPING;
 use crate::transport::Admission;
 
-/// The services that can be asked for by name; the empty name is the node itself.
+/// The services that can be checked by name. The empty name refers to the whole node.
 const SERVICES: [&str; 8] = [
     "",
     tikv_server::SERVICE_NAME,
@@ -35,10 +35,10 @@ const SERVICES: [&str; 8] = [
     bulk_server::SERVICE_NAME,
     store_transport_server::SERVICE_NAME,
 ];
-/// Pause between two checks whether the status has changed since a watcher's last answer.
+/// How often a watch checks whether the status has changed.
 const WATCH_POLL: Duration = Duration::from_millis(100);
 
-/// Whether this node serves clients.
+/// Tracks whether this node is serving clients.
 pub(crate) struct Health {
     admission: Arc<Admission>,
     cluster: Arc<Cluster>,
@@ -54,7 +54,8 @@ impl Health {
         }
     }
 
-    /// The node begins to stop: it reports that it does not serve, and still answers calls.
+    /// Marks the node as shutting down. It reports that it is not serving, but still responds to
+    /// calls.
     pub(crate) fn leave(&self) {
         self.leaving.store(true, Ordering::Relaxed);
     }
@@ -67,12 +68,12 @@ impl Health {
         self.admission.is_admitted()
     }
 
-    /// Why the node does not serve; `None`: it does.
-    pub(crate) fn fault(&self) -> Option<String> {
+    /// Returns why the node is not serving, or `None` if it is.
+    pub(crate) fn unready_reason(&self) -> Option<String> {
         if self.is_leaving() {
             return Some("this node is stopping".to_owned());
         }
-        // Read before the admission: once the store is admitted, no store is missing.
+        // Read this before checking admission: once the store is admitted, the list is empty.
         let missing = self.admission.missing();
         if !self.admission.is_admitted() {
             return Some(format!(
@@ -87,7 +88,7 @@ impl Health {
 #[derive(Clone)]
 pub(crate) struct HealthService {
     pub(crate) health: Arc<Health>,
-    /// Set when streams have to end.
+    /// Becomes true when the node closes its streams.
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -96,30 +97,30 @@ impl HealthService {
         if !SERVICES.contains(&service) {
             return ServingStatus::ServiceUnknown;
         }
-        match self.health.fault() {
+        match self.health.unready_reason() {
             None => ServingStatus::Serving,
             Some(_) => ServingStatus::NotServing,
         }
     }
 
-    /// The status now and whenever it has changed, until the node ends its streams.
+    /// Streams the current status and every change, until the node closes its streams.
     fn changes(self, service: String) -> impl Stream<Item = Result<HealthCheckResponse, Status>> {
-        stream::unfold((self, None), move |(mut asked, told)| {
+        stream::unfold((self, None), move |(mut this, last_sent)| {
             let service = service.clone();
             async move {
                 loop {
-                    let status = asked.status(&service);
-                    if told != Some(status) {
-                        return Some((Ok(response(status)), (asked, Some(status))));
+                    let status = this.status(&service);
+                    if last_sent != Some(status) {
+                        return Some((Ok(response(status)), (this, Some(status))));
                     }
                     // Checked after the status, so that a watcher still learns that the node stops.
-                    if *asked.stopping.borrow() {
+                    if *this.stopping.borrow() {
                         return None;
                     }
                     tokio::select! {
                         () = tokio::time::sleep(WATCH_POLL) => {}
-                        stopping = asked.stopping.wait_for(|stopping| *stopping) => {
-                            // An error: the node is gone already.
+                        stopping = this.stopping.wait_for(|stopping| *stopping) => {
+                            // An error means that the node has already stopped.
                             if stopping.is_err() {
                                 return None;
                             }
@@ -153,7 +154,7 @@ impl HealthCalls for HealthService {
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
-    /// A service that is unknown is no error here but a status, as the protocol has it.
+    /// As the protocol specifies, an unknown service is reported as a status rather than an error.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,

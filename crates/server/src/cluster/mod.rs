@@ -1,4 +1,4 @@
-//! What a node knows of the other nodes: ids, addresses, and channels to them.
+//! This node's view of the other nodes: their IDs, their addresses and the channels to them.
 
 mod client_id;
 pub(crate) mod decisions;
@@ -28,25 +28,25 @@ use crate::cluster::decisions::Decisions;
 use crate::config::{Config, TransportConfig};
 use crate::membership::{Standing, contradict, standing};
 
-/// In the refusal of a removed store.
-const LEFT_OUT: &str = "was left out of this cluster";
+/// Identifies the message that refuses a removed store. The refused node matches on this text.
+const REMOVED_MARKER: &str = "was left out of this cluster";
 
 /// This node's identity and its address book.
 pub(crate) struct Cluster {
-    /// The ID between nodes. Clients see [`Cluster::client_cluster_id`].
+    /// The cluster ID that nodes use among themselves. Clients see [`Cluster::client_cluster_id`].
     pub(crate) cluster_id: u64,
     client_id: SetOnce<u64>,
     pub(crate) store_id: u64,
     pub(crate) incarnation: u64,
-    /// Seconds since 1970 when this process started.
+    /// When this process started, in seconds since 1970.
     pub(crate) start_timestamp: i64,
-    /// For how long replicas here refuse to vote after a message from a leader.
+    /// How long this store's replicas refuse to vote after a message from a leader.
     pub(crate) election_timeout: Duration,
-    /// How nodes are connected to.
+    /// TLS settings for connections to other nodes.
     pub(crate) security: Option<Arc<Security>>,
     transport: TransportConfig,
     decisions: Decisions,
-    /// Without those that are left out.
+    /// Known nodes by store ID, excluding removed stores.
     nodes: Mutex<BTreeMap<u64, Node>>,
     members_changed: watch::Sender<()>,
     superseded: watch::Sender<bool>,
@@ -55,14 +55,14 @@ pub(crate) struct Cluster {
 #[derive(Default)]
 struct Node {
     address: String,
-    /// Its address in the store list.
+    /// The node's address in the store list.
     listed: Option<String>,
     is_lost: bool,
-    /// The last greeting was refused, so whatever listens at the address may be of another cluster.
+    /// The last handshake was refused, so the address may now belong to a node of another cluster.
     is_foreign: bool,
-    /// Opened when it is first needed; reconnects by itself.
+    /// Opened on first use; reconnects automatically.
     channel: Option<Channel>,
-    /// The same for forwarded calls of clients.
+    /// Like `channel`, but for forwarded client calls.
     channel_for_clients: Option<Channel>,
 }
 
@@ -104,12 +104,12 @@ impl Cluster {
         }
     }
 
-    /// With certificates for the connections to other nodes.
+    /// Sets the certificates for connections to other nodes.
     pub(crate) fn with_security(self, security: Option<Arc<Security>>) -> Self {
         Cluster { security, ..self }
     }
 
-    /// With the decisions of region 1 that this store knows.
+    /// Sets the decisions of region 1 that this store has persisted.
     pub(crate) fn with_decisions(self, decisions: Decisions) -> Self {
         let cluster = Cluster {
             decisions,
@@ -120,7 +120,7 @@ impl Cluster {
         cluster
     }
 
-    /// The decisions of region 1, as far as this store knows them.
+    /// Returns the decisions of region 1 that this store knows of.
     pub(crate) fn decisions(&self) -> &Decisions {
         &self.decisions
     }
@@ -128,12 +128,12 @@ impl Cluster {
     /// Merges the decisions that another store knows. Blocks while a change is synced.
     ///
     /// # Errors
-    /// They are of another cluster, or could not be written. They have no effect then.
-    pub(crate) fn hear(&self, told: &ClusterDecisions) -> Result<(), String> {
+    /// The decisions belong to another cluster or could not be persisted. They then have no effect.
+    pub(crate) fn merge(&self, remote: &ClusterDecisions) -> Result<(), String> {
         let version =
             |decisions: &ClusterDecisions| decisions.stores.as_ref().map(|list| list.version);
-        let is_newer = version(told) > version(&self.decisions.known());
-        match standing(told, self.store_id, self.incarnation) {
+        let is_newer = version(remote) > version(&self.decisions.known());
+        match standing(remote, self.store_id, self.incarnation) {
             Standing::Superseded => {
                 self.superseded.send_replace(true);
                 return Err(format!(
@@ -147,23 +147,24 @@ impl Cluster {
                     self.store_id
                 ));
             }
-            _ if contradict(&self.decisions.known(), told) => {
+            _ if contradict(&self.decisions.known(), remote) => {
                 return Err("the store list belongs to another cluster".to_owned());
             }
             Standing::Unlisted | Standing::Listed => {}
         }
-        self.decisions.hear(told)?;
+        self.decisions.merge(remote)?;
         self.follow_decisions();
         Ok(())
     }
 
-    /// Updates the ID for clients and the address book. An address from the command line or a greeting is replaced only when the
-    /// list changes it, as the list follows a moved node with a delay.
+    /// Updates the client-facing cluster ID and the address book. An address from the command line
+    /// or a handshake is replaced only when the listed address changes, because the store list
+    /// learns of a node's new address with a delay.
     fn follow_decisions(&self) {
         let mut nodes = self.nodes.lock();
         let known = self.decisions.known();
         if let Some(id) = client_cluster_id(&known, self.cluster_id) {
-            // Later decisions give the same ID.
+            // If the ID is already set, later decisions yield the same value.
             let _ = self.client_id.set(id);
         }
         let before: Vec<u64> = nodes.keys().copied().collect();
@@ -190,14 +191,15 @@ impl Cluster {
         }
     }
 
-    /// Takes the outcome of a greeting: the other side's refusal, if any.
-    pub(crate) fn on_greeted(&self, store_id: u64, refusal: Option<&str>) {
+    /// Records the outcome of a handshake. `refusal` is the remote store's reason for refusing it.
+    pub(crate) fn on_handshake(&self, store_id: u64, refusal: Option<&str>) {
         if let Some(node) = self.nodes.lock().get_mut(&store_id) {
-            node.is_foreign = refusal.is_some_and(|refusal| !refusal.contains(LEFT_OUT));
+            node.is_foreign = refusal.is_some_and(|refusal| !refusal.contains(REMOVED_MARKER));
         }
     }
 
-    /// False if another store, or one of another cluster, may be listening at a store's address.
+    /// Returns false if a different store, possibly of another cluster, may be listening at this
+    /// store's address.
     pub(crate) fn is_at_its_address(&self, store_id: u64) -> bool {
         let address = self
             .nodes
@@ -208,7 +210,7 @@ impl Cluster {
         address.is_some_and(|address| self.store_at(&address) == Some(store_id))
     }
 
-    /// Ids of the other stores, without those that are lost or have never started.
+    /// Returns the IDs of the other stores, except those that are lost or have never started.
     pub(crate) fn active_others(&self) -> Vec<u64> {
         let known = self.decisions.known();
         let mut others = self.others();
@@ -224,52 +226,54 @@ impl Cluster {
         others
     }
 
-    /// Notified when a store is added or removed.
+    /// Returns a receiver that is notified when a store is added or removed.
     pub(crate) fn member_changes(&self) -> watch::Receiver<()> {
         self.members_changed.subscribe()
     }
 
-    /// Returns once another store has shown that this store's id belongs to another data directory.
+    /// Waits until another store reports that this store's ID belongs to another data directory.
     pub(crate) async fn superseded(&self) {
         let _ = self.superseded.subscribe().wait_for(|is| *is).await;
     }
 
-    /// True once this store has been drained or forgotten.
+    /// Returns whether this store has been drained or forgotten.
     pub(crate) fn is_removed(&self) -> bool {
-        self.decisions.is_left_out(self.store_id)
+        self.decisions.is_removed(self.store_id)
     }
 
-    /// The incarnation that the store list has for a store.
+    /// Returns a store's incarnation according to the store list.
     pub(crate) fn listed_incarnation(&self, store_id: u64) -> Option<u64> {
         let known = self.decisions.known();
         let (_, record) = find_record(known.stores.as_ref()?, store_id)?;
         Some(record.incarnation).filter(|incarnation| *incarnation != 0)
     }
 
-    /// As [`Cluster::addresses`], without removed stores and those whose address another store has taken.
+    /// Like [`Cluster::addresses`], but omits removed stores and stores whose address was taken
+    /// over by another store.
     pub(crate) fn client_addresses(&self) -> BTreeMap<u64, String> {
         let nodes = self.nodes.lock();
-        let is_away = |node: &Node| node.is_lost || node.is_foreign;
+        let is_unavailable = |node: &Node| node.is_lost || node.is_foreign;
         let is_displaced = |node: &Node| {
-            is_away(node)
+            is_unavailable(node)
                 && nodes
                     .values()
-                    .any(|other| other.address == node.address && !is_away(other))
+                    .any(|other| other.address == node.address && !is_unavailable(other))
         };
         let members = nodes
             .iter()
-            .filter(|(id, node)| !self.decisions.is_left_out(**id) && !is_displaced(node));
+            .filter(|(id, node)| !self.decisions.is_removed(**id) && !is_displaced(node));
         members
             .map(|(id, node)| (*id, node.address.clone()))
             .collect()
     }
 
-    /// Why a store whose program knows this level is refused; `None`: it is accepted.
+    /// Returns the reason to refuse a store that supports cluster levels up to `level`, or `None`
+    /// if the store is accepted.
     pub(crate) fn refusal(&self, store_id: u64, level: u64) -> Option<String> {
         let known = self.decisions.known();
         if known.left_out.contains(&store_id) {
             return Some(format!(
-                "store {store_id} {LEFT_OUT} with `strata store forget` or `drain` and \
+                "store {store_id} {REMOVED_MARKER} with `strata store forget` or `drain` and \
                  cannot come back; join it again with an empty data directory"
             ));
         }
@@ -282,8 +286,8 @@ impl Cluster {
         })
     }
 
-    /// The address of a node as clients are told it. While some connect without TLS it has the form
-    /// that they know.
+    /// Returns a node's address as a URL for clients. The scheme remains `http` as long as
+    /// plaintext connections are allowed.
     pub(crate) fn url(&self, address: &str) -> String {
         let secure = self
             .security
@@ -293,13 +297,13 @@ impl Cluster {
         format!("{scheme}://{address}")
     }
 
-    /// The address of a store, if it is known.
+    /// Returns the address of a store, if it is known.
     pub(crate) fn address(&self, store_id: u64) -> Option<String> {
         let nodes = self.nodes.lock();
         nodes.get(&store_id).map(|node| node.address.clone())
     }
 
-    /// The store at an address, which clients may write as a URL.
+    /// Returns the store at `address`, which clients may write as a URL.
     pub(crate) fn store_at(&self, address: &str) -> Option<u64> {
         let address = ["http://", "https://"]
             .iter()
@@ -312,7 +316,7 @@ impl Cluster {
             .map(|(id, _)| *id)
     }
 
-    /// All known addresses by store id, this store's own among them.
+    /// Returns all known addresses by store ID, including this store's.
     pub(crate) fn addresses(&self) -> BTreeMap<u64, String> {
         let nodes = self.nodes.lock();
         nodes
@@ -321,7 +325,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Ids of the other stores.
+    /// Returns the IDs of the other stores.
     pub(crate) fn others(&self) -> Vec<u64> {
         let nodes = self.nodes.lock();
         nodes
@@ -331,12 +335,12 @@ impl Cluster {
             .collect()
     }
 
-    /// True if the store belongs to the cluster.
+    /// Returns whether the store belongs to the cluster.
     pub(crate) fn is_member(&self, store_id: u64) -> bool {
         self.nodes.lock().contains_key(&store_id)
     }
 
-    /// Takes the address that a store has sent. Ignores unknown stores and the own one.
+    /// Records the address that a store has advertised. Ignores unknown stores and this store.
     pub(crate) fn set_address(&self, store_id: u64, address: &str) {
         if store_id == self.store_id || address.is_empty() {
             return;
@@ -350,8 +354,9 @@ impl Cluster {
         }
     }
 
-    /// A channel for forwarded calls of clients. A client that does not read its response fills the window
-    /// of the connection, so the node's own calls use another one.
+    /// Returns the channel for forwarded client calls. It is separate from the channel for the
+    /// node's own calls, because a client that does not read its response fills the connection
+    /// window.
     pub(crate) fn channel_for_clients(&self, store_id: u64) -> Option<Channel> {
         const WINDOW_BYTES: u32 = 256 << 20;
         let mut nodes = self.nodes.lock();
@@ -365,8 +370,8 @@ impl Cluster {
         node.channel_for_clients.clone()
     }
 
-    /// A shared channel for unary calls to a store; `None` if the store is unknown or its
-    /// address is no address.
+    /// Returns the shared channel for unary calls to a store, or `None` if the store is unknown or
+    /// its address is invalid.
     pub(crate) fn channel(&self, store_id: u64) -> Option<Channel> {
         let mut nodes = self.nodes.lock();
         let node = nodes.get_mut(&store_id)?;
@@ -378,33 +383,33 @@ impl Cluster {
         node.channel.clone()
     }
 
-    /// A channel of its own to a store at an address, which is connected when this returns.
-    pub(crate) async fn connect(&self, address: &str) -> Result<Channel, ConnectFault> {
-        let endpoint = endpoint(address, &self.transport).ok_or(ConnectFault::NoAddress)?;
+    /// Opens a dedicated channel to `address`, and waits until it is connected.
+    pub(crate) async fn connect(&self, address: &str) -> Result<Channel, ConnectError> {
+        let endpoint = endpoint(address, &self.transport).ok_or(ConnectError::InvalidAddress)?;
         let connected = endpoint.connect_with_connector(self.dialer(address)).await;
-        connected.map_err(ConnectFault::Failed)
+        connected.map_err(ConnectError::Failed)
     }
 
     fn dialer(&self, address: &str) -> Dialer {
         Dialer {
             address: address.to_owned(),
-            patience: self.transport.handshake_time,
+            timeout: self.transport.handshake_time,
             security: self.security.clone(),
         }
     }
 }
 
-/// Why there is no channel.
-pub(crate) enum ConnectFault {
-    NoAddress,
+/// Why a channel could not be opened.
+pub(crate) enum ConnectError {
+    InvalidAddress,
     Failed(tonic::transport::Error),
 }
 
-/// Connects tonic's channels as everything else here connects.
+/// A connector that makes tonic's channels use the same dialing and TLS code as the transport.
 #[derive(Clone)]
 struct Dialer {
     address: String,
-    patience: Duration,
+    timeout: Duration,
     security: Option<Arc<Security>>,
 }
 
@@ -420,18 +425,18 @@ impl Service<Uri> for Dialer {
     fn call(&mut self, _: Uri) -> Self::Future {
         let Dialer {
             address,
-            patience,
+            timeout,
             security,
         } = self.clone();
         async move {
-            let socket = dial(&address, patience, security.as_deref()).await?;
+            let socket = dial(&address, timeout, security.as_deref()).await?;
             Ok(TokioIo::new(socket))
         }
         .boxed()
     }
 }
 
-/// Settings of a channel to a store; `None` if the address is no address.
+/// Returns the settings for a channel to a store, or `None` if the address is invalid.
 pub(crate) fn endpoint(address: &str, config: &TransportConfig) -> Option<Endpoint> {
     const WINDOW_BYTES: u32 = 4 << 20;
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
@@ -451,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_follow_what_stores_say() {
+    fn only_other_members_can_update_their_address() {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         let cluster = Cluster::new(9, 1, 7, 0, addresses, &Config::default());
         cluster.set_address(2, "c:1");
@@ -464,19 +469,19 @@ mod tests {
     }
 
     #[test]
-    fn stores_that_are_left_out_or_behind_are_refused() {
+    fn removed_and_outdated_stores_are_refused() {
         let address = |id: u64| (id, format!("{id}:1"));
         let addresses = BTreeMap::from([1, 2, 3].map(address));
         let cluster = Cluster::new(9, 1, 7, 0, addresses, &Config::default());
         assert_eq!(cluster.refusal(2, 0), None);
-        let told = ClusterDecisions {
+        let remote = ClusterDecisions {
             level: 1,
-            // A store that hears this of itself is refused by the others, and keeps its address.
+            // A store that learns of its own removal keeps its address; the others refuse it.
             left_out: vec![1, 3],
             in_use: 0,
             ..ClusterDecisions::default()
         };
-        cluster.hear(&told).unwrap();
+        cluster.merge(&remote).unwrap();
         assert_eq!(cluster.others(), [2]);
         assert!(cluster.is_member(1) && !cluster.is_member(3));
         assert!(cluster.refusal(2, 0).unwrap().contains("level 0"));

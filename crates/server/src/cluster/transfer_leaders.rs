@@ -1,12 +1,13 @@
-//! Transfers the leaders of this store to other stores before it stops, so that clients wait for
-//! milliseconds and not for an election.
+//! Transfers this store's leaders to other stores before it stops, so that clients wait for
+//! milliseconds instead of an election.
 //!
-//! Ask       Asks each other store whether it serves. A store that is down or stops gets no leader, so
-//!           nothing moves when the whole cluster stops.
-//! Transfer  Transfers many regions at once; for each, tries its voters on those stores until one leads.
+//! 1. Check the health of the other stores. A store that is down or stopping gets no leaders, so
+//!    nothing moves when the whole cluster stops.
+//! 2. Transfer many regions concurrently. For each, try its voters on the healthy stores until one
+//!    becomes leader.
 //!
-//! A region that could not be transferred is served here until the store ends. Then its other replicas
-//! elect a leader.
+//! A region that could not be transferred is served here until the store stops. Its other replicas
+//! then elect a leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,17 +26,18 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::cluster::Cluster;
 use crate::rpc::store_call::call;
 
-/// Pause before the other stores are asked. If the whole cluster is being stopped, they report that by then.
-const ASK_DELAY: Duration = Duration::from_millis(50);
-/// Time for a store to say whether it serves, unless a long shutdown time allows more.
-const ASK_TIME: Duration = Duration::from_millis(500);
-/// Leader transfers under way at a time.
-const TRANSFERS_AT_ONCE: usize = 64;
-/// Passes over the remaining leaders. With a single target, a region gets only one attempt in each.
+/// Delay before the health checks. If the whole cluster is being stopped, the other stores report
+/// that by then.
+const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(50);
+/// Timeout of a health check. It is extended if the shutdown time is long.
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of concurrent leader transfers.
+const CONCURRENT_TRANSFERS: usize = 64;
+/// Number of passes over the remaining leaders. A pass tries each target of a region only once.
 const PASSES: usize = 2;
 
-/// Transfers as many leaders as possible until `end`. The `unfit` stores get none, unless there is no other
-/// store: they would then win the elections anyway.
+/// Transfers as many leaders as possible until `end`. The `unfit` stores get no leaders unless no
+/// other store is available, in which case they would win the elections anyway.
 pub(crate) async fn transfer_leaders(
     cluster: &Cluster,
     store: &StoreHandle,
@@ -46,8 +48,8 @@ pub(crate) async fn transfer_leaders(
     if led_regions(cluster.store_id, store).is_empty() || cluster.others().is_empty() {
         return;
     }
-    sleep(ASK_DELAY).await;
-    let time = ASK_TIME.max(end.saturating_duration_since(Instant::now()) / 6);
+    sleep(HEALTH_CHECK_DELAY).await;
+    let time = HEALTH_CHECK_TIMEOUT.max(end.saturating_duration_since(Instant::now()) / 6);
     let serving = timeout_at(end, serving_stores(cluster, time)).await;
     let serving = serving.unwrap_or_default();
     let fit = &serving - unfit;
@@ -57,8 +59,8 @@ pub(crate) async fn transfer_leaders(
     }
 }
 
-/// Transfers the leaders of the `selected` regions to `targets`; returns the stores that lead one of them
-/// now.
+/// Transfers the leaders of the `selected` regions to `targets`. Returns the stores that took over
+/// at least one region.
 pub(crate) async fn transfer_leaders_to(
     cluster: &Cluster,
     store: &StoreHandle,
@@ -80,7 +82,7 @@ pub(crate) async fn transfer_leaders_to(
         let mut transfers =
             stream::iter(spread_leaders(led.iter().map(|led| &led.region), targets))
                 .map(|(region_id, targets)| transfer_leader(store, region_id, targets, end, logger))
-                .buffer_unordered(TRANSFERS_AT_ONCE);
+                .buffer_unordered(CONCURRENT_TRANSFERS);
         while let Some(target) = transfers.next().await {
             moved += usize::from(target.is_some());
             new_leaders.extend(target);
@@ -99,12 +101,12 @@ fn led_regions(own: u64, store: &StoreHandle) -> Vec<RegionSummary> {
     regions
 }
 
-/// The other stores that serve.
+/// Returns the other stores that are serving.
 async fn serving_stores(cluster: &Cluster, time: Duration) -> BTreeSet<u64> {
     let others = cluster.others();
     stream::iter(others)
         .map(|id| async move { serves(cluster, id, time).await.then_some(id) })
-        .buffer_unordered(TRANSFERS_AT_ONCE)
+        .buffer_unordered(CONCURRENT_TRANSFERS)
         .filter_map(std::future::ready)
         .collect()
         .await
@@ -117,13 +119,13 @@ async fn serves(cluster: &Cluster, store_id: u64, time: Duration) -> bool {
     let mut client = HealthClient::new(channel);
     match timeout(time, client.check(HealthCheckRequest::default())).await {
         Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,
-        // An earlier version, which lives and cannot say more.
+        // An earlier version without the health service. The store is at least alive.
         Ok(Err(status)) => status.code() == Code::Unimplemented,
         Err(_) => false,
     }
 }
 
-/// The store that leads the region now, if it is another.
+/// Tries each target in turn, and returns the store that took over the leadership, if any.
 async fn transfer_leader(
     store: &StoreHandle,
     region_id: u64,

@@ -1,9 +1,11 @@
 //! Compares the wall clocks of the stores.
 //!
-//! Hear   Greetings and pings of other stores carry their wall clocks.
-//! Judge  If this machine's clock is a minute ahead of most stores' clocks, the store uses theirs: expired
-//!        values, expired sessions and too high timestamps could not be taken back.
-//! Show   Steps of this machine's clock, and its difference to most others, are logged, counted and shown.
+//! Handshakes and pings carry the sender's wall clock. If this machine's clock is a minute ahead of
+//! most stores, the store uses their time, because expiring values or sessions early and issuing
+//! timestamps that are too high are irreversible.
+//!
+//! Jumps of the local clock and its offset from the other stores are logged and exported as
+//! metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,20 +19,20 @@ use tokio::sync::watch;
 use crate::cluster::Cluster;
 use crate::metrics::ServerMetrics;
 
-/// Pause between two checks of this machine's wall clock.
+/// Interval between checks of this machine's wall clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Begin of 2020. An earlier clock was not set yet.
+/// The start of 2020. A clock that shows an earlier time has not been set yet.
 const CLOCK_SET_MS: u64 = 1_577_836_800_000;
 
-/// This machine's wall clock in milliseconds since 1970, whatever other stores say.
+/// Returns this machine's uncorrected wall clock, in milliseconds since 1970.
 pub(crate) fn wall_clock_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Compares the wall clocks of the stores of a cluster.
+/// Tracks the offset of this machine's wall clock from those of the other stores.
 pub(crate) struct WallClocks {
     store: StoreHandle,
     cluster: Arc<Cluster>,
@@ -55,8 +57,8 @@ impl WallClocks {
         }
     }
 
-    /// Takes the wall clock that another store has just sent.
-    pub(crate) fn hear(&self, store_id: u64, wall_ms: u64) {
+    /// Records the wall clock that another store has just sent.
+    pub(crate) fn on_clock(&self, store_id: u64, wall_ms: u64) {
         if wall_ms < CLOCK_SET_MS {
             return;
         }
@@ -71,8 +73,8 @@ impl WallClocks {
         self.store.set_majority_clock(comparison.majority_offset());
     }
 
-    /// How far this machine's wall clock is ahead of most others', in milliseconds; `None`: no other store
-    /// has sent its clock.
+    /// Returns how many milliseconds this machine's wall clock is ahead of most others, or `None`
+    /// if no other store has sent its clock.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
         let own = wall_offset(wall_clock_ms(), self.store.now());
         self.comparison.lock().ahead(own)
@@ -101,7 +103,7 @@ impl WallClocks {
             .wall_clock_ahead
             .set(seen.ahead_ms.unwrap_or(0) as f64 / 1000.0);
         let seconds = seen.ahead_ms.unwrap_or(0) / 1000;
-        match seen.off_changed {
+        match seen.skew_changed {
             Some(true) if seconds > 0 => warn!(self.logger,
                 "this machine's wall clock is ahead of most stores, so their time is used \
                  instead; synchronize the clock"; "seconds" => seconds),
@@ -119,32 +121,33 @@ impl WallClocks {
 struct Comparison {
     /// How many stores the cluster has.
     stores: usize,
-    /// Of other stores, as last sent.
+    /// The latest offset received from each other store.
     others: BTreeMap<u64, WallOffset>,
     own: Option<WallOffset>,
-    /// Consecutive checks at which the own clock was off.
-    off: u32,
+    /// Number of consecutive checks in which the local clock was skewed.
+    skewed_checks: u32,
 }
 
-/// Result of a check of the own clock.
+/// The result of checking the local clock.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ClockCheck {
-    /// By how much it was set since the last check, if that is far.
+    /// How far the clock jumped since the last check, if the jump was large.
     stepped_ms: Option<i64>,
-    /// How far it is ahead of most others.
+    /// How far the clock is ahead of most others.
     ahead_ms: Option<i64>,
-    /// `Some(true)`: it is off now; `Some(false)`: it is right again.
-    off_changed: Option<bool>,
+    /// `Some(true)` if the clock just became skewed, `Some(false)` if it just recovered.
+    skew_changed: Option<bool>,
 }
 
 impl Comparison {
-    /// Consecutive checks after which a clock counts as off. One is not enough: after a pause of this
-    /// machine, the offsets of the others are old.
-    const OFF_CHECKS: u32 = 2;
+    /// Number of consecutive checks after which a clock counts as skewed. One is not enough: after
+    /// this machine was paused, the other stores' offsets are stale.
+    const SKEWED_CHECKS: u32 = 2;
 
-    /// The clock that more than half of all stores do not exceed; a clock ahead of it is ahead of most. If
-    /// fewer others are known, but a majority together with this store, it is the latest known one: a
-    /// value that lives too long can still be deleted, and an expired one is lost.
+    /// Returns an offset such that any later clock is ahead of a majority of the stores. If too few
+    /// clocks are known for that, but they form a majority together with this store, returns the
+    /// latest known clock. A value that lives too long can still be deleted, but an expired value
+    /// is lost.
     fn majority_offset(&self) -> Option<WallOffset> {
         let mut offsets: Vec<_> = self.others.values().copied().collect();
         offsets.sort_unstable();
@@ -153,7 +156,8 @@ impl Comparison {
         offsets.get((self.stores / 2).min(last)).copied()
     }
 
-    /// How far a clock is ahead of the median of the others; of two medians the nearer one.
+    /// Returns how far `own` is ahead of the median of the other clocks. If there are two medians,
+    /// the nearer one is used.
     fn ahead(&self, own: WallOffset) -> Option<i64> {
         let last = self.others.len().checked_sub(1)?;
         let mut ahead: Vec<_> = self
@@ -170,18 +174,18 @@ impl Comparison {
         let is_far = |ms: &i64| ms.unsigned_abs() > WALL_AHEAD_MAX.as_millis() as u64;
         let before = self.own.replace(own);
         let ahead_ms = self.ahead(own);
-        let was_off = self.off >= Self::OFF_CHECKS;
-        self.off = match ahead_ms.as_ref().is_some_and(is_far) {
-            true => self.off.saturating_add(1),
+        let was_skewed = self.skewed_checks >= Self::SKEWED_CHECKS;
+        self.skewed_checks = match ahead_ms.as_ref().is_some_and(is_far) {
+            true => self.skewed_checks.saturating_add(1),
             false => 0,
         };
-        let is_off = self.off >= Self::OFF_CHECKS;
+        let is_skewed = self.skewed_checks >= Self::SKEWED_CHECKS;
         ClockCheck {
             stepped_ms: before
                 .map(|before| own.saturating_sub(before))
                 .filter(is_far),
             ahead_ms,
-            off_changed: (is_off != was_off).then_some(is_off),
+            skew_changed: (is_skewed != was_skewed).then_some(is_skewed),
         }
     }
 }
@@ -201,15 +205,16 @@ mod tests {
     }
 
     #[test]
-    fn most_stores_are_more_than_half_of_all() {
+    fn majority_offset_needs_more_than_half_of_the_stores() {
         let majority_offset = |stores, others: &[_]| comparison(stores, others).majority_offset();
         assert_eq!(majority_offset(1, &[]), None);
-        // Nobody can say which of two is wrong: the one that is behind lets nothing expire.
+        // With two stores, either could be wrong. The earlier clock is safe, because it expires
+        // nothing early.
         assert_eq!(majority_offset(2, &[0]), Some(0));
         assert_eq!(majority_offset(3, &[0]), Some(0));
         assert_eq!(majority_offset(5, &[0]), None);
         assert_eq!(majority_offset(5, &[0, 5]), Some(5));
-        // Both others of three must be behind.
+        // With three stores, the local clock must be ahead of both others.
         assert_eq!(majority_offset(3, &[0, 5]), Some(5));
         assert_eq!(majority_offset(3, &[HOUR, 0]), Some(HOUR));
         assert_eq!(majority_offset(4, &[0, 5, 7]), Some(7));
@@ -218,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_difference_is_to_the_middle_of_the_others() {
+    fn skew_is_measured_against_the_median_of_other_clocks() {
         let ahead = |others: &[_], own| comparison(5, others).ahead(own);
         assert_eq!(ahead(&[], 0), None);
         assert_eq!(ahead(&[10], 15), Some(5));
@@ -229,20 +234,20 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_seen_once_and_a_clock_that_is_off_at_the_second_look() {
+    fn jumps_are_reported_at_once_and_skew_on_the_second_check() {
         let mut comparison = comparison(3, &[0, 10]);
-        let mut look = |own| {
+        let mut check_at = |own| {
             let seen = comparison.check(own);
-            (seen.stepped_ms, seen.off_changed)
+            (seen.stepped_ms, seen.skew_changed)
         };
-        assert_eq!(look(59_000), (None, None));
-        assert_eq!(look(-1_000), (None, None));
-        assert_eq!(look(HOUR), (Some(HOUR + 1_000), None));
-        assert_eq!(look(HOUR), (None, Some(true)));
-        assert_eq!(look(HOUR + 5), (None, None));
-        assert_eq!(look(20), (Some(15 - HOUR), Some(false)));
-        assert_eq!(look(-HOUR), (Some(-HOUR - 20), None));
-        assert_eq!(look(-HOUR), (None, Some(true)));
-        assert_eq!(look(0), (Some(HOUR), Some(false)));
+        assert_eq!(check_at(59_000), (None, None));
+        assert_eq!(check_at(-1_000), (None, None));
+        assert_eq!(check_at(HOUR), (Some(HOUR + 1_000), None));
+        assert_eq!(check_at(HOUR), (None, Some(true)));
+        assert_eq!(check_at(HOUR + 5), (None, None));
+        assert_eq!(check_at(20), (Some(15 - HOUR), Some(false)));
+        assert_eq!(check_at(-HOUR), (Some(-HOUR - 20), None));
+        assert_eq!(check_at(-HOUR), (None, Some(true)));
+        assert_eq!(check_at(0), (Some(HOUR), Some(false)));
     }
 }

@@ -1,12 +1,12 @@
-//! Shares the file descriptors that this process may have.
+//! Divides the process's open file limit between the engines and the connections.
 //!
-//! Raise   Raises the soft limit to the hard one before an engine is opened. The log engine keeps all its
-//!         files open, and no setting bounds their number: a log that has grown while a follower was down
-//!         must open again in a new process.
-//! Log     Reserves a part of the limit for files of the log. If that part is small, less log is held for
-//!         followers that catch up by a snapshot.
-//! Fit     Serves fewer connections if too few descriptors remain. An engine that cannot open a file ends
-//!         the process, so connections must not use up its descriptors.
+//! 1. The soft limit is raised to the hard limit before an engine is opened. The log engine keeps
+//!    all its files open, and no setting bounds their number. A log that grew while a follower was
+//!    down must still open after a restart.
+//! 2. A share of the limit is reserved for log files. If that share is small, less log is retained
+//!    for followers that recover from a snapshot.
+//! 3. If too few descriptors remain, the connection limit is lowered. The process exits when an
+//!    engine cannot open a file, so connections must not use up the descriptors.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use slog::{Logger, warn};
@@ -14,21 +14,21 @@ use strata_raftstore::HELD_LOG_BYTES_MAX;
 
 use crate::config::Config;
 
-/// The log engine gets at most one of this many parts of all descriptors.
+/// The log engine gets at most `1 / LOG_PARTS` of all descriptors.
 const LOG_PARTS: u64 = 4;
-/// Most bytes of log files for each live byte in them.
-const LOG_FILLING: u64 = 2;
-/// Files of an ordinary log, beside what is held for snapshots.
+/// Maximum ratio of the size of the log files to their live data.
+const LOG_SPACE_AMPLIFICATION: u64 = 2;
+/// Number of files in a typical log, excluding the log retained for snapshots.
 const ORDINARY_LOG_FILES: u64 = 256;
-/// Descriptors beside those of engines and connections: logs that are written, snapshots,
-/// streams to other stores, the runtime's own.
+/// Descriptors needed besides those of engines and connections: open logs, snapshots, streams to
+/// other stores, and the async runtime.
 const OTHER_FILES: u64 = 512;
 
-/// Raises the soft limit of open files to the hard one; returns what it is then. To be called
-/// before an engine is opened: RocksDB looks at the limit then, too.
+/// Raises the soft open file limit to the hard limit, and returns the new limit. Call this before
+/// opening an engine, because RocksDB reads the limit when it opens.
 ///
 /// # Errors
-/// The system does not tell the limits, or does not raise them.
+/// The limits cannot be read or raised.
 pub fn raise() -> std::io::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft < hard {
@@ -37,28 +37,30 @@ pub fn raise() -> std::io::Result<u64> {
     Ok(hard)
 }
 
-/// Files that the log engine may need; `limit`: files that the process may have open.
+/// Returns how many files the log engine may need, given the process's open file `limit`.
 fn log_files(limit: u64, file_bytes: u64) -> u64 {
-    let held = LOG_FILLING * HELD_LOG_BYTES_MAX / file_bytes.max(1);
+    let held = LOG_SPACE_AMPLIFICATION * HELD_LOG_BYTES_MAX / file_bytes.max(1);
     (limit / LOG_PARTS).min(held + ORDINARY_LOG_FILES)
 }
 
-/// Bytes of log that may be held for snapshots if `limit` files may be open.
+/// Returns how many bytes of log may be retained for snapshots, given an open file `limit`.
 fn held_log_bytes_of(limit: u64, file_bytes: u64) -> u64 {
     let files = log_files(limit, file_bytes);
-    (files / LOG_FILLING)
+    (files / LOG_SPACE_AMPLIFICATION)
         .saturating_mul(file_bytes)
         .min(HELD_LOG_BYTES_MAX)
 }
 
-/// Bytes of log that this process may hold for snapshots, by the files that it may have open.
+/// Returns how many bytes of log may be retained for snapshots under this process's open file
+/// limit.
 pub(crate) fn held_log_bytes(config: &Config) -> u64 {
     // A system that does not report a limit enforces none.
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
     held_log_bytes_of(limit, config.storage.log_file_size.0)
 }
 
-/// Connections that fit. They get at least half of the limit, as engines rarely use all their descriptors.
+/// Returns how many connections fit within `limit`. They may always use half of it, because engines
+/// rarely use all their descriptors.
 fn fitted(limit: u64, connections: u64, kv_files: u64, log_files: u64) -> u64 {
     let others = kv_files.saturating_add(log_files + OTHER_FILES);
     connections.min(limit.saturating_sub(others).max(limit / 2))
@@ -91,16 +93,16 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn connections_fit_into_the_files_that_may_be_open() {
+    fn connection_limit_fits_within_the_open_file_limit() {
         let fit = |limit| fitted(limit, 8192, 1024, log_files(limit, 8 * MIB));
         assert_eq!(fit(1 << 20), 8192);
         assert_eq!(fit(8192), 8192 - 1024 - 1280 - 512);
-        assert_eq!(fit(1024), 512, "half at least");
+        assert_eq!(fit(1024), 512, "at least half of the limit");
         assert_eq!(fit(u64::MAX), 8192, "no limit");
     }
 
     #[test]
-    fn less_log_is_held_where_few_files_may_be_open() {
+    fn low_open_file_limit_reduces_the_retained_log() {
         assert_eq!(held_log_bytes_of(1 << 20, 8 * MIB), HELD_LOG_BYTES_MAX);
         assert_eq!(held_log_bytes_of(u64::MAX, 64 << 10), HELD_LOG_BYTES_MAX);
         assert_eq!(held_log_bytes_of(1024, 8 * MIB), 1024 * MIB);
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_this_process_is_raised() {
+    fn soft_open_file_limit_is_raised_to_the_hard_limit() {
         let config = Config::default();
         let logger = Logger::root(slog::Discard, slog::o!());
         let connections = fit(&config, &logger);

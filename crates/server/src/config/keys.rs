@@ -1,24 +1,23 @@
-//! Every setting of a node: name, kind, default, bounds and meaning, in one table.
+//! One table of all node settings, with their names, types, defaults, bounds and descriptions.
 //!
-//! The table makes the typed structs, the parser and the documented file
-//! `config/strata.toml`; a test compares that file with the table, so that neither can be
-//! changed alone.
+//! The typed structs, the parser and the sample file `config/strata.toml` are generated from this
+//! table. A test compares that file with the table, so they cannot diverge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::value::{ApiV1, LogFormat, LogLevel, RaftEngine, ReadMode, Setting, Size, Switch};
 
-/// One setting as the documentation and the parser see it.
+/// Describes one setting for the sample file and the parser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Key {
     /// `section.key`.
     pub name: &'static str,
-    /// The default as it is written in the file, with quotes where TOML needs them.
+    /// The default, in the form that the setting's parser accepts.
     pub default: &'static str,
-    /// What it does, with units and bounds.
+    /// The lines of the description.
     pub doc: &'static [&'static str],
-    /// True when the value stands without quotes in TOML.
+    /// Whether the value is written without quotes in TOML.
     pub bare: bool,
 }
 
@@ -30,7 +29,7 @@ macro_rules! settings {
         #[derive(Debug, Clone, PartialEq)]
         pub struct Config {
             $($(#[doc = $section_doc])+ pub $section: $struct,)+
-            /// The keys that were set. Such a key is not derived from the machine.
+            /// The keys that were set explicitly. Their values are never derived from the machine.
             pub explicit: BTreeSet<&'static str>,
         }
 
@@ -42,7 +41,7 @@ macro_rules! settings {
             }
         )+
 
-        /// Every setting in the order of the documented file.
+        /// All settings, in the order of the sample file.
         pub const KEYS: &[Key] = &[
             $($(Key {
                 name: $key,
@@ -52,7 +51,7 @@ macro_rules! settings {
             },)+)+
         ];
 
-        /// Every section with what it is about, in the order of the documented file.
+        /// All sections with their descriptions, in the order of the sample file.
         pub const SECTIONS: &[(&str, &[&str])] = &[
             $((stringify!($section), &[$($section_doc),+]),)+
         ];
@@ -72,7 +71,8 @@ macro_rules! settings {
             /// Sets one key from text.
             ///
             /// # Errors
-            /// [`SetError::UnknownKey`] or, with what was expected, [`SetError::BadValue`].
+            /// [`SetError::UnknownKey`], or [`SetError::BadValue`] with a description of the
+            /// expected value.
             pub fn set(&mut self, key: &str, text: &str) -> Result<(), SetError> {
                 match key {
                     $($($key => {
@@ -87,8 +87,8 @@ macro_rules! settings {
     };
 }
 
-/// Settings that the first release does not know, or not with their defaults. The documented file has them in
-/// comments, so that nodes of that release read it, too, while a cluster is upgraded.
+/// Settings that the first release does not know, or whose defaults it rejects. The sample file
+/// comments them out, so that nodes of that release can still read it during an upgrade.
 pub const LATER_KEYS: &[&str] = &[
     "api.v1",
     "gc.life-time",
@@ -110,7 +110,7 @@ pub const LATER_KEYS: &[&str] = &[
 pub enum SetError {
     /// No setting has this name.
     UnknownKey,
-    /// The text is no value of the setting's kind or lies outside its bounds.
+    /// The text is not a valid value of the setting's type, or is out of bounds.
     BadValue(String),
 }
 

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-/// CPUs, within the affinity mask and the cgroup's quota; one if the system does not report them.
+/// Returns the number of CPUs that the affinity mask and cgroup quota allow, or 1 if it is unknown.
 pub(crate) fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The machine's memory in bytes, or the lowest limit of the process's cgroup and its ancestors.
+/// Returns the machine's memory in bytes, or the lowest limit of the process's cgroup and its
+/// ancestors if that is less.
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
     memory_limit_in(|path| std::fs::read_to_string(path).ok())
@@ -37,7 +38,8 @@ fn memory_limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
             }
             _ => continue,
         };
-        // In a container, the root may be the process's own group, whatever its name is on the host.
+        // In a container, the root may be the process's own group, whatever its name is on the
+        // host.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             for file in files {
                 let limit = read(&Path::new(root).join(group).join(file));
@@ -65,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_of_the_machine_and_both_cgroup_versions_applies() {
+    fn lowest_of_machine_memory_and_cgroup_limits_applies() {
         assert_eq!(limit("", &[]), Some(16384));
         let nested = [("a/b/memory.max", "max"), ("a/memory.max", "500")];
         assert_eq!(limit("0::/a/b", &nested), Some(500));
@@ -82,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_throttling_limit_applies_if_it_is_lower() {
+    fn cgroup_memory_high_applies_if_it_is_lower() {
         for (high, expected) in [("400", 400), ("600", 500), ("max", 500)] {
             let limits = [("a/b/memory.max", "500"), ("a/memory.high", high)];
             assert_eq!(limit("0::/a/b", &limits), Some(expected));

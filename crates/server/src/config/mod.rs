@@ -1,11 +1,13 @@
-//! The settings of a node: defaults, then the file, then the environment.
+//! Node settings. The configuration file overrides the defaults, and the environment overrides
+//! both.
 //!
-//! The file is TOML with one table a section. An unknown key or a bad value is refused
-//! with its line and the nearest known key. Each key is also the environment variable
-//! `STRATA_SECTION_KEY`; an unknown variable with that beginning is only a warning,
-//! because other programs may set some of their own.
+//! The file is TOML, with one table per section. An invalid value or unknown key is rejected with
+//! its line number, and the most similar known key is suggested. Each key can also be set with the
+//! environment variable `STRATA_SECTION_KEY`. An unknown variable with that prefix only causes a
+//! warning, because other software may use the prefix too.
 //!
-//! Elsewhere: the table of keys (`keys`), kinds of values (`value`), values derived from the machine (`sizing`).
+//! `keys` lists the settings, `value` defines their types, and `sizing` derives values from the
+//! machine.
 
 pub(crate) mod file_limit;
 mod keys;
@@ -26,56 +28,56 @@ pub use keys::{
 };
 pub use value::{ApiV1, LogFormat, LogLevel, RaftEngine, ReadMode, Setting, Size, Switch};
 
-/// Begins every environment variable that sets a key.
+/// Prefix of the environment variables that override settings.
 pub const ENVIRONMENT_PREFIX: &str = "STRATA_";
 
 /// Variables of the CLI and the build scripts, which have the same prefix as settings.
 const OTHER_VARIABLES: &[&str] = &["STRATA_ENDPOINTS", "STRATA_BIN", "STRATA_CACHE"];
 
-/// Most bytes that the commands of one shared entry may write or answer with.
+/// Maximum number of bytes that the commands of one shared entry may write or return.
 const REWRITES_MAX_BYTES: u64 = 1 << 30;
 
-/// Why settings were refused. Each message is one line that says what to do.
+/// Why the settings were rejected. Each message is one line that says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {path}: {reason}")]
     Unreadable {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// What the system said.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The file is no TOML.
+    /// The file is not valid TOML.
     #[error("{path} line {line}: {reason}")]
     Malformed {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// Counted from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// What the parser said, in one line.
+        /// The parser's error message, on one line.
         reason: String,
     },
     /// The file names a setting that does not exist.
     #[error("{path} line {line}: unknown key {key}; did you mean {nearest}?")]
     UnknownKey {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// Counted from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// What stands there.
+        /// The key as written in the file.
         key: String,
-        /// The known key with the fewest letters changed.
+        /// The known key with the smallest edit distance.
         nearest: &'static str,
     },
-    /// A value does not fit its setting.
+    /// A value is invalid for its setting.
     #[error("{place}: invalid value for {key}: {reason}")]
     BadValue {
         /// File and line, or the environment variable.
         place: String,
-        /// The setting.
+        /// Name of the setting.
         key: String,
-        /// What was expected.
+        /// A description of the expected value.
         reason: String,
     },
     /// Two settings contradict each other.
@@ -83,12 +85,12 @@ pub enum ConfigError {
     Contradiction(String),
 }
 
-/// Least size at which regions may be split, in bytes: less is a unit that was mistyped.
-const REGION_SPLIT_LEAST: u64 = 64 << 10;
+/// Minimum region split size, in bytes. A smaller value most likely has a mistyped unit.
+const REGION_SPLIT_MIN: u64 = 64 << 10;
 
 impl RaftConfig {
-    /// The shortest time without a leader after which a replica campaigns, and for which it keeps
-    /// from voting after word from one (Raft dissertation, section 6.4.1).
+    /// Returns the minimum election timeout. A replica also refuses to vote for this long after it
+    /// hears from a leader (Raft dissertation, section 6.4.1).
     #[must_use]
     pub fn election_timeout(&self) -> std::time::Duration {
         self.tick_interval * self.election_ticks as u32
@@ -96,11 +98,11 @@ impl RaftConfig {
 }
 
 impl Config {
-    /// Reads the settings: defaults, then `file`, then `environment`. Returns them with
-    /// the warnings that the caller should log.
+    /// Loads the defaults, then `file`, then `environment`. Returns the settings and the warnings
+    /// that the caller should log.
     ///
     /// # Errors
-    /// [`ConfigError`], one line each.
+    /// The file is unreadable, or the settings are invalid.
     pub fn load(
         file: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -119,10 +121,10 @@ impl Config {
         Ok((config, warnings))
     }
 
-    /// Takes over what a file says. `path` is named in errors only.
+    /// Applies the settings in the file contents `text`. `path` is used only in error messages.
     ///
     /// # Errors
-    /// [`ConfigError`] with the line.
+    /// A [`ConfigError`] with the line number.
     pub fn read_file(&mut self, path: &str, text: &str) -> Result<(), ConfigError> {
         let document = DeTable::parse(text).map_err(|error| ConfigError::Malformed {
             path: path.to_owned(),
@@ -147,7 +149,7 @@ impl Config {
                     .and_then(|value| self.set(&name, &value));
                 match set {
                     Ok(()) => {}
-                    // An unknown name is the better explanation, whatever its value is.
+                    // If the key is unknown, report that rather than a problem with its value.
                     _ if !KEYS.iter().any(|known| known.name == name) => {
                         return Err(unknown_key(path, text, key.span().start, &name));
                     }
@@ -167,7 +169,7 @@ impl Config {
         Ok(())
     }
 
-    /// Takes over what the environment says; returns warnings about unknown variables.
+    /// Applies the settings in the environment, and returns warnings about unknown variables.
     ///
     /// # Errors
     /// [`ConfigError::BadValue`] naming the variable.
@@ -180,7 +182,7 @@ impl Config {
             .into_iter()
             .filter(|(name, _)| name.starts_with(ENVIRONMENT_PREFIX))
             .filter(|(name, _)| !OTHER_VARIABLES.contains(&name.as_str()))
-            // As compose files make them of variables that are not set.
+            // Compose files expand unset variables to empty strings.
             .filter(|(_, text)| !text.trim().is_empty())
             .collect();
         ours.sort();
@@ -225,11 +227,11 @@ impl Config {
                 Size(sizing::MEMORY_MIN).render()
             ));
         }
-        if (1..REGION_SPLIT_LEAST).contains(&self.store.region_split_size.0) {
+        if (1..REGION_SPLIT_MIN).contains(&self.store.region_split_size.0) {
             return refuse(format!(
                 "store.region-split-size ({}) must be 0B or at least {}: regions are never merged",
                 self.store.region_split_size.render(),
-                Size(REGION_SPLIT_LEAST).render()
+                Size(REGION_SPLIT_MIN).render()
             ));
         }
         if self.server.max_message_size.0 < self.raft.max_entry_size.0.saturating_mul(2) {
@@ -239,7 +241,7 @@ impl Config {
                 self.raft.max_entry_size.render()
             ));
         }
-        // A store refuses a larger frame by ending the stream, and would get it again.
+        // A store closes the stream on an oversized frame, which would then be sent again.
         for (name, size) in [
             ("raft.max-message-size", self.raft.max_message_size),
             ("raft.shared-entry-size", self.raft.shared_entry_size),
@@ -253,7 +255,8 @@ impl Config {
                 ));
             }
         }
-        // Each of them may write and answer a whole value, and an entry is applied as a whole.
+        // Each such command may write and return an entire value, and an entry is applied
+        // atomically.
         let rewrites = self.raft.shared_entry_rewrites;
         if self.raft.max_entry_size.0.saturating_mul(rewrites) > REWRITES_MAX_BYTES {
             return refuse(format!(
@@ -289,7 +292,7 @@ impl Config {
         self.check_snapshots().map_or(Ok(()), refuse)
     }
 
-    /// What contradicts itself in the section of TLS.
+    /// Returns a contradiction in the TLS settings, if any.
     fn check_security(&self) -> Option<String> {
         let security = &self.security;
         let files = [&security.ca_path, &security.cert_path, &security.key_path];
@@ -308,7 +311,7 @@ impl Config {
         })
     }
 
-    /// What contradicts itself in the section of snapshots.
+    /// Returns a contradiction in the snapshot settings, if any.
     fn check_snapshots(&self) -> Option<String> {
         let snapshot = &self.snapshot;
         if snapshot.keep_time < snapshot.give_up_time {
@@ -318,12 +321,12 @@ impl Config {
                 snapshot.give_up_time.render()
             ));
         }
-        // A chunk waits for one of each other snapshot before it leaves. A receiver that
-        // hears nothing for stall-time ends the stream, and nothing would ever get on.
+        // A chunk may wait for one chunk of every other snapshot. If that takes longer than
+        // stall-time, the receiver closes the stream, and no transfer ever makes progress.
         let round_bytes = u128::from(snapshot.chunk_size.0) * u128::from(snapshot.max_concurrent);
-        let heard_bytes =
+        let bytes_per_stall_time =
             u128::from(snapshot.rate_limit.0) * snapshot.stall_time.as_millis() / 1000;
-        if snapshot.rate_limit.0 > 0 && heard_bytes < 2 * round_bytes {
+        if snapshot.rate_limit.0 > 0 && bytes_per_stall_time < 2 * round_bytes {
             return Some(format!(
                 "snapshot.rate-limit ({}) must allow two chunks for each of \
                  snapshot.max-concurrent ({}) snapshots within snapshot.stall-time ({}); raise \
@@ -336,7 +339,7 @@ impl Config {
         None
     }
 
-    /// The documented file: every key with its meaning and default.
+    /// Returns the sample file, which lists every key with its description and default.
     pub fn documented() -> String {
         let mut text = String::from(
             "# StrataKV node settings and their defaults. Write durations as 200ms, 1s or 5m, and\n\
@@ -376,13 +379,14 @@ impl Config {
     }
 }
 
-/// The environment variable of a key: `raft.tick-interval` is `STRATA_RAFT_TICK_INTERVAL`.
+/// Returns the environment variable for a key, such as `STRATA_RAFT_TICK_INTERVAL` for
+/// `raft.tick-interval`.
 pub fn environment_variable(key: &str) -> String {
     let name = key.to_ascii_uppercase().replace(['.', '-'], "_");
     format!("{ENVIRONMENT_PREFIX}{name}")
 }
 
-/// A TOML scalar as the text that the settings read.
+/// Converts a TOML scalar to the text form that settings are parsed from.
 fn value_text(value: &DeValue<'_>) -> Result<String, String> {
     match value {
         DeValue::String(text) => Ok(text.to_string()),
@@ -402,13 +406,13 @@ fn unknown_key(path: &str, text: &str, offset: usize, key: &str) -> ConfigError 
     }
 }
 
-/// The number of the line that holds a byte, counted from 1.
+/// Returns the line number of the byte at `offset`, starting at 1.
 fn line_at(text: &str, offset: usize) -> usize {
     let before = text.as_bytes().get(..offset).unwrap_or(text.as_bytes());
     1 + before.iter().filter(|byte| **byte == b'\n').count()
 }
 
-/// The known key that needs the fewest letters changed, the first of equals.
+/// Returns the known key with the smallest edit distance to `key`. The first one wins a tie.
 fn nearest_key(key: &str) -> &'static str {
     KEYS.iter()
         .min_by_key(|known| strsim::levenshtein(known.name, key))

@@ -1,7 +1,7 @@
-//! What the command line tells a node, and the one line that it answers when it refuses.
+//! A node's command-line options, and the errors with which it refuses to start.
 //!
-//! Options are checked before anything is touched. What can be judged without the data
-//! folder is judged here; what depends on the folder is judged when it is opened.
+//! Options are validated before anything is written. Checks that depend on the data directory run
+//! when it is opened; all others are here.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,61 +10,62 @@ use strata_proto::metapb::StoreLabel;
 
 use crate::config::Config;
 
-/// Fewest user regions: those between the fixed cuts.
+/// Minimum number of user regions, which results from the fixed split keys.
 pub const REGIONS_MIN: u32 = 6;
-/// Most user regions that a bootstrap makes.
+/// Maximum number of user regions created at bootstrap.
 pub const REGIONS_MAX: u32 = 10_000;
-/// The token of a cluster that was given none.
+/// The cluster token if `--cluster-token` is not given.
 pub const DEFAULT_CLUSTER_TOKEN: &str = "strata";
-/// Replicas of a region when neither flag nor cluster size says otherwise.
+/// Default number of replicas per region, if the cluster has enough stores.
 const DEFAULT_REPLICAS: u32 = 3;
 
 /// The command line of `strata node`.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
-    /// `--id`: this store, one of the ids of `initial_cluster`. With `join`, 0 lets the cluster assign it.
+    /// `--id`: this store's ID, which must be in `initial_cluster`. With `join`, 0 lets the cluster
+    /// assign an ID.
     pub id: u64,
     /// `--addr HOST:PORT`: where the node listens.
     pub addr: String,
-    /// `--advertise-addr HOST:PORT`: what it tells others; `addr` unless given.
+    /// `--advertise-addr HOST:PORT`: the address given to clients and other nodes. Defaults to
+    /// `addr`.
     pub advertise_addr: Option<String>,
-    /// `--data-dir`: the folder that holds everything the node keeps.
+    /// `--data-dir`: the directory that holds all of the node's persistent state.
     pub data_dir: PathBuf,
     /// `--initial-cluster 1=HOST:PORT,2=...`: addresses by store id.
     pub initial_cluster: BTreeMap<u64, String>,
     /// `--join`: nodes of a running cluster, instead of `initial_cluster`.
     pub join: Vec<String>,
-    /// `--labels`.
+    /// `--labels`: the store's labels.
     pub labels: Vec<StoreLabel>,
-    /// `--cluster-token`; `None` where it is not given.
+    /// `--cluster-token`, if given.
     pub cluster_token: Option<String>,
-    /// `--regions`: user regions at bootstrap; `None` where it is not given.
+    /// `--regions`: the number of user regions at bootstrap, if given.
     pub regions: Option<u32>,
-    /// `--replicas`: 1, 3 or 5; `None` where it is not given.
+    /// `--replicas`: 1, 3 or 5, if given.
     pub replicas: Option<u32>,
     /// Settings, already loaded from file and environment.
     pub config: Config,
     /// Warnings of [`Config::load`], logged when the node starts.
     pub config_warnings: Vec<String>,
-    /// What the running program calls itself, with its commit: nodes of one cluster should run the same.
-    pub program: String,
+    /// The binary's version and commit. All nodes of a cluster should run the same build.
+    pub build: String,
 }
 
-/// Why a node did not start or could not go on. The message is one line that says what
-/// to do.
+/// Why a node failed to start or had to stop. The message is one line that says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
-    /// The command line is wrong.
+    /// The command line is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The command line is right and the node refuses all the same: a foreign folder, a
-    /// taken port, a failed disk.
+    /// The command line is valid, but the node cannot run: for example, the data directory belongs
+    /// to another store, the port is in use, or the disk has failed.
     #[error("{0}")]
     Refused(String),
 }
 
 impl NodeError {
-    /// The exit code of the process: 2 for a wrong command line, 3 for any other error.
+    /// Returns the process's exit code: 2 for an invalid command line, 3 for any other error.
     pub fn exit_code(&self) -> u8 {
         match self {
             NodeError::Usage(_) => 2,
@@ -74,12 +75,12 @@ impl NodeError {
 }
 
 impl NodeOptions {
-    /// The address that other nodes and clients are told.
+    /// Returns the address that is advertised to other nodes and clients.
     pub fn advertised(&self) -> &str {
         self.advertise_addr.as_deref().unwrap_or(&self.addr)
     }
 
-    /// Checks what can be judged without the folder.
+    /// Runs the checks that do not need the data directory.
     ///
     /// # Errors
     /// [`NodeError::Usage`].
@@ -127,12 +128,13 @@ impl NodeOptions {
         }
     }
 
-    /// User regions of a new cluster.
+    /// Returns the number of user regions for a new cluster.
     pub fn region_count(&self) -> u32 {
         self.regions.unwrap_or(REGIONS_MIN)
     }
 
-    /// Replicas of each region of a new cluster: as given, else 3, or 1 where 3 do not fit.
+    /// Returns the number of replicas per region for a new cluster. The default is 3, or 1 if there
+    /// are fewer than three stores.
     ///
     /// # Errors
     /// [`NodeError::Usage`] when the given number is not 1, 3 or 5 or exceeds the stores.
@@ -159,7 +161,7 @@ impl NodeOptions {
     }
 }
 
-/// `HOST:PORT` with a port number that is not 0.
+/// Checks that `address` is `HOST:PORT` with a nonzero port.
 pub(crate) fn check_address(what: &str, address: &str) -> Result<(), NodeError> {
     if let Some((host, port)) = address.rsplit_once(':')
         && host.contains(':')
@@ -201,12 +203,12 @@ mod tests {
             replicas: None,
             config: Config::default(),
             config_warnings: Vec::new(),
-            program: String::new(),
+            build: String::new(),
         }
     }
 
     #[test]
-    fn replicas_follow_the_number_of_stores_unless_given() {
+    fn default_replica_count_depends_on_the_number_of_stores() {
         for (stores, replicas) in [(1, 1), (2, 1), (3, 3), (5, 3)] {
             assert_eq!(options(stores).replica_count(), Ok(replicas), "{stores}");
         }
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_command_line_is_named() {
+    fn invalid_options_are_explained_in_the_error() {
         options(3).check().unwrap();
         let wrong = |change: &dyn Fn(&mut NodeOptions)| {
             let mut options = options(3);

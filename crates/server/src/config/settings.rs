@@ -1,7 +1,7 @@
-//! The node's settings as settings of the store and of the engines.
+//! Converts the node's settings into options for the store and the engines.
 //!
-//! Limit: where `store.raft-shards` is 0, more than 256 processors give more shards than the 64 that
-//! may be set.
+//! With `store.raft-shards` set to 0, a machine with more than 256 CPUs can get more than the 64
+//! shards that can be configured explicitly.
 
 use strata_raftstore::{ClusterLevel, StoreOptions, TransferOptions};
 use strata_storage::{EngineOptions, RaftEngineKind};
@@ -11,40 +11,40 @@ use crate::config::machine::processors;
 use crate::config::sizing::Budgets;
 use crate::config::{Config, RaftEngine, ReadMode, SnapshotConfig, Switch};
 
-/// Processors for each raft shard, where the setting leaves it open: it runs on the network's
-/// threads, and beside it there is a thread that writes its log.
+/// Default number of CPUs per Raft shard. A shard runs on the network threads and also has its own
+/// log writer thread.
 const PROCESSORS_PER_RAFT_SHARD: usize = 4;
-/// Processors for each thread of the network, where the setting leaves it open.
+/// Default number of CPUs per network thread.
 const PROCESSORS_PER_NETWORK_THREAD: usize = 2;
 
-/// Threads of the network that the settings ask for on this machine.
+/// Returns the number of network threads to use on this machine.
 #[must_use]
 pub fn network_threads(config: &Config) -> usize {
-    let asked = config.server.threads;
-    threads(asked, PROCESSORS_PER_NETWORK_THREAD, processors())
+    let configured = config.server.threads;
+    threads(configured, PROCESSORS_PER_NETWORK_THREAD, processors())
 }
 
-/// As many threads as were asked for; where it was left open (0), one for every so many
-/// processors, at least one.
-fn threads(asked: u64, processors_each: usize, processors: usize) -> usize {
-    match asked {
+/// Returns the configured number of threads or, if that is 0, one per `processors_each` CPUs and at
+/// least one.
+fn threads(configured: u64, processors_each: usize, processors: usize) -> usize {
+    match configured {
         0 => (processors / processors_each).max(1),
-        asked => asked as usize,
+        configured => configured as usize,
     }
 }
 
-/// How much faster snapshots are generated than sent. At the same rate a follower would wait twice as
-/// long, while the region's log is held for it. Without a limit, generating takes a processor from
-/// concurrent writes.
-const MAKING_TIMES: u64 = 4;
+/// How much faster snapshots are generated than sent. At the same rate a follower would wait twice
+/// as long, while the region's log is held for it. Without a limit, generating takes a processor
+/// from concurrent writes.
+const GENERATION_RATE_FACTOR: u64 = 4;
 
-/// Bytes a second with which snapshots are made; 0: no limit.
-fn making_rate(config: &SnapshotConfig) -> u64 {
-    config.rate_limit.0.saturating_mul(MAKING_TIMES)
+/// Returns the rate limit for generating snapshots, in bytes per second. 0 means no limit.
+fn generation_rate(config: &SnapshotConfig) -> u64 {
+    config.rate_limit.0.saturating_mul(GENERATION_RATE_FACTOR)
 }
 
-/// Settings of the store. `seed` must differ from start to start; `admitted`: whether the
-/// store takes part in its cluster from the beginning; `cluster_level` may rise later.
+/// Builds the store's options. `seed` must differ on each start. `admitted` says whether the store
+/// participates in its cluster right away. `cluster_level` may increase later.
 pub(crate) fn store_options(
     config: &Config,
     seed: u64,
@@ -61,7 +61,7 @@ pub(crate) fn store_options(
         election_ticks: raft.election_ticks as usize,
         election_ticks_max: raft.election_ticks as usize * 2,
         hibernate: true,
-        // Rounded up: a shorter lease is the safe side.
+        // Round up, because a shorter lease is safer.
         max_clock_drift_percent: (raft.max_clock_drift * 100.0).ceil() as u32,
         lease_reads: raft.read_mode == ReadMode::Lease,
         park_time: config.server.park_time,
@@ -98,7 +98,7 @@ pub(crate) fn store_options(
         log_gc_threshold: raft.log_gc_threshold,
         snapshot_send_timeout: config.snapshot.give_up_time,
         snapshot_keep_time: config.snapshot.keep_time,
-        snapshot_bytes_per_second: making_rate(&config.snapshot),
+        snapshot_bytes_per_second: generation_rate(&config.snapshot),
         snapshot_gc_interval: config.snapshot.gc_interval,
         report_interval: config.scheduler.report_interval,
         session_ttl: config.session.ttl,
@@ -108,7 +108,7 @@ pub(crate) fn store_options(
     }
 }
 
-/// How snapshots travel.
+/// Builds the options for snapshot transfers.
 pub(crate) fn transfer_options(config: &SnapshotConfig) -> TransferOptions {
     TransferOptions {
         chunk_bytes: config.chunk_size.bytes(),
@@ -118,13 +118,14 @@ pub(crate) fn transfer_options(config: &SnapshotConfig) -> TransferOptions {
     }
 }
 
-/// Settings of both engines.
+/// Builds the options for both engines.
 pub(crate) fn engine_options(config: &Config) -> EngineOptions {
     let storage = &config.storage;
     EngineOptions {
         kv_wal: storage.data_log == Switch::On,
-        // Without a log, what survives is one moment of all column families (rule `atomic-flush`). With one
-        // RocksDB opens a damaged log only where no family has tables that are newer.
+        // Without a WAL, a crash must leave all column families at the same point in time (rule
+        // `atomic-flush`). With a WAL, RocksDB recovers from a damaged log only if no column family
+        // has SST files newer than the damage.
         kv_atomic_flush: true,
         block_cache_bytes: storage.block_cache_size.bytes(),
         kv_memtable_bytes: storage.write_buffer_size.bytes(),
@@ -147,11 +148,11 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn threads_follow_the_processors_where_the_setting_leaves_it_open() {
+    fn default_thread_counts_depend_on_the_cpus() {
         let found = [1, 2, 3, 4, 8, 64].map(|processors| threads(0, 4, processors));
         assert_eq!(found, [1, 1, 1, 1, 2, 16]);
         assert_eq!(threads(0, 2, 5), 2);
-        assert_eq!(threads(7, 4, 2), 7, "what was asked for is taken");
+        assert_eq!(threads(7, 4, 2), 7, "the configured value is used");
         let mut config = Config::default();
         config.server.threads = 3;
         config.store.raft_shards = 5;
@@ -163,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_those_of_the_store() {
+    fn defaults_match_the_default_store_options() {
         let ours = store_options(&Config::default(), 0, true, ClusterLevel::default());
         let theirs = StoreOptions {
-            // The machine decides.
+            // These depend on the machine.
             raft_shards: ours.raft_shards,
             held_log_bytes_max: ours.held_log_bytes_max,
             entry_cache_bytes: ours.entry_cache_bytes,
@@ -176,7 +177,7 @@ mod tests {
         assert_eq!(format!("{ours:?}"), format!("{theirs:?}"));
         let mut unlimited = Config::default().snapshot;
         unlimited.rate_limit.0 = 0;
-        assert_eq!(making_rate(&unlimited), 0, "no limit");
+        assert_eq!(generation_rate(&unlimited), 0, "no limit");
         assert_eq!(ours.election_timeout(), Duration::from_millis(400));
         assert_eq!(ours.max_clock_drift_percent, 10);
         assert_eq!(

@@ -1,8 +1,9 @@
-//! Sizes caches, buffers, queues and thread pools from `server.memory-limit` and the number of CPUs.
+//! Sizes caches, buffers, queues and thread pools from `server.memory-limit` and the number of
+//! CPUs.
 //!
-//! The caches and the budgets for clients add up to less than three quarters of the limit. The rest is for the
-//! program, the allocator, and the queues that carry a write to the log and to the followers.
-//! `docs/settings.md` has the table.
+//! The caches and the budgets for clients add up to less than three quarters of the limit. The rest
+//! is for the binary, the allocator, and the queues that carry a write to the log and to the
+//! followers. `docs/settings.md` has the table.
 
 use slog::{Logger, info, warn};
 
@@ -12,11 +13,11 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// The lowest memory limit that a node can keep to under load, in bytes.
+/// The lowest memory limit that a node can stay within under load, in bytes.
 pub const MEMORY_MIN: u64 = 256 * MIB;
 /// The limit if it is neither set nor detected.
 const MEMORY_UNKNOWN: u64 = 4 * GIB;
-/// The part of the limit that does not count towards the block cache: other uses need it first.
+/// Memory set aside for other uses before the block cache is sized.
 const MEMORY_BASE: u64 = 192 * MIB;
 
 /// The settings that [`fit`] derives unless they are set.
@@ -34,7 +35,7 @@ pub(super) const DERIVED_KEYS: &[&str] = &[
     "transport.queue-size",
 ];
 
-/// What the process may use.
+/// The resources available to the process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Machine {
     memory_bytes: Option<u64>,
@@ -55,9 +56,9 @@ impl Machine {
 pub(crate) struct Budgets {
     /// Large client requests that are being read or executed.
     pub(crate) requests: u64,
-    /// What clients may send of unary requests that wait for that budget.
+    /// Data buffered for unary requests that are waiting for the `requests` budget.
     pub(crate) waiting_requests: u64,
-    /// What a client may send on one HTTP/2 stream before the node reads it.
+    /// How much a client may send on one HTTP/2 stream before the node reads it.
     pub(crate) stream_window: u64,
     /// Large responses that their clients have not read yet.
     pub(crate) responses: u64,
@@ -73,7 +74,8 @@ impl Budgets {
         };
         Budgets {
             requests: (limit / 16).min(4 * GIB),
-            // The connection window exceeds it, and HTTP/2 allows less than 2 GiB for that.
+            // The connection window is larger than this budget, and HTTP/2 limits windows to under
+            // 2 GiB.
             waiting_requests: (limit / 8).min(GIB),
             stream_window: (limit / 2048).clamp(256 * KIB, 4 * MIB),
             responses: (limit / 8).min(2 * config.store.max_answer_size.0),
@@ -83,7 +85,7 @@ impl Budgets {
 }
 
 /// Resolves `server.memory-limit`, and derives the settings that are not set.
-/// `is_disk_small`: the memtables were shrunk for the disk, and must not grow.
+/// If `is_disk_small`, the memtables were already shrunk for the disk, and must not grow.
 pub(crate) fn fit(config: &mut Config, machine: Machine, is_disk_small: bool) {
     if config.server.memory_limit.0 == 0 {
         let detected = machine.memory_bytes.unwrap_or(MEMORY_UNKNOWN);
@@ -136,7 +138,7 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
             *setting = value;
         }
     };
-    // If only one of the two sizes is set, the other follows it.
+    // If only one of the two sizes is set, the other is derived from it.
     let memtables = if explicit.contains("storage.write-buffers-size-max") {
         storage.write_buffers_size_max.0
     } else if explicit.contains("storage.write-buffer-size") {
@@ -185,7 +187,8 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
             &mut transport.queue_size.0,
             share(8, 64 * MIB),
         ),
-        // Bounds what a leader reads from its log for a follower that catches up, and what that one buffers.
+        // Bounds how much a leader reads from its log for a lagging follower, and how much the
+        // follower buffers.
         (
             "raft.max-inflight-messages",
             &mut raft.max_inflight_messages,
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_leave_a_quarter_of_any_limit() {
+    fn caches_and_budgets_leave_a_quarter_of_the_limit_free() {
         for limit in [MEMORY_MIN, 300 * MIB + 1, GIB, 7 * GIB, 256 * GIB] {
             let config = default_on(limit, 64);
             let (budgets, storage) = (Budgets::of(&config), &config.storage);
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_wins_even_if_it_has_the_value_of_the_documented_file() {
+    fn explicit_setting_is_kept_even_if_it_equals_the_default() {
         let mut config = Config::default();
         for key in crate::config::KEYS {
             config.set(key.name, key.default).unwrap();
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn one_memtable_size_that_is_set_carries_the_other() {
+    fn setting_one_memtable_size_adjusts_the_other() {
         let sizes = |key| {
             let mut config = Config::default();
             config.set(key, "64MiB").unwrap();
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_reserve_covers_the_memtables_whatever_the_memory() {
+    fn disk_reserve_covers_the_memtables_even_with_much_memory() {
         for disk in [64 * MIB, GIB, 4 * GIB] {
             let config = sized(Config::default(), Some(256 * GIB), 2, disk);
             let memtables = config.storage.write_buffers_size_max;

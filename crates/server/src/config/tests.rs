@@ -1,4 +1,4 @@
-//! Settings as files and variables give them, and those that are refused.
+//! Tests for loading settings from files and environment variables, and for rejecting invalid ones.
 
 use super::*;
 use std::time::Duration;
@@ -22,8 +22,8 @@ fn defaults_are_consistent_and_inside_their_bounds() {
 }
 
 #[test]
-fn the_documented_file_holds_every_key_and_its_default() {
-    // Asked for at run time: one target folder may serve several checkouts.
+fn sample_file_lists_every_key_with_its_default() {
+    // Read at run time, because several checkouts may share one target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let path = Path::new(&package).join("../../config/strata.toml");
     let text = std::fs::read_to_string(&path).unwrap();
@@ -45,7 +45,7 @@ fn the_documented_file_holds_every_key_and_its_default() {
 }
 
 #[test]
-fn file_then_environment_win_over_defaults() {
+fn environment_overrides_file_and_file_overrides_defaults() {
     let mut config = read("[raft]\ntick-interval = \"20ms\"\nelection-ticks = 9\n").unwrap();
     let environment = [
         ("STRATA_RAFT_ELECTION_TICKS", "10"),
@@ -105,7 +105,7 @@ fn a_bad_value_is_refused_with_its_line() {
 }
 
 #[test]
-fn regions_are_not_split_at_the_size_of_a_mistyped_unit() {
+fn tiny_region_split_size_is_refused() {
     let check = |size: &str| {
         let text = format!("[store]\nregion-split-size = \"{size}\"\n");
         read(&text).unwrap().check()
@@ -135,7 +135,7 @@ fn settings_that_contradict_each_other_are_refused() {
 }
 
 #[test]
-fn entries_whose_work_has_no_room_are_no_setting() {
+fn entry_limits_that_need_too_much_memory_are_refused() {
     let check = |text: &str| {
         let text = format!("[server]\nmax-message-size = \"1GiB\"\n[raft]\n{text}\n");
         read(&text).unwrap().check()
@@ -151,7 +151,7 @@ fn entries_whose_work_has_no_room_are_no_setting() {
 }
 
 #[test]
-fn times_that_the_store_would_refuse_are_no_setting() {
+fn inconsistent_timeouts_are_refused() {
     for (text, named) in [
         ("[snapshot]\ngive-up-time = \"1h\"\n", "snapshot.keep-time"),
         (
@@ -166,9 +166,9 @@ fn times_that_the_store_would_refuse_are_no_setting() {
 }
 
 #[test]
-fn rate_at_which_no_chunk_arrives_in_time_is_no_setting() {
+fn snapshot_rate_too_low_for_the_stall_time_is_refused() {
     let check = |text: &str| read(&format!("[snapshot]\n{text}\n")).unwrap().check();
-    // Eight chunks of 1 MiB, twice, in ten seconds.
+    // The rate must allow two rounds of eight 1 MiB chunks in ten seconds.
     let refused = check("rate-limit = \"1MiB\"").unwrap_err();
     assert!(matches!(refused, ConfigError::Contradiction(_)));
     assert!(
@@ -181,7 +181,7 @@ fn rate_at_which_no_chunk_arrives_in_time_is_no_setting() {
 }
 
 #[test]
-fn half_of_the_certificates_is_no_setting() {
+fn incomplete_tls_settings_are_refused() {
     for (text, refused) in [
         ("ca-path = 'a'", true),
         ("ca-path = 'a'\nkey-path = 'b'", true),
@@ -194,7 +194,7 @@ fn half_of_the_certificates_is_no_setting() {
 }
 
 #[test]
-fn messages_that_the_port_would_refuse_are_no_setting() {
+fn message_sizes_above_half_the_server_limit_are_refused() {
     for key in [
         "[raft]\nmax-message-size",
         "[raft]\nshared-entry-size",
@@ -215,7 +215,7 @@ fn messages_that_the_port_would_refuse_are_no_setting() {
 }
 
 #[test]
-fn words_are_case_insensitive() {
+fn enum_values_are_case_insensitive() {
     let level = |word: &str| read(&format!("[log]\nlevel = \"{word}\"\n"));
     assert_eq!(level("INFO").unwrap().log.level, LogLevel::Info);
     assert_eq!(level("Debug").unwrap().log.level, LogLevel::Debug);

@@ -1,18 +1,17 @@
-//! The kinds of value that a setting can have, and how each is written.
+//! The value types of settings, and their text forms.
 //!
-//! A duration is a whole number with a unit (`200ms`, `1s`, `5m`), a size one with a
-//! binary unit (`8MiB`, `512KiB`, `100B`). Both refuse a bare number, because a number
-//! without a unit is read differently by everybody.
+//! A duration is an integer with a unit (`200ms`, `1s`, `5m`). A size is an integer with a binary
+//! unit (`8MiB`, `512KiB`, `100B`). Both reject a number without a unit, because it is ambiguous.
 
 use std::time::Duration;
 
-/// A setting's value: read from text, written back as the text that reads the same.
+/// A setting's value, which can be parsed from text and rendered back.
 pub trait Setting: Sized + Clone {
-    /// Reads the value; the error says what was expected.
+    /// Parses a value. The error describes what was expected.
     fn parse(text: &str) -> Result<Self, String>;
     /// Writes the value in the form that `parse` accepts.
     fn render(&self) -> String;
-    /// True when TOML writes the value without quotes.
+    /// Whether the value is written without quotes in TOML.
     const BARE: bool;
 }
 
@@ -21,7 +20,7 @@ pub trait Setting: Sized + Clone {
 pub struct Size(pub u64);
 
 impl Size {
-    /// The size as a length in memory.
+    /// Returns the size as a `usize`, saturating if it does not fit.
     pub fn bytes(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
@@ -153,57 +152,57 @@ macro_rules! words {
 }
 
 words!(
-    /// What keys of API v1 are; fixed when a cluster is made.
+    /// How API v1 keys are interpreted. This is fixed at bootstrap.
     ApiV1 {
-        /// Whoever needs it first decides.
+        /// Raw or transactional, decided by the first client that needs it.
         Auto = "auto",
-        /// The same, by its earlier name.
+        /// The earlier name of `auto`.
         Mixed = "mixed",
-        /// Raw v1 alone; boundaries may be plain keys.
+        /// Raw keys only, so region boundaries may be unencoded keys.
         Raw = "raw",
     }
 );
 
 words!(
-    /// Whether something is done.
+    /// A setting that is on or off.
     Switch {
-        /// It is not.
+        /// Disabled.
         Off = "off",
-        /// It is.
+        /// Enabled.
         On = "on",
     }
 );
 
 words!(
-    /// What the raft engine of a new data folder is.
+    /// The Raft engine for a new data directory.
     RaftEngine {
-        /// A log in files of its own.
+        /// A log in dedicated files.
         Log = "log",
-        /// RocksDB.
+        /// A RocksDB instance.
         RocksDb = "rocksdb",
     }
 );
 
 words!(
-    /// How a leader makes sure that what it reads is the latest.
+    /// How a leader ensures that its reads are not stale.
     ReadMode {
-        /// By a promise of the others not to vote for a time.
+        /// It holds a lease, during which the followers do not vote.
         Lease = "lease",
-        /// By asking them each time.
+        /// It confirms its leadership with a quorum for each read.
         Quorum = "quorum",
     }
 );
 
 words!(
-    /// The least important line that is logged.
+    /// The minimum level that is logged.
     LogLevel {
-        /// What stops the node or loses service.
+        /// Failures that stop the node or interrupt service.
         Error = "error",
-        /// What an operator should look at.
+        /// Problems that an operator should check.
         Warning = "warning",
-        /// What happened.
+        /// Normal events.
         Info = "info",
-        /// Everything.
+        /// Details for debugging.
         Debug = "debug",
     }
 );
@@ -211,9 +210,9 @@ words!(
 words!(
     /// How log lines are written.
     LogFormat {
-        /// For people.
+        /// Human-readable text.
         Text = "text",
-        /// One JSON object a line.
+        /// One JSON object per line.
         Json = "json",
     }
 );
@@ -255,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_as_they_are_read() {
+    fn values_round_trip_through_parse_and_render() {
         for text in ["0ms", "50ms", "1s", "90s", "5m"] {
             let value = <Duration as Setting>::parse(text).unwrap();
             assert_eq!(value.render(), text);

@@ -1,11 +1,13 @@
-//! Watches how long syncs of the raft log take. A slow disk delays all writes. With a disk that hangs,
-//! regions led here answer no writes, while their heartbeats go on and prevent an election.
+//! Monitors the latency of Raft log syncs. A slow disk delays all writes. If the disk hangs,
+//! regions led by this store complete no writes, while their heartbeats continue and prevent an
+//! election.
 //!
-//! Slow   Logs a line when the disk becomes slow, and another when it has recovered.
-//! Hang   Transfers leaders away. First those of regions with writes that a majority has committed without
-//!        this disk: their new leaders show which other stores are healthy. Then those of regions with a
-//!        majority on healthy stores, as they would hang with their next write. Where other disks hang
-//!        too, or too few stores are up, leaders stay.
+//! A slow disk is logged once, and again when it recovers.
+//!
+//! If the disk hangs, leaders are transferred away in two steps. The first moves regions with
+//! writes that a majority has committed without this disk; their new leaders show which stores are
+//! healthy. The second moves regions with a majority on those stores, because their next write
+//! would hang. Leaders stay if other disks hang too, or too few stores are up.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,17 +24,18 @@ use crate::cluster::transfer_leaders::transfer_leaders_to;
 use crate::disk::DiskSpace;
 use crate::metrics::ServerMetrics;
 
-/// Pause between two samples.
+/// Interval between samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Samples over which syncs are averaged.
+/// Number of samples over which the sync latency is averaged.
 const SAMPLES: usize = 20;
-/// Fewest syncs for a meaningful average.
+/// Minimum number of syncs for a meaningful average.
 const SYNCS_MIN: u64 = 5;
-/// Average from which on the disk counts as slow, until the average falls below half of it.
+/// Average latency at which the disk counts as slow. It recovers when the average falls below half
+/// of this.
 pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
 const HANGING_SYNC: Duration = Duration::from_secs(3);
-/// Time for the leader transfers.
+/// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
 /// Samples the syncs until the node stops.
@@ -49,11 +52,11 @@ pub(crate) async fn watch_log_disk(
         let stored = store.metrics();
         let (count, sum) = stored.write_stages.log_syncs();
         let since = stored.log_syncs_in_progress.oldest();
-        let under_way = since.map_or(Duration::ZERO, |since| store.now().saturating_sub(since));
-        let event = times.add_sample(count, sum, under_way);
+        let in_flight = since.map_or(Duration::ZERO, |since| store.now().saturating_sub(since));
+        let event = times.add_sample(count, sum, in_flight);
         metrics
             .log_sync_seconds
-            .set(times.mean().max(under_way).as_secs_f64());
+            .set(times.mean().max(in_flight).as_secs_f64());
         let dir = disk.dir().display().to_string();
         match event {
             Some(SyncEvent::Slow(mean)) => warn!(logger,
@@ -62,7 +65,7 @@ pub(crate) async fn watch_log_disk(
             Some(SyncEvent::Recovered) => info!(logger, "Raft log sync latency is back to normal"),
             Some(SyncEvent::Hangs) => {
                 warn!(logger, "the disk is unresponsive: transferring leadership of regions with writes to other nodes";
-                    "sync_ms" => under_way.as_millis() as u64, "folder" => dir);
+                    "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
                 transfer_stuck_leaders(&cluster, &store, &logger).await;
             }
             None => {}
@@ -77,7 +80,7 @@ pub(crate) async fn watch_log_disk(
 async fn transfer_stuck_leaders(cluster: &Cluster, store: &StoreHandle, logger: &Logger) {
     let others: BTreeSet<u64> = cluster.others().into_iter().collect();
     let end = Instant::now() + TRANSFER_TIME;
-    // An entry that is committed and not synced here lies on a majority of disks that work.
+    // An entry that is committed but not synced locally is on a majority of working disks.
     let waits = |region: &RegionSummary| {
         let state = store.region_state(region.region.id);
         state.is_some_and(|state| state.applied_index < state.committed_index)
@@ -86,10 +89,14 @@ async fn transfer_stuck_leaders(cluster: &Cluster, store: &StoreHandle, logger: 
     let has_majority = |region: &RegionSummary| {
         let voters = region.region.peers.iter();
         let voters = voters.filter(|peer| peer.role() == PeerRole::Voter);
-        let (all, well): (Vec<_>, Vec<_>) = voters
+        let (all, is_healthy): (Vec<_>, Vec<_>) = voters
             .map(|peer| (peer.store_id, healthy.contains(&peer.store_id)))
             .unzip();
-        well.into_iter().filter(|well| *well).count() > all.len() / 2
+        is_healthy
+            .into_iter()
+            .filter(|is_healthy| *is_healthy)
+            .count()
+            > all.len() / 2
     };
     transfer_leaders_to(cluster, store, &healthy, has_majority, end, logger).await;
 }
@@ -99,26 +106,26 @@ async fn transfer_stuck_leaders(cluster: &Cluster, store: &StoreHandle, logger: 
 enum SyncEvent {
     /// Syncs take this long on average.
     Slow(Duration),
-    /// Syncs are quick again.
+    /// Syncs are fast again.
     Recovered,
-    /// A sync does not end.
+    /// A sync is not completing.
     Hangs,
 }
 
 /// The latest samples of syncs.
 #[derive(Debug, Default)]
 struct SyncTimes {
-    /// Number and total time of all syncs since the start, the latest sample last.
+    /// Cumulative number and duration of syncs at each sample, oldest first.
     samples: Vec<(u64, Duration)>,
     is_slow: bool,
-    /// Samples until a hang is reported again: other stores may be back by then.
+    /// Number of samples until a hang is reported again. Other stores may have recovered by then.
     quiet_samples: usize,
 }
 
 impl SyncTimes {
-    /// `count` and `sum`: number and total time of completed syncs; `under_way`: age of the oldest sync
-    /// that is not completed.
-    fn add_sample(&mut self, count: u64, sum: Duration, under_way: Duration) -> Option<SyncEvent> {
+    /// Adds a sample. `count` and `sum` are the number and total duration of completed syncs, and
+    /// `in_flight` is the age of the oldest pending sync.
+    fn add_sample(&mut self, count: u64, sum: Duration, in_flight: Duration) -> Option<SyncEvent> {
         if let Some((before, _)) = self.samples.last() {
             assert!(
                 *before <= count,
@@ -130,7 +137,7 @@ impl SyncTimes {
         }
         self.samples.push((count, sum));
         self.quiet_samples = self.quiet_samples.saturating_sub(1);
-        if under_way >= HANGING_SYNC {
+        if in_flight >= HANGING_SYNC {
             let is_due = self.quiet_samples == 0;
             self.quiet_samples = if is_due { SAMPLES } else { self.quiet_samples };
             return is_due.then_some(SyncEvent::Hangs);
@@ -148,7 +155,7 @@ impl SyncTimes {
         }
     }
 
-    /// Average time of the latest syncs; zero if there were too few.
+    /// Returns the average duration of the recent syncs, or zero if there were too few.
     fn mean(&self) -> Duration {
         let [(first, before), .., (last, sum)] = self.samples[..] else {
             return Duration::ZERO;
@@ -170,40 +177,40 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn slow_disk_is_named_once_and_when_it_is_well_again() {
+    fn slow_disk_and_its_recovery_are_each_reported_once() {
         let mut times = SyncTimes::default();
         let (mut count, mut sum) = (1000, 1000 * MS);
-        let mut look = |syncs: u64, each: Duration| {
+        let mut sample = |syncs: u64, each: Duration| {
             count += syncs;
             sum += each * syncs as u32;
             times.add_sample(count, sum, Duration::ZERO)
         };
-        assert_eq!(look(0, MS), None);
-        assert_eq!(look(100, MS), None);
-        assert_eq!(look(4, 900 * MS), None, "the others were quick");
+        assert_eq!(sample(0, MS), None);
+        assert_eq!(sample(100, MS), None);
+        assert_eq!(sample(4, 900 * MS), None, "the others were quick");
         for _ in 0..SAMPLES {
-            assert_eq!(look(0, MS), None);
+            assert_eq!(sample(0, MS), None);
         }
-        assert_eq!(look(4, 900 * MS), None, "too few");
-        assert_eq!(look(1, 900 * MS), Some(SyncEvent::Slow(900 * MS)));
-        assert_eq!(look(1, 300 * MS), None);
-        assert_eq!(look(100, MS), Some(SyncEvent::Recovered));
+        assert_eq!(sample(4, 900 * MS), None, "too few");
+        assert_eq!(sample(1, 900 * MS), Some(SyncEvent::Slow(900 * MS)));
+        assert_eq!(sample(1, 300 * MS), None);
+        assert_eq!(sample(100, MS), Some(SyncEvent::Recovered));
     }
 
     #[test]
-    fn sync_that_hangs_is_told_again_and_again_with_pauses() {
+    fn hanging_sync_is_reported_periodically() {
         let mut times = SyncTimes::default();
-        let mut look = |under_way| times.add_sample(10, 10 * MS, under_way);
-        assert_eq!(look(HANGING_SYNC - MS), None);
+        let mut sample = |in_flight| times.add_sample(10, 10 * MS, in_flight);
+        assert_eq!(sample(HANGING_SYNC - MS), None);
         for _ in 0..3 {
-            assert_eq!(look(HANGING_SYNC), Some(SyncEvent::Hangs));
+            assert_eq!(sample(HANGING_SYNC), Some(SyncEvent::Hangs));
             for _ in 1..SAMPLES {
-                assert_eq!(look(HANGING_SYNC), None);
+                assert_eq!(sample(HANGING_SYNC), None);
             }
         }
-        // Also where it is another sync each time.
-        assert_eq!(look(HANGING_SYNC), Some(SyncEvent::Hangs));
-        assert_eq!(look(Duration::ZERO), None);
-        assert_eq!(look(HANGING_SYNC), None);
+        // The pause also applies if one sync completes and another one hangs.
+        assert_eq!(sample(HANGING_SYNC), Some(SyncEvent::Hangs));
+        assert_eq!(sample(Duration::ZERO), None);
+        assert_eq!(sample(HANGING_SYNC), None);
     }
 }

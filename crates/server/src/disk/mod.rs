@@ -1,13 +1,13 @@
-//! Space on the disk that holds the data folder, and what happens when it runs short.
+//! Monitors the free space on the data directory's disk, and reacts when it runs low.
 //!
-//! A full disk ends the process (rule `failed-write-ends-the-process`). To prevent that, the store refuses
-//! writes that need space while less than a reserve is free; deletes and reads go on. The reserve is for
-//! consensus, and for flushes and compactions of earlier writes. It is no guarantee: a large snapshot or a
-//! compaction may need more. Deleted values free their space when their tables are compacted, which is
-//! started here while space is short.
+//! A full disk terminates the process (rule `failed-write-ends-the-process`). To prevent that, the
+//! store rejects writes that need space while the free space is below a reserve. Deletes and reads
+//! continue. The reserve is for Raft, and for flushes and compactions of earlier writes. It is not
+//! a guarantee: a large snapshot or a compaction may need more. Deleted values free their space
+//! only when their SST files are compacted, so this module starts compactions while space is low.
 //!
-//! The free space above the reserve also limits how much log the store holds for followers that catch up
-//! by a snapshot.
+//! The free space above the reserve also limits how much log the store retains for followers that
+//! recover from a snapshot.
 
 pub(crate) mod log_sync;
 pub(crate) mod throttle;
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-/// Folders in the data folder that may be on disks of their own.
+/// Subdirectories of the data directory that may be on separate disks.
 const PARTS: [&str; 4] = [
     "kv",
     "raft",
@@ -33,10 +33,11 @@ const PARTS: [&str; 4] = [
     strata_storage::snapshot::SNAPSHOT_DIR,
 ];
 
-/// Pause between two compactions of deleted values: each also reads the live values beside them.
+/// Minimum interval between compactions of deleted values, because each also reads the live values
+/// in the same files.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
 
-/// Decides when writes are refused because space is short, and when they are accepted again.
+/// Decides when to reject writes because space is low, and when to accept them again.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reserve {
     bytes: u64,
@@ -44,7 +45,7 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    /// Space is short while less than `bytes` are free; 0: never.
+    /// Creates a reserve of `bytes`. 0 disables the reserve.
     pub(crate) fn new(bytes: u64) -> Self {
         Reserve {
             bytes,
@@ -52,13 +53,13 @@ impl Reserve {
         }
     }
 
-    /// Free bytes above the reserve.
+    /// Returns the number of free bytes above the reserve.
     fn above(&self, available: u64) -> u64 {
         available.saturating_sub(self.bytes)
     }
 
-    /// Takes a measurement; returns whether space is short, if that changed. It stays short until a
-    /// quarter more than the reserve is free, so that it does not change with each file.
+    /// Records a measurement. If the state changed, returns whether space is now low. Space stays
+    /// low until 1.25 times the reserve is free, so that the state does not flap with each file.
     fn measured(&mut self, available: u64) -> Option<bool> {
         let needed = match self.short {
             true => self.bytes.saturating_add(self.bytes / 4),
@@ -69,8 +70,8 @@ impl Reserve {
     }
 }
 
-/// Measures the disk until the node stops, and tells the store how much is free above the reserve, and
-/// whether space is short.
+/// Measures the disk until the node stops. Notifies the store of the free space above the reserve,
+/// and of whether space is low.
 pub(crate) async fn watch_space(
     disk: DiskSpace,
     mut reserve: Reserve,
@@ -124,8 +125,8 @@ pub(crate) async fn watch_space(
     }
 }
 
-/// Compacts tables with deleted values, as far as `available` bytes allow. Runs on a thread of its own,
-/// for which a stopping node does not wait: RocksDB may be interrupted as by a crash.
+/// Compacts SST files with deleted values, using at most `available` bytes. A stopping node does
+/// not wait for the compaction thread, because RocksDB tolerates being interrupted like in a crash.
 fn compact(available: u64, store: &StoreHandle, logger: &Logger, compacting: Arc<AtomicBool>) {
     let failed = (logger.clone(), compacting.clone());
     let (store, logger) = (store.clone(), logger.clone());
@@ -133,7 +134,7 @@ fn compact(available: u64, store: &StoreHandle, logger: &Logger, compacting: Arc
         match store.compact_deleted(available) {
             Ok(true) => info!(logger, "compacted SST files with deleted values"),
             Ok(false) => {}
-            // If a write failed, the next write ends the process.
+            // If the cause was a failed write, the next write terminates the process.
             Err(error) => warn!(logger, "failed to compact deleted values"; "reason" => %error),
         }
         compacting.store(false, Ordering::SeqCst);
@@ -148,18 +149,18 @@ fn compact(available: u64, store: &StoreHandle, logger: &Logger, compacting: Arc
 /// The last measurement of a disk.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DiskUsage {
-    /// Its size; 0 where the system does not say.
+    /// The disk's capacity, or 0 if it is unknown.
     pub(crate) bytes: u64,
-    /// Free bytes on the fullest of the folder's disks.
+    /// Free bytes on the data directory's disk. With several disks, the minimum.
     pub(crate) free_bytes: u64,
-    /// Bytes of the files in the folder.
+    /// Total size of the files in the data directory.
     pub(crate) used_bytes: u64,
-    /// Writes are refused because space is short.
+    /// Whether writes are rejected because space is low.
     pub(crate) is_short: bool,
 }
 
-/// Measures one folder's disk. Clones share the last measurement, so that only the measuring thread waits
-/// for a disk that hangs.
+/// Measures the disk of a data directory. Clones share the last measurement, so that only the
+/// measuring thread blocks on a hung disk.
 #[derive(Debug, Clone)]
 pub(crate) struct DiskSpace {
     dir: PathBuf,
@@ -174,12 +175,12 @@ impl DiskSpace {
         }
     }
 
-    /// The last measurement.
+    /// Returns the last measurement.
     pub(crate) fn usage(&self) -> DiskUsage {
         *self.usage.lock()
     }
 
-    /// Measures anew. Blocks while the disk hangs.
+    /// Takes a new measurement. Blocks while the disk hangs.
     pub(crate) fn refresh(&self) {
         let (bytes, free_bytes) = self.measure();
         let free_bytes = self.available().unwrap_or(free_bytes);
@@ -197,13 +198,13 @@ impl DiskSpace {
         self.usage.lock().is_short = is_short;
     }
 
-    /// The data folder.
+    /// Returns the data directory.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Bytes of the disk, and bytes that are free for this user; zeros where the system
-    /// does not say.
+    /// Returns the disk's capacity and the bytes available to this user, or zeros if they are
+    /// unknown.
     fn measure(&self) -> (u64, u64) {
         nix::sys::statvfs::statvfs(&self.dir).map_or((0, 0), |stat| {
             let unit = stat.fragment_size();
@@ -214,11 +215,11 @@ impl DiskSpace {
         })
     }
 
-    /// Bytes of the smallest of the folder's disks, whether the folder is there already or not; none
-    /// where the system does not say.
+    /// Returns the capacity of the data directory's smallest disk, or `None` if it is unknown. The
+    /// directory does not have to exist yet.
     pub(crate) fn smallest(&self) -> Option<u64> {
-        let there = self.dir.ancestors().find(|dir| dir.exists());
-        let here = there.unwrap_or(Path::new("."));
+        let existing = self.dir.ancestors().find(|dir| dir.exists());
+        let here = existing.unwrap_or(Path::new("."));
         let parts = PARTS.iter().map(|part| self.dir.join(part));
         std::iter::once(here.to_owned())
             .chain(parts)
@@ -230,11 +231,11 @@ impl DiskSpace {
             .min()
     }
 
-    /// Free bytes on the fullest of the folder's disks; `None` if the system does not say.
+    /// Returns the lowest free space among the data directory's disks, or `None` if it is unknown.
     fn available(&self) -> Option<u64> {
         let free = |dir: PathBuf| {
             let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
-            // Some file systems do not count.
+            // Some file systems report no block counts.
             let bytes = stat.blocks_available().saturating_mul(stat.fragment_size());
             (stat.blocks() > 0).then_some(bytes)
         };
@@ -265,20 +266,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_short_below_the_reserve_and_there_again_a_quarter_above_it() {
+    fn space_is_low_below_the_reserve_and_recovers_a_quarter_above_it() {
         let mut reserve = Reserve::new(1000);
         let measured = [1000, 999, 1000, 1249, 1250, 1249, 1000, 999];
-        let said = measured.map(|available| reserve.measured(available));
+        let changes = measured.map(|available| reserve.measured(available));
         let short = Some(true);
-        let room = Some(false);
-        assert_eq!(said, [None, short, None, None, room, None, None, short]);
+        let recovered = Some(false);
+        assert_eq!(
+            changes,
+            [None, short, None, None, recovered, None, None, short]
+        );
         let mut without = Reserve::new(0);
         assert_eq!(without.measured(0), None);
         assert_eq!((reserve.above(1001), reserve.above(999)), (1, 0));
     }
 
     #[test]
-    fn the_disk_with_the_least_room_counts_and_a_missing_folder_does_not() {
+    fn free_space_is_known_only_for_an_existing_directory() {
         let dir = tempfile::tempdir().unwrap();
         let disk = DiskSpace::new(dir.path());
         assert!(disk.available().unwrap() > 0);
@@ -287,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn files_in_the_folder_and_one_below_are_counted() {
+    fn usage_includes_files_in_direct_subdirectories() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("a"), [0; 10]).unwrap();
         std::fs::create_dir(dir.path().join("kv")).unwrap();

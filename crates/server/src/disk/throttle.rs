@@ -17,7 +17,7 @@ pub(crate) async fn throttle_writes(
     let (mut controller, mut current) = (WriteRate::default(), None);
     loop {
         let measured = store.clone();
-        // RocksDB takes its mutex for this.
+        // Reading the pressure takes the RocksDB mutex, so it may block.
         let Ok(engines) = spawn_blocking(move || measured.pressure()).await else {
             return;
         };

@@ -1,26 +1,27 @@
 //! Settings for small disks.
 //!
-//! The default reserve of 512 MiB may exceed a small disk, and all writes would be refused. The memtables
-//! and logs that it covers have sizes for large disks, too. So below a disk size all these settings shrink
-//! in proportion, and the reserve still covers one flush of all memtables. Settings that differ from their
-//! default stay.
+//! The default reserve of 512 MiB may exceed a small disk, so that all writes would be rejected.
+//! The default memtable and log sizes also assume a large disk. Below a threshold, all these
+//! settings therefore shrink in proportion to the disk, and the reserve still covers one flush of
+//! all memtables. Settings that differ from their default are not changed.
 
 use std::time::Duration;
 
 use crate::config::{Config, Size};
 
-/// Disks from this size on have the defaults.
+/// Disks of at least this size use the defaults.
 const LARGE_DISK: u64 = 4 << 30;
-/// Sizes are multiples of this, and no smaller.
+/// Scaled sizes are nonzero multiples of this.
 const STEP: u64 = 64 << 10;
-/// Shortest pause between two measurements of the free space.
+/// Minimum interval between measurements of the free space.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Shortest pause between two searches for expired data.
+/// Minimum interval between searches for expired data.
 const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The reserve grows for configured memtables up to one of this many parts of the disk.
+/// The reserve grows to cover the configured memtables, up to `1 / RESERVE_PART_MAX` of the disk.
 const RESERVE_PART_MAX: u64 = 2;
 
-/// Fits the settings to a disk of so many bytes; returns whether it is too small for the defaults.
+/// Scales the settings to a disk of `disk_bytes`. Returns whether the disk is too small for the
+/// defaults.
 pub(crate) fn fit(config: &mut Config, disk_bytes: u64) -> bool {
     if disk_bytes >= LARGE_DISK {
         return false;
@@ -90,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_disk_has_the_defaults() {
+    fn large_disk_keeps_the_defaults() {
         let mut config = Config::default();
         assert!(!fit(&mut config, LARGE_DISK));
         assert_eq!(config, Config::default());
     }
 
     #[test]
-    fn everything_shrinks_with_the_disk_and_fits_together() {
+    fn settings_shrink_with_the_disk_and_stay_consistent() {
         for mib in [16, 64, 100, 400, 1000, 4095] {
             let mut config = Config::default();
             assert!(fit(&mut config, mib << 20));
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_set_stays() {
+    fn explicit_settings_are_not_scaled() {
         let mut config = Config::default();
         config.set("storage.log-file-size", "1MiB").unwrap();
         config

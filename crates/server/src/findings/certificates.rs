@@ -34,7 +34,7 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
             found.push(finding(Kind::CertificateExpiring, Some(id), cause));
         }
     }
-    // Running nodes appear to be down when a certificate keeps them apart.
+    // Running nodes appear to be down when a bad certificate prevents them from connecting.
     if let Some(id) = first_defective {
         for finding in found {
             if matches!(finding.kind, Kind::NoMajority | Kind::NodeSilent) {

@@ -1,34 +1,34 @@
-//! The kinds of findings, and the words that go with each.
+//! The kinds of findings, with the symptom and advice for each.
 
 use serde::{Deserialize, Serialize};
 
-/// What is wrong, the worst first.
+/// The kind of a problem. Variants are ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Regions have less than a majority of their voters.
+    /// Some regions have lost the majority of their voters.
     NoMajority,
-    /// Regions have a majority, and nobody leads.
+    /// Some regions have a majority but no leader.
     NoLeader,
-    /// A disk does not answer.
+    /// A disk is unresponsive.
     DiskHangs,
-    /// A disk has less room than the reserve.
+    /// A disk has less free space than the reserve.
     DiskFull,
     /// A TLS certificate, or its renewal, fails verification.
     CertificateUnusable,
-    /// A node does not answer.
+    /// A node does not respond.
     NodeSilent,
-    /// A node answers, and does not serve.
+    /// A node responds but is not serving.
     NodeUnready,
-    /// Writers wait for the engine.
+    /// The engine stalls writes.
     WritesStall,
-    /// Syncs take long.
+    /// Disk syncs are slow.
     DiskSlow,
-    /// Leaders change again and again.
+    /// Leaders change frequently.
     LeadersChange,
-    /// A node is about to have no memory.
+    /// A node is running out of memory.
     MemoryShort,
-    /// A node is about to have no files.
+    /// A node is running out of file descriptors.
     FilesShort,
     /// A TLS certificate is due for renewal.
     CertificateExpiring,
@@ -36,20 +36,20 @@ pub enum Kind {
     ClockOff,
     /// Timestamps are ahead of the wall clock.
     TimestampsAhead,
-    /// A replica is behind.
+    /// A replica lags far behind its leader.
     ReplicaLags,
     /// Garbage collection of transactions does not advance.
     GcHeldUp,
-    /// A region is too large, and its raw keys cannot be separated.
+    /// A region is too large, and its raw keys cannot be split.
     RegionOversized,
-    /// One region takes most of all calls, and no split helps.
+    /// One region receives most calls, and splitting it does not help.
     HotRange,
-    /// Nodes run different programs.
+    /// Nodes run different builds.
     BuildsDiffer,
 }
 
 impl Kind {
-    /// All of them, the worst first.
+    /// All kinds, most severe first.
     pub const ALL: [Kind; 20] = [
         Kind::NoMajority,
         Kind::NoLeader,
@@ -73,7 +73,7 @@ impl Kind {
         Kind::BuildsDiffer,
     ];
 
-    /// A word for programs.
+    /// Returns the machine-readable name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -100,7 +100,7 @@ impl Kind {
         }
     }
 
-    /// What users notice, or may, and what helps. The alerts of Prometheus say the same.
+    /// Returns the symptom and the advice. The Prometheus alerts use the same texts.
     #[must_use]
     pub fn words(self) -> (&'static str, &'static str) {
         match self {
@@ -190,7 +190,7 @@ impl Kind {
         }
     }
 
-    /// Whether clients are refused or wait for it, now.
+    /// Returns whether the problem currently rejects or blocks client requests.
     #[must_use]
     pub fn stops_clients(self) -> bool {
         self <= Kind::DiskFull

@@ -1,7 +1,7 @@
-//! Problems of a cluster, found in the reports of its nodes, with advice.
+//! Diagnoses cluster problems from the summaries of the nodes, and gives advice.
 //!
-//! One pure function, [`findings`], finds them for the page, `strata why` and `strata status`. Nodes that
-//! do not answer are part of its input, so it also works in an outage without a scheduler.
+//! One pure function, [`findings`], serves the web page, `strata why` and `strata status`. Its
+//! input includes unresponsive nodes, so it also works during an outage without a scheduler.
 
 mod certificates;
 mod kind;
@@ -22,76 +22,79 @@ pub use units::{lasting, size};
 
 use crate::overview::key_text::shown;
 
-/// Groups of replicas in a summary: those of a cluster of many stores are as many as regions.
+/// Maximum number of replica groups in a summary. With many stores, each region may form its own
+/// group.
 const GROUPS_MAX: usize = 200;
-/// Regions that are named in a group.
+/// Maximum number of region IDs listed in a group.
 const REGIONS_NAMED: usize = 8;
 
-/// Committed entries that a replica may lack: those of some seconds under full load.
+/// Number of missing entries at which a replica counts as lagging: a few seconds' worth under full
+/// load.
 const LAG_ENTRIES: u64 = 100_000;
-/// Snapshots of a region after which another one is no help.
-const SNAPSHOTS_IN_VAIN: u64 = 3;
-/// A sync of the raft log that takes so long makes every write slow.
+/// Number of snapshots after which a finding mentions that they have not helped.
+const REPEATED_SNAPSHOTS: u64 = 3;
+/// Raft log sync latency at which the disk counts as slow.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
-/// A sync that takes so long hangs.
+/// Raft log sync latency at which the disk counts as hung.
 const HANGING_SYNC_SECONDS: f64 = 3.0;
-/// Measurements that are so old wait for the disk.
+/// Age of the last disk measurement at which the disk counts as hung.
 const HANGING_MEASUREMENT_SECONDS: f64 = 10.0;
-/// Difference of wall clocks from which on values expire too early or too late.
+/// Clock skew above which values expire noticeably early or late.
 const CLOCK_SECONDS: f64 = 60.0;
-/// Share of its memory that a node may take.
+/// Fraction of the memory limit above which a node is reported.
 const MEMORY_SHARE: f64 = 0.9;
-/// Share of the files that a node may open.
+/// Fraction of the open file limit above which a node is reported.
 const FILES_SHARE: f64 = 0.9;
-/// Share of the time in which writers may wait for tables.
+/// Fraction of time in write stalls above which a node is reported.
 const STALLED_SHARE: f64 = 0.3;
-/// Share of a busy region's requests above which a single key is to blame.
+/// Share of a busy region's requests above which a single key is reported as the cause.
 const SINGLE_KEY_SHARE: f64 = 0.5;
-/// Elections for each region within five minutes: a restart of all nodes brings three.
-const ELECTIONS_FOR_REGION: u64 = 6;
+/// Elections per region in five minutes above which leaders count as unstable. Restarting all nodes
+/// causes three.
+const ELECTIONS_PER_REGION: u64 = 6;
 
-/// A replica as the store reports it that holds it.
+/// A replica, as reported by its store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// The region; 1 holds the scheduler's state.
+    /// The region's ID. Region 1 holds the scheduler's state.
     pub region_id: u64,
     /// Stores whose replicas vote.
     pub voters: Vec<u64>,
-    /// The store that leads, as this one knows; `None`: none that it knows.
+    /// The leader's store, if this replica knows the leader.
     pub leader: Option<u64>,
     /// Term of this replica.
     pub term: u64,
 }
 
-/// A node as another one, or a tool, knows it.
+/// What another node or a tool knows about a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeView {
-    /// Its store.
+    /// The node's store ID.
     pub store_id: u64,
-    /// Where it listens.
+    /// The node's address.
     pub address: String,
-    /// Its last summary, or why it does not answer.
+    /// The node's latest summary, or the reason why it is not responding.
     pub summary: Result<NodeSummary, String>,
-    /// Its replicas as they were when it last answered, where that is known.
+    /// The node's replicas according to its last response, if known.
     pub groups: Vec<ReplicaGroup>,
 }
 
-/// Something that users notice or soon may, with what helps.
+/// A problem that affects users or soon may, with advice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// What is wrong.
+    /// The kind of problem.
     pub kind: Kind,
-    /// The node that it is about; `None`: the cluster.
+    /// The affected node, or `None` if the finding concerns the whole cluster.
     pub store_id: Option<u64>,
-    /// What users notice, or may.
+    /// The symptom that users may notice.
     pub notice: String,
-    /// The cause, with the figure that shows it.
+    /// The cause, with the measurement that shows it.
     pub cause: String,
-    /// What helps.
+    /// The recommended action.
     pub help: String,
-    /// Some of the regions that it is about.
+    /// A sample of the affected regions.
     pub regions: Vec<u64>,
-    /// Since when, in milliseconds since 1970; `None`: not known.
+    /// When the problem began, in milliseconds since 1970, if known.
     pub since_ms: Option<u64>,
 }
 
@@ -101,7 +104,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The replicas of a store in groups, for its summary.
+/// Groups a store's replicas by voters and leader, for its summary.
 #[must_use]
 pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaGroup> {
     let mut found: BTreeMap<(Vec<u64>, u64), ReplicaGroup> = BTreeMap::new();
@@ -133,28 +136,29 @@ pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaG
 /// How recent the summaries are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// All nodes were asked just now: a leader that did not answer is down.
+    /// All nodes were just queried, so a leader that did not respond is down.
     Now,
-    /// Each node sent its own some seconds ago. A leader that other nodes know counts as alive, even if
-    /// this node cannot reach it: they forget a leader that is down within an election timeout.
+    /// Each node sent its summary a few seconds ago. A leader that other nodes know counts as alive
+    /// even if this node cannot reach it, because they forget a dead leader within an election
+    /// timeout.
     Lately,
 }
 
-/// All findings, the worst first; empty if nothing is wrong.
+/// Returns all findings, most severe first. The list is empty if the cluster is healthy.
 #[must_use]
-pub fn findings(nodes: &[NodeView], told: Freshness) -> Vec<Finding> {
+pub fn findings(nodes: &[NodeView], freshness: Freshness) -> Vec<Finding> {
     let mut found = Vec::new();
-    let last_majorities = of_regions(nodes, told, &mut found);
+    let last_majorities = check_regions(nodes, freshness, &mut found);
     for node in nodes {
         match &node.summary {
             Err(reason) => {
                 let last = last_majorities.get(&node.store_id).copied().unwrap_or(0);
                 found.push(silent(node, reason, last));
             }
-            Ok(summary) => of_node(node, summary, &mut found),
+            Ok(summary) => check_node(node, summary, &mut found),
         }
     }
-    of_cluster(nodes, &mut found);
+    check_cluster(nodes, &mut found);
     certificates::add(nodes, &mut found);
     // The replicas of a silent node lag, too; its own finding is enough.
     let silent = nodes.iter().filter(|node| node.summary.is_err());
@@ -209,33 +213,37 @@ fn listed(ids: &BTreeSet<u64>, word: &str) -> String {
 
 /// Regions with the same voters, as one store reports them.
 #[derive(Clone, Debug, Default)]
-struct Held {
+struct VoterGroup {
     regions: u64,
-    /// Those with a leader.
+    /// Number of regions that have a leader.
     led: u64,
-    /// Some of the others.
+    /// A sample of the regions without a leader.
     leaderless: Vec<u64>,
     named: Vec<u64>,
 }
 
-/// Finds regions without a majority or without a leader. Returns for each silent store how many regions
-/// lose their majority if one more of their stores fails.
-fn of_regions(nodes: &[NodeView], told: Freshness, found: &mut Vec<Finding>) -> BTreeMap<u64, u64> {
-    let answering: BTreeSet<u64> = nodes
+/// Finds regions without a majority or without a leader. Returns, for each silent store, the number
+/// of its regions that would lose their majority if one more store failed.
+fn check_regions(
+    nodes: &[NodeView],
+    freshness: Freshness,
+    found: &mut Vec<Finding>,
+) -> BTreeMap<u64, u64> {
+    let responding: BTreeSet<u64> = nodes
         .iter()
         .filter(|node| node.summary.is_ok())
         .map(|node| node.store_id)
         .collect();
     // Among several stores, the one that knows the most leaders is the most up to date.
-    let mut by_voters: BTreeMap<Vec<u64>, Held> = BTreeMap::new();
+    let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
     for summary in nodes.iter().filter_map(|node| node.summary.as_ref().ok()) {
-        let mut own: BTreeMap<Vec<u64>, Held> = BTreeMap::new();
+        let mut own: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
         for group in &summary.groups {
             let held = own.entry(group.voters.clone()).or_default();
             held.regions = held.regions.saturating_add(group.regions);
             held.named.extend(&group.region_ids);
-            let is_led = match told {
-                Freshness::Now => answering.contains(&group.leader),
+            let is_led = match freshness {
+                Freshness::Now => responding.contains(&group.leader),
                 Freshness::Lately => group.leader != 0,
             };
             match is_led {
@@ -252,9 +260,9 @@ fn of_regions(nodes: &[NodeView], told: Freshness, found: &mut Vec<Finding>) -> 
     }
     // Regions whose voters are all silent are known only from earlier summaries.
     for node in nodes.iter().filter(|node| node.summary.is_err()) {
-        let mut own: BTreeMap<&[u64], Held> = BTreeMap::new();
+        let mut own: BTreeMap<&[u64], VoterGroup> = BTreeMap::new();
         for group in &node.groups {
-            if !group.voters.iter().any(|store| answering.contains(store)) {
+            if !group.voters.iter().any(|store| responding.contains(store)) {
                 let held = own.entry(&group.voters).or_default();
                 held.regions = held.regions.saturating_add(group.regions);
                 held.named.extend(&group.region_ids);
@@ -267,12 +275,12 @@ fn of_regions(nodes: &[NodeView], told: Freshness, found: &mut Vec<Finding>) -> 
             }
         }
     }
-    let (mut stuck, mut missing) = (Held::default(), BTreeSet::new());
-    let mut leaderless = Held::default();
+    let (mut stuck, mut missing) = (VoterGroup::default(), BTreeSet::new());
+    let mut leaderless = VoterGroup::default();
     let mut last_majorities: BTreeMap<u64, u64> = BTreeMap::new();
     for (voters, held) in by_voters {
         let (present, absent): (Vec<u64>, Vec<u64>) =
-            voters.iter().partition(|store| answering.contains(store));
+            voters.iter().partition(|store| responding.contains(store));
         let majority = voters.len() / 2 + 1;
         if present.len() < majority {
             stuck.regions = stuck.regions.saturating_add(held.regions);
@@ -318,8 +326,8 @@ fn named(mut regions: Vec<u64>) -> Vec<u64> {
     regions
 }
 
-/// What a node says of itself.
-fn of_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
+/// Adds the findings that follow from a single node's summary.
+fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
     let id = node.store_id;
     let mut add = |kind, cause| found.push(finding(kind, Some(id), cause));
     if !summary.fault.is_empty() {
@@ -330,7 +338,7 @@ fn of_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
         return;
     };
     let mut add = |kind, cause| found.push(finding(kind, Some(id), cause));
-    of_disk(id, figures, &mut add);
+    check_disk(id, figures, &mut add);
     if figures.stalled > STALLED_SHARE {
         let percent = figures.stalled * 100.0;
         let cause = format!(
@@ -361,13 +369,21 @@ fn of_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
     }
 }
 
-/// Finds a region that takes most of the calls of all nodes and that no split helps. If other nodes are as
-/// busy, one busy region delays no calls.
-fn hot_range<'a>(told: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone) -> Option<Finding> {
-    let calls = |told: &NodeSummary| told.figures.map_or(0.0, |figures| figures.calls_per_second);
-    let all: f64 = told.clone().map(|(_, told)| calls(told)).sum();
-    let mut busy = told.filter_map(|(id, told)| Some((id, told.busy_region.as_ref()?, told)));
-    let (id, busy, summary) = busy.find(|(_, busy, told)| busy.share * calls(told) * 2.0 > all)?;
+/// Finds a region that receives most of the cluster's calls and that splitting does not relieve. A
+/// busy region is not a bottleneck if other nodes are equally busy.
+fn hot_range<'a>(
+    summaries: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone,
+) -> Option<Finding> {
+    let calls = |summary: &NodeSummary| {
+        summary
+            .figures
+            .map_or(0.0, |figures| figures.calls_per_second)
+    };
+    let all: f64 = summaries.clone().map(|(_, summary)| calls(summary)).sum();
+    let mut busy =
+        summaries.filter_map(|(id, summary)| Some((id, summary.busy_region.as_ref()?, summary)));
+    let (id, busy, summary) =
+        busy.find(|(_, busy, summary)| busy.share * calls(summary) * 2.0 > all)?;
     let percent = |share: f64| format!("{:.0} %", share * 100.0);
     let why = if busy.needs_plain_keys && summary.api_v1() == Version1Use::Transactional {
         "it cannot be split: its raw keys share their first eight bytes, and API v1 is transactional".to_owned()
@@ -393,7 +409,7 @@ fn hot_range<'a>(told: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone) -> 
     })
 }
 
-fn of_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)) {
+fn check_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)) {
     let (free, reserve) = (figures.disk_free_bytes, figures.disk_reserve_bytes);
     if figures.disk_is_short || figures.disk_bytes > 0 && free < reserve {
         let resume = size(reserve.saturating_add(reserve / 4));
@@ -414,7 +430,7 @@ fn of_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)) {
     }
 }
 
-/// Whether a replica lags so far that it cannot replace a failed one soon.
+/// Returns whether a replica lags too far to replace a failed one soon.
 #[must_use]
 pub fn is_behind(lag: &LaggingReplica) -> bool {
     lag.needs_snapshot || lag.entries >= LAG_ENTRIES
@@ -427,7 +443,7 @@ fn lags(lag: &LaggingReplica) -> Finding {
         lag.entries
     );
     let cause = match lag.needs_snapshot {
-        true if snapshots >= SNAPSHOTS_IN_VAIN => format!("{behind} after {snapshots} snapshots"),
+        true if snapshots >= REPEATED_SNAPSHOTS => format!("{behind} after {snapshots} snapshots"),
         true => format!("{behind} and is waiting for a snapshot"),
         false => behind,
     };
@@ -437,15 +453,15 @@ fn lags(lag: &LaggingReplica) -> Finding {
     }
 }
 
-/// Findings that need the summaries of several nodes.
-fn of_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
-    let told = nodes.iter().filter_map(|node| {
+/// Adds the findings that need the summaries of several nodes.
+fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
+    let reports = nodes.iter().filter_map(|node| {
         let summary = node.summary.as_ref().ok()?;
         Some((node.store_id, summary))
     });
-    // Only the replica that lags the most on each store.
+    // Report only the replica that lags the most on each store.
     let mut behind: BTreeMap<u64, &LaggingReplica> = BTreeMap::new();
-    let lagging = told.clone().flat_map(|(_, told)| &told.lagging);
+    let lagging = reports.clone().flat_map(|(_, summary)| &summary.lagging);
     for lag in lagging.filter(|lag| is_behind(lag)) {
         let worst = behind.entry(lag.store_id).or_insert(lag);
         if lag.entries > worst.entries {
@@ -453,27 +469,29 @@ fn of_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         }
     }
     found.extend(behind.into_values().map(lags));
-    let figures = told.clone().filter_map(|(_, told)| told.figures.as_ref());
+    let figures = reports
+        .clone()
+        .filter_map(|(_, summary)| summary.figures.as_ref());
     let (mut elections, mut leaders, mut most) = (0u64, 0u64, 1);
     for figures in figures {
         elections = elections.saturating_add(figures.elections_lately);
         leaders = leaders.saturating_add(figures.leaders);
         most = figures.regions.max(most);
     }
-    // In an outage many regions have no leader.
+    // Counting leaders alone would underestimate the regions during an outage.
     let regions = leaders.max(most);
-    if elections > regions.saturating_mul(ELECTIONS_FOR_REGION) {
+    if elections > regions.saturating_mul(ELECTIONS_PER_REGION) {
         let cause = format!("{elections} elections in five minutes for {regions} regions");
         found.push(finding(Kind::LeadersChange, None, cause));
     }
-    found.extend(hot_range(told.clone()));
-    let summaries = told.clone().map(|(_, summary)| summary);
+    found.extend(hot_range(reports.clone()));
+    let summaries = reports.clone().map(|(_, summary)| summary);
     found.extend(newest_gc(summaries.clone()).and_then(transactions::gc_held_up));
-    found.extend(transactions::timestamps_ahead(told.clone()));
+    found.extend(transactions::timestamps_ahead(reports.clone()));
     found.extend(transactions::oversized(summaries.clone()));
     transactions::amend_disk_advice(summaries, found);
     let mut builds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
-    for (store_id, summary) in told {
+    for (store_id, summary) in reports {
         let build = match summary.build.as_str() {
             "" => "an earlier version",
             build => build,

@@ -1,9 +1,9 @@
-//! Findings of clusters in which one thing is wrong.
+//! Tests of the findings for clusters with one problem each.
 
 use super::*;
 use strata_proto::stratapb::{BusyRegion, CertificateReport};
 
-/// Node `store_id` of a cluster whose six regions have a replica on stores 1 to 3 each.
+/// Returns node `store_id` of a cluster whose six regions each have replicas on stores 1 to 3.
 fn node(store_id: u64, leader: Option<u64>) -> NodeView {
     let replica = |region_id| ReplicaReport {
         region_id,
@@ -42,14 +42,14 @@ fn silent(store_id: u64) -> NodeView {
     }
 }
 
-fn said(nodes: &[NodeView]) -> Vec<String> {
+fn messages(nodes: &[NodeView]) -> Vec<String> {
     findings(nodes, Freshness::Now)
         .iter()
         .map(Finding::to_string)
         .collect()
 }
 
-/// What is found if node 2 has these figures.
+/// Returns the findings after `change` is applied to the measurements of node 2.
 fn with(change: impl FnOnce(&mut NodeFigures)) -> Vec<Finding> {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
     change(nodes[1].summary.as_mut().unwrap().figures.as_mut().unwrap());
@@ -57,13 +57,13 @@ fn with(change: impl FnOnce(&mut NodeFigures)) -> Vec<Finding> {
 }
 
 #[test]
-fn nothing_is_wrong_with_a_healthy_cluster() {
-    assert!(said(&[node(1, Some(2)), node(2, Some(2)), node(3, Some(2))]).is_empty());
-    assert!(said(&[]).is_empty());
+fn healthy_cluster_has_no_findings() {
+    assert!(messages(&[node(1, Some(2)), node(2, Some(2)), node(3, Some(2))]).is_empty());
+    assert!(messages(&[]).is_empty());
 }
 
 #[test]
-fn timestamps_that_are_ahead_are_reported_unless_a_failover_explains_it() {
+fn timestamp_offset_is_reported_unless_a_failover_explains_it() {
     let ahead = |ms| with(|figures| figures.timestamps_ahead_ms = ms);
     assert_eq!(ahead(120_000), []);
     assert_eq!(ahead(120_001)[0].kind, Kind::TimestampsAhead);
@@ -74,9 +74,9 @@ fn timestamps_that_are_ahead_are_reported_unless_a_failover_explains_it() {
 }
 
 #[test]
-fn one_node_that_is_away_leaves_majorities_of_two() {
+fn one_silent_node_reduces_fault_tolerance() {
     assert_eq!(
-        said(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),
+        messages(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),
         [
             "fault tolerance is reduced: node 3 at host-3:2379 is not responding (no connection); \
              6 regions become unavailable if another node fails; start the node or check its \
@@ -86,10 +86,10 @@ fn one_node_that_is_away_leaves_majorities_of_two() {
 }
 
 #[test]
-fn two_nodes_that_are_away_leave_no_majority() {
+fn two_silent_nodes_leave_no_majority() {
     let nodes = [node(1, Some(2)), silent(2), silent(3)];
     assert_eq!(
-        said(&nodes)[0],
+        messages(&nodes)[0],
         "some keys cannot be read or written: 6 regions have no majority without \
          node 2 or 3; start the unresponsive nodes, or check their logs; if they are permanently lost, see `strata backup salvage --help`"
     );
@@ -99,7 +99,7 @@ fn two_nodes_that_are_away_leave_no_majority() {
 }
 
 #[test]
-fn replica_that_waits_for_its_first_snapshot_is_no_region() {
+fn uninitialized_replica_is_not_counted() {
     let empty = ReplicaReport {
         region_id: 9,
         voters: Vec::new(),
@@ -109,9 +109,9 @@ fn replica_that_waits_for_its_first_snapshot_is_no_region() {
     assert!(groups([empty]).is_empty());
 }
 
-/// Of a cluster in which each region has one replica.
+/// Each region of this cluster has a single replica.
 #[test]
-fn regions_of_which_nobody_is_left_to_speak_are_counted() {
+fn regions_with_only_silent_voters_are_reported() {
     let replica = |store_id: u64| ReplicaReport {
         region_id: store_id * 10,
         voters: vec![store_id],
@@ -128,20 +128,24 @@ fn regions_of_which_nobody_is_left_to_speak_are_counted() {
     assert_eq!(found[0].cause, "1 region has no majority without node 2");
 }
 
-/// Two nodes that do not reach each other, and one that reaches both.
+/// Node 3 is unreachable from the reporting node, but the other nodes still follow it as leader.
 #[test]
-fn leader_that_only_others_hear_leads() {
+fn unreachable_leader_counts_as_alive_if_others_follow_it() {
     let nodes = [node(1, Some(3)), node(2, Some(3)), silent(3)];
-    let kinds = |told| findings(&nodes, told).first().map(|finding| finding.kind);
+    let kinds = |freshness| {
+        findings(&nodes, freshness)
+            .first()
+            .map(|finding| finding.kind)
+    };
     assert_eq!(kinds(Freshness::Now), Some(Kind::NoLeader));
     assert_eq!(kinds(Freshness::Lately), Some(Kind::NodeSilent));
 }
 
 #[test]
-fn region_whose_leader_is_away_waits_for_an_election() {
+fn region_is_reported_as_leaderless_until_an_election() {
     let found = findings(&[node(1, None), node(2, None), silent(3)], Freshness::Now);
     assert_eq!(found[0].kind, Kind::NoLeader);
-    // Who has heard of the new one counts.
+    // It is enough that one node knows the new leader.
     let found = findings(
         &[node(1, None), node(2, Some(2)), silent(3)],
         Freshness::Now,
@@ -151,7 +155,7 @@ fn region_whose_leader_is_away_waits_for_an_election() {
 }
 
 #[test]
-fn each_figure_that_is_off_has_its_finding_and_its_limit() {
+fn each_measurement_is_reported_only_beyond_its_threshold() {
     type Change = fn(&mut NodeFigures);
     let rows: [(Kind, &str, Change, Change); 9] = [
         (
@@ -215,7 +219,7 @@ fn each_figure_that_is_off_has_its_finding_and_its_limit() {
 }
 
 #[test]
-fn replica_that_lags_builds_that_differ_and_a_node_that_does_not_serve_are_told() {
+fn lagging_replica_mixed_builds_and_unready_node_are_reported() {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
     let first = nodes[0].summary.as_mut().unwrap();
     let lag = |entries, needs_snapshot| LaggingReplica {
@@ -230,7 +234,7 @@ fn replica_that_lags_builds_that_differ_and_a_node_that_does_not_serve_are_told(
     let first = nodes[0].summary.as_mut().unwrap();
     first.lagging.push(lag(40, true));
     first.build = String::new();
-    // The other leader sees the same.
+    // The other leader reports the same lag.
     let second = nodes[1].summary.as_mut().unwrap();
     second.lagging = vec![lag(30, true)];
     let first = nodes[0].summary.as_mut().unwrap();
@@ -255,7 +259,7 @@ fn replica_that_lags_builds_that_differ_and_a_node_that_does_not_serve_are_told(
 }
 
 #[test]
-fn summary_of_many_regions_is_of_bounded_size_and_keeps_those_without_a_leader() {
+fn summary_is_bounded_and_keeps_leaderless_regions() {
     let replica = |region_id: u64| ReplicaReport {
         region_id,
         voters: vec![1, region_id % 1000 + 2, region_id % 999 + 2000],
@@ -267,9 +271,9 @@ fn summary_of_many_regions_is_of_bounded_size_and_keeps_those_without_a_leader()
     assert_eq!(groups[0].region_ids, [40_000]);
 }
 
-/// The rules say when, and what users notice and what helps in the words that are here.
+/// The alert rules must use the same symptom and advice texts as the findings.
 #[test]
-fn alerts_of_prometheus_say_what_the_findings_say() {
+fn prometheus_alerts_match_the_findings() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/alerts.yml");
     let rules = std::fs::read_to_string(file).unwrap();
     for kind in Kind::ALL {
@@ -289,7 +293,7 @@ fn alerts_of_prometheus_say_what_the_findings_say() {
 }
 
 #[test]
-fn kinds_are_in_one_order_and_have_a_word_each() {
+fn kinds_are_sorted_and_serialize_as_their_names() {
     assert!(Kind::ALL.is_sorted());
     for kind in Kind::ALL {
         let word = serde_json::to_value(kind).unwrap();
@@ -298,8 +302,8 @@ fn kinds_are_in_one_order_and_have_a_word_each() {
 }
 
 #[test]
-fn busy_range_that_no_split_helps_is_named_with_the_cause() {
-    let said = |busiest_share, key: &'static str, calls: f64| {
+fn hot_range_finding_explains_why_splitting_does_not_help() {
+    let messages = |busiest_share, key: &'static str, calls: f64| {
         let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
         for (node, calls) in nodes.iter_mut().zip([calls, 900.0, 50.0]) {
             let figures = node.summary.as_mut().unwrap().figures.as_mut().unwrap();
@@ -324,18 +328,22 @@ fn busy_range_that_no_split_helps_is_named_with_the_cause() {
             .collect::<String>()
     };
     assert_eq!(
-        said(0.97, "user:1", 50.0),
+        messages(0.97, "user:1", 50.0),
         "region 7 receives 83 % of the requests on node 2, 12000 per second, and \
          splitting does not help: 97 % of that is for the key user:1"
     );
-    assert!(said(0.01, "usertable:1", 50.0).contains("`strata region split`"));
-    let ascending = said(0.01, "", 50.0);
+    assert!(messages(0.01, "usertable:1", 50.0).contains("`strata region split`"));
+    let ascending = messages(0.01, "", 50.0);
     assert!(ascending.ends_with("its hot keys keep changing, as sequential keys do"));
-    assert_eq!(said(0.97, "user:1", 1000.0), "", "others do as much");
+    assert_eq!(
+        messages(0.97, "user:1", 1000.0),
+        "",
+        "other nodes are as busy"
+    );
 }
 
 #[test]
-fn advice_is_possible_if_v1_is_transactional() {
+fn advice_accounts_for_transactional_api_v1() {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
     let summary = nodes[1].summary.as_mut().unwrap();
     summary.figures.as_mut().unwrap().calls_per_second = 900.0;
@@ -346,16 +354,19 @@ fn advice_is_possible_if_v1_is_transactional() {
         needs_plain_keys: true,
         ..BusyRegion::default()
     });
-    let said = said(&nodes).concat();
-    assert!(said.contains("transactions cannot delete keys"), "{said}");
+    let messages = messages(&nodes).concat();
     assert!(
-        said.contains("it cannot be split") && !said.contains("strata region split"),
-        "{said}"
+        messages.contains("transactions cannot delete keys"),
+        "{messages}"
+    );
+    assert!(
+        messages.contains("it cannot be split") && !messages.contains("strata region split"),
+        "{messages}"
     );
 }
 
 #[test]
-fn only_a_defective_certificate_in_use_changes_the_advice_for_silent_nodes() {
+fn advice_for_silent_nodes_mentions_a_defective_certificate() {
     for (defect, advice) in [
         ("", "start the node"),
         ("wrong host", "fix the certificate of node 1"),

@@ -1,20 +1,21 @@
-//! Findings that come with transactions: garbage collection that is held up, timestamps that are ahead, and raw
-//! regions that cannot be split.
+//! Findings related to transactions: blocked garbage collection, timestamps ahead of the wall
+//! clock, and raw regions that cannot be split.
 
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
 use super::{Finding, Kind, finding, lasting, named, size};
 use crate::overview::key_text::{boundary_shown, shown};
 
-/// Round intervals by which garbage collection may be late.
+/// Number of round intervals by which garbage collection may be late.
 const LATE_ROUNDS: u64 = 3;
-/// It may always be this late: with a short life time, an election takes several round intervals.
+/// Minimum tolerated delay. With a short GC life time, an election takes several round intervals.
 const LATE_MS_MIN: u64 = 10_000;
-/// Largest offset of timestamps that an ordinary failover causes: the longest `scheduler.timestamp-window`, plus
-/// the difference of wall clocks that is tolerated.
+/// Largest timestamp offset that a normal failover can cause: the maximum
+/// `scheduler.timestamp-window` plus the tolerated clock skew.
 const FAILOVER_AHEAD_MS_MAX: u64 = 120_000;
 
-/// The report of the latest leader of region 1. That of a former leader may still be around.
+/// Returns the GC summary of region 1's latest leader. A former leader's summary may still be
+/// present.
 pub(crate) fn newest_gc<'a>(
     summaries: impl Iterator<Item = &'a NodeSummary>,
 ) -> Option<&'a GcSummary> {
@@ -61,7 +62,8 @@ pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
     Some(finding(Kind::GcHeldUp, None, cause))
 }
 
-/// The finding belongs to the cluster, because the offset outlasts a change of the scheduler's leader.
+/// Reports timestamps that are ahead of the wall clock. The finding concerns the whole cluster,
+/// because the offset outlasts a change of the scheduler's leader.
 pub(super) fn timestamps_ahead<'a>(
     summaries: impl Iterator<Item = (u64, &'a NodeSummary)>,
 ) -> Option<Finding> {
@@ -91,7 +93,8 @@ pub(super) fn oversized<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) ->
     })
 }
 
-/// Transactions delete a key by writing a version, which a full disk refuses.
+/// Extends the advice for a full disk: a transaction deletes a key by writing a version, so its
+/// deletes are rejected too.
 pub(super) fn amend_disk_advice<'a>(
     mut summaries: impl Iterator<Item = &'a NodeSummary>,
     found: &mut [Finding],
@@ -107,7 +110,7 @@ pub(super) fn amend_disk_advice<'a>(
     }
 }
 
-/// Whether the node knows of any use of transactions.
+/// Returns whether the node knows of any use of transactions.
 pub(crate) fn uses_transactions(summary: &NodeSummary) -> bool {
     summary.transactions.is_some() || summary.api_v1() == Version1Use::Transactional
 }
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn round_that_stays_open_names_its_region_key_and_failure() {
+    fn stuck_gc_round_reports_its_region_key_and_failure() {
         let open = |minutes, failure: &str| {
             cause(|gc| {
                 gc.open_round = Some(OpenGcRound {
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn holder_is_named_only_when_the_safe_point_is_overdue() {
+    fn gc_blocker_is_reported_only_when_the_safe_point_is_overdue() {
         let held = |overdue_ms, by: &str| {
             cause(|gc| (gc.overdue_ms, gc.held_by) = (overdue_ms, by.to_owned()))
         };
@@ -175,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn former_leader_and_smaller_regions_do_not_set_the_cause() {
+    fn findings_use_the_latest_leader_and_the_largest_region() {
         let summaries =
             [(9, 5, 300), (8, 6, 700)].map(|(term, region_id, mib): (u64, u64, u64)| NodeSummary {
                 gc: Some(GcSummary {

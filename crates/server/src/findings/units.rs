@@ -1,6 +1,6 @@
-//! Sizes and durations for people.
+//! Formats sizes and durations for display.
 
-/// Bytes for people.
+/// Formats a size with a binary unit.
 #[must_use]
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -17,7 +17,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// A length of time for people.
+/// Formats a duration that is given in milliseconds.
 #[must_use]
 pub fn lasting(millis: u64) -> String {
     match millis / 1000 {

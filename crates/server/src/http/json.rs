@@ -1,4 +1,4 @@
-//! Messages as JSON, in the forms of the interfaces page and of PD's HTTP interface.
+//! Converts messages to JSON, for the debug endpoints and for PD's HTTP API.
 //!
 //! Keys are upper-case hexadecimal, as PD writes them.
 
@@ -11,7 +11,7 @@ use strata_raftstore::{HeldFor, RegionState, WriteSample};
 use crate::metrics::CallSample;
 use crate::transport::{RegionSnapshots, SnapshotTransfer};
 
-/// A range, its epoch and peers under the names of the interfaces page.
+/// Builds the response to `/debug/regions/ID`.
 pub(super) fn region_state(
     state: &RegionState,
     snapshots: &RegionSnapshots,
@@ -42,7 +42,7 @@ pub(super) fn region_state(
         "snapshot_chunks_sent": snapshots.chunks_sent,
         "call_samples": calls.iter().map(call_sample).collect::<Vec<_>>(),
         "write_samples": writes.iter().map(write_sample).collect::<Vec<_>>(),
-        "snapshots_under_way": snapshots.under_way.iter().map(under_way).collect::<Vec<_>>(),
+        "snapshots_under_way": snapshots.in_flight.iter().map(in_flight).collect::<Vec<_>>(),
     })
 }
 
@@ -50,7 +50,7 @@ fn call_sample(sample: &CallSample) -> Value {
     json!({ "call": sample.call, "us": sample.took.as_micros() as u64 })
 }
 
-/// Microseconds in each stage.
+/// Returns the microseconds spent in each stage.
 fn write_sample(sample: &WriteSample) -> Value {
     sample
         .stages
@@ -59,7 +59,7 @@ fn write_sample(sample: &WriteSample) -> Value {
         .collect()
 }
 
-fn under_way(transfer: &SnapshotTransfer) -> Value {
+fn in_flight(transfer: &SnapshotTransfer) -> Value {
     json!({
         "direction": if transfer.outgoing { "to" } else { "from" },
         "store_id": transfer.store_id,
@@ -94,7 +94,7 @@ fn down_peer(down: &PeerStats) -> Value {
     json!({ "peer": down.peer.as_ref().map(pd_peer), "down_seconds": down.down_seconds })
 }
 
-/// The answer of `/pd/api/v1/regions`.
+/// Builds the response to `/pd/api/v1/regions`.
 pub(super) fn regions(found: &ScanRegionsResponse) -> Value {
     let regions: Vec<_> = found
         .regions
@@ -118,7 +118,7 @@ pub(super) fn regions(found: &ScanRegionsResponse) -> Value {
     json!({ "count": regions.len(), "regions": regions })
 }
 
-/// The answer of `/pd/api/v1/stores`.
+/// Builds the response to `/pd/api/v1/stores`.
 pub(super) fn stores(status: &StatusResponse) -> Value {
     let stores: Vec<_> = status
         .stores
@@ -161,7 +161,7 @@ fn state_name(state: i32) -> &'static str {
     }
 }
 
-/// The answer of `/pd/api/v1/members`.
+/// Builds the response to `/pd/api/v1/members`.
 pub(super) fn members(found: &GetMembersResponse) -> Value {
     let member = |member: &Member| {
         json!({
@@ -187,7 +187,7 @@ mod tests {
     use strata_raftstore::LogHold;
 
     #[test]
-    fn the_region_state_has_every_field_that_checks_read() {
+    fn region_state_has_every_field_that_checks_read() {
         let leader = Peer {
             id: 7,
             store_id: 2,
@@ -224,7 +224,7 @@ mod tests {
             sent: 13,
             received: 14,
             chunks_sent: 15,
-            under_way: vec![SnapshotTransfer {
+            in_flight: vec![SnapshotTransfer {
                 outgoing: true,
                 store_id: 3,
                 held_bytes: 16,

@@ -1,5 +1,5 @@
-//! Plain HTTP on the same port: health, status, metrics, state for checks, and pages for tools made for TiKV
-//! and PD.
+//! Plain HTTP on the node's port: health, status, metrics, debug state, and endpoints for TiKV and
+//! PD tools.
 
 mod json;
 mod page;
@@ -35,7 +35,7 @@ use crate::pd::PdService;
 use crate::services::strata::ToolService;
 use crate::transport::{Admission, SnapshotStreams};
 
-/// What the handlers read.
+/// State shared by the HTTP handlers.
 pub(crate) struct HttpState {
     pub(crate) store_id: u64,
     pub(crate) address: String,
@@ -56,14 +56,15 @@ pub(crate) struct HttpState {
     pub(crate) config: Config,
 }
 
-pub(crate) use page::draw;
+pub(crate) use page::render;
 
 const REMOVED: &str = "this store was removed from the cluster";
 
 type Shared = State<Arc<HttpState>>;
 
 impl HttpState {
-    /// Asks for the members. A page does not wait for an election.
+    /// Builds a `GetMembers` request with a short timeout, so that a page does not wait for an
+    /// election.
     fn members_request(&self) -> Request<GetMembersRequest> {
         let mut request = Request::new(GetMembersRequest::default());
         request.set_timeout(self.config.scheduler.forward_time);
@@ -71,7 +72,7 @@ impl HttpState {
     }
 }
 
-/// Routes of plain HTTP.
+/// Returns the plain HTTP routes.
 pub(crate) fn routes(state: HttpState) -> Router {
     Router::new()
         .route("/", get(page::cluster))
@@ -97,7 +98,7 @@ pub(crate) fn routes(state: HttpState) -> Router {
         .with_state(Arc::new(state))
 }
 
-/// The response for unknown paths: gRPC calls get `UNIMPLEMENTED`, others 404.
+/// Handles unknown paths: gRPC calls get `UNIMPLEMENTED`, and other requests get 404.
 pub(crate) async fn unknown(request: axum::extract::Request) -> Response {
     let is_grpc = request
         .headers()
@@ -123,15 +124,16 @@ fn refuse(code: StatusCode, reason: &str) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// 200 once the store takes part in its cluster, until it begins to stop.
+/// Returns 200 from the time the store participates in its cluster until it begins to stop.
 async fn health(State(state): Shared) -> Response {
-    match state.health.fault() {
+    match state.health.unready_reason() {
         None => response(json!({ "health": "ok" })),
         Some(reason) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
     }
 }
 
-/// 200 while the node can serve: it is healthy, and knows a leader of every region that it holds.
+/// Returns 200 if the node is healthy and caught up, and knows the leader of every region that it
+/// holds.
 async fn ready(State(state): Shared) -> Response {
     let leaderless = || {
         let regions = state.store.regions();
@@ -141,7 +143,7 @@ async fn ready(State(state): Shared) -> Response {
     let removed = || state.cluster.is_removed().then(|| REMOVED.to_owned());
     match state
         .health
-        .fault()
+        .unready_reason()
         .or_else(removed)
         .or_else(leaderless)
         .or_else(|| state.tools.reports.lag())
@@ -151,23 +153,23 @@ async fn ready(State(state): Shared) -> Response {
     }
 }
 
-/// What is wrong with the cluster, for `strata why`, and what was looked at.
+/// Returns the cluster's findings and how many nodes they are based on, for `strata why`.
 async fn why(State(state): Shared) -> Response {
     if state.cluster.is_removed() {
         return refuse(StatusCode::GONE, REMOVED);
     }
     let (known, now) = state.overview.state();
-    let there = known.nodes.values().filter(|node| node.is_there(now));
+    let responsive = known.nodes.values().filter(|node| node.is_responsive(now));
     response(json!({
         "store_id": state.store_id,
         "known": known.is_ready,
         "nodes": known.nodes.len(),
-        "answering": there.count(),
+        "answering": responsive.count(),
         "findings": known.findings,
     }))
 }
 
-/// The replicas of this store, for `strata status`.
+/// Returns this store's replicas, for `strata status`.
 async fn replicas(State(state): Shared) -> Response {
     let regions = state.store.regions();
     let replicas: Vec<ReplicaReport> = regions.iter().map(report).collect();

@@ -1,12 +1,12 @@
-// Shows the page anew every five seconds, unless a part of it is selected. It reads well without this.
+// Refreshes the page every five seconds, unless text is selected. The page also works without it.
 "use strict";
 const shown = () => document.querySelector("main");
 const focusable = () => [...shown().querySelectorAll("a, summary")];
 setInterval(async () => {
   if (document.hidden || String(getSelection()) !== "") return;
   try {
-    const answer = await fetch(location.href, { signal: AbortSignal.timeout(4000) });
-    const next = new DOMParser().parseFromString(await answer.text(), "text/html");
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(4000) });
+    const next = new DOMParser().parseFromString(await response.text(), "text/html");
     const main = next.querySelector("main");
     if (!main) throw new Error("the response is not a status page");
     const open = [...shown().querySelectorAll("details")].map((part) => part.open);

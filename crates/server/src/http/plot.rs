@@ -1,13 +1,13 @@
-//! Draws a figure over time as a small plot, with its last and its highest value as text.
+//! Renders a time series as a small plot, with its latest and highest values as text.
 
 use maud::{Markup, html};
 
-/// Most points of a line: more would not be visible.
+/// Maximum number of points per line. More would not be visible.
 const POINTS_MAX: usize = 120;
 const WIDTH: usize = 300;
 const HEIGHT: f32 = 60.0;
 
-/// Draws `values`; NaN: not known.
+/// Plots `values`, in which NaN marks missing data.
 pub(super) fn plot(name: &str, unit: &str, span: &str, values: &[f32]) -> Markup {
     let step = values.len().div_ceil(POINTS_MAX).max(1);
     let highest_of = |piece: &[f32]| piece.iter().copied().fold(f32::NAN, f32::max);
@@ -38,7 +38,7 @@ pub(super) fn plot(name: &str, unit: &str, span: &str, values: &[f32]) -> Markup
     }
 }
 
-/// One line for each stretch without a gap.
+/// Returns one polyline for each run of points without a gap.
 fn lines(points: &[f32], top: f32) -> Vec<String> {
     let places = points.len().max(2) - 1;
     let at = |place: usize, value: f32| {
@@ -53,7 +53,7 @@ fn lines(points: &[f32], top: f32) -> Vec<String> {
             let points = stretch.iter().map(|(place, value)| at(*place, *value));
             let mut points: Vec<String> = points.collect();
             if let [(place, value)] = stretch {
-                // A point alone would not be drawn.
+                // A line with a single point would be invisible.
                 points.push(at(*place + 1, *value));
             }
             points.join(" ")
@@ -61,7 +61,7 @@ fn lines(points: &[f32], top: f32) -> Vec<String> {
         .collect()
 }
 
-/// A number for people.
+/// Formats a number for display, with fewer decimals for larger values.
 pub(super) fn short(value: f32) -> String {
     match value {
         value if value.is_nan() => "unknown".to_owned(),
@@ -76,10 +76,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_part_the_line_and_words_tell_the_same() {
-        let drawn = plot("calls", "ms", "last hour", &[1.0, 2.0, f32::NAN, 4.0]).into_string();
-        assert_eq!(drawn.matches("<polyline").count(), 2, "{drawn}");
-        assert!(drawn.contains("last hour: at most 4.00 ms"), "{drawn}");
+    fn gaps_split_the_line_and_the_caption_shows_the_maximum() {
+        let rendered = plot("calls", "ms", "last hour", &[1.0, 2.0, f32::NAN, 4.0]).into_string();
+        assert_eq!(rendered.matches("<polyline").count(), 2, "{rendered}");
+        assert!(
+            rendered.contains("last hour: at most 4.00 ms"),
+            "{rendered}"
+        );
         let none = plot("calls", "ms", "last hour", &[f32::NAN; 360]).into_string();
         assert!(none.contains("no data") && !none.contains("NaN"), "{none}");
         let long = plot("calls", "", "last day", &vec![1.0; 100_000]).into_string();

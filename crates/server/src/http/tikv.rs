@@ -1,5 +1,5 @@
-//! Pages for tools made for TiKV and PD, in those programs' forms: versions, health and the settings
-//! that have the same meaning here.
+//! Endpoints for TiKV and PD tools, in the formats that they expect: version, health, and the
+//! settings that have the same meaning in StrataKV.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,12 +15,12 @@ use super::{Shared, refuse, response};
 use crate::config::{Config, Setting, Size};
 use crate::pd::TIKV_VERSION;
 
-/// `/pd/api/v1/version`
+/// Serves `/pd/api/v1/version`.
 pub(super) async fn version() -> Response {
     response(json!({ "version": format!("v{TIKV_VERSION}") }))
 }
 
-/// `/pd/api/v1/health`: a member that reports is healthy.
+/// Serves `/pd/api/v1/health`. A member is healthy if it has reported recently.
 pub(super) async fn health(State(state): Shared) -> Response {
     let scheduler = &state.config.scheduler;
     let members = state.pd.get_members(state.members_request());
@@ -61,7 +61,7 @@ fn members_health(members: &[Member], status: &StatusResponse, down_ms: u64) -> 
         .collect()
 }
 
-/// `/pd/api/v1/config`
+/// Serves `/pd/api/v1/config`.
 pub(super) async fn scheduler_config(State(state): Shared) -> Response {
     let first = ScanRegionsRequest {
         limit: 1,
@@ -85,7 +85,7 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
     }
 }
 
-/// `/config` of a store.
+/// Serves a store's `/config`.
 pub(super) async fn store_config(State(state): Shared) -> Response {
     response(store_settings(&state.address, &state.config))
 }
@@ -112,7 +112,7 @@ fn store_settings(address: &str, config: &Config) -> Value {
     })
 }
 
-/// Sizes as TiKV writes them; they are read in units of 1,024, too.
+/// Formats a size for TiKV tools, which also use binary units.
 fn tikv_size(size: Size) -> String {
     size.render()
 }

@@ -1,34 +1,35 @@
-//! How often keys were read and written, by ranges.
+//! Read and write counts by key range.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// Most bytes of a key in a summary: enough for people to recognise it.
+/// Keys in a summary are truncated to this length, which is enough to recognise them.
 pub(crate) const KEY_BYTES_MAX: usize = 64;
 
-/// Most reads, and writes, that a range counts: other nodes may say any number, and sums must not overflow.
+/// Maximum read or write count of a range. Other nodes may send any value, and sums must not
+/// overflow.
 pub(crate) const COUNT_MAX: u64 = 1 << 40;
 
-/// The beginning of a key, as a copy: the key may share its memory with a whole message.
-pub(crate) fn beginning(key: &[u8]) -> Bytes {
+/// Returns a truncated copy of `key`. A slice could keep the whole message in memory.
+pub(crate) fn truncate_key(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
 }
 
-/// Ranges by their first key; none begins before the last key of the one in front of it.
+/// Ranges by their first key. No range starts before the last key of the previous range.
 pub(crate) type KeyCounts = BTreeMap<Bytes, RangeCounts>;
 
-/// Reads and writes of the keys of a range.
+/// The read and write counts of one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RangeCounts {
     /// The last key.
     pub(crate) last: Bytes,
-    /// Reads and writes.
+    /// The number of reads, then the number of writes.
     pub(crate) counts: [u64; 2],
 }
 
 impl RangeCounts {
-    /// A range of one key without reads and writes.
+    /// Creates a range of one key, with zero counts.
     pub(crate) fn new(key: Bytes) -> Self {
         RangeCounts {
             last: key,
@@ -41,12 +42,13 @@ impl RangeCounts {
     }
 }
 
-/// Merges neighbours until at most `ranges_max` ranges are left. A range with a large share stays alone.
+/// Merges adjacent ranges until at most `ranges_max` remain. A range with a large share of the
+/// traffic is not merged.
 pub(crate) fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
     if counts.len() <= ranges_max {
         return counts;
     }
-    // Two neighbours are merged unless their sum exceeds this.
+    // Adjacent ranges are merged unless their sum exceeds `most`.
     let all: u64 = counts.values().map(RangeCounts::total).sum();
     let most = (2 * all).div_ceil(ranges_max as u64);
     let mut thinned = KeyCounts::new();
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_keys_stay_alone_and_nothing_is_lost() {
+    fn merging_keeps_busy_keys_separate_and_preserves_totals() {
         let range = |number: u64| {
             let key = Bytes::from(format!("{number:03}"));
             let counts = [if number == 333 { 5000 } else { 1 }, 1];
@@ -96,7 +98,7 @@ mod tests {
         assert_eq!(thin(thinned.clone(), 100), thinned);
     }
 
-    /// Other nodes may say any number, message after message.
+    /// Other nodes may repeatedly send arbitrarily large counts.
     #[test]
     fn bad_input_counts_never_overflow() {
         let mut counts = KeyCounts::new();

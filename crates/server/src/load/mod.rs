@@ -1,7 +1,7 @@
-//! Passes the store's key samples to the control plane once a second, and keeps statistics of them.
+//! Passes the store's key samples to the control plane once a second, and aggregates them.
 //!
-//! The node's summary has the reads and writes of the last whole period by key ranges, and names a busy region
-//! that is not split.
+//! The node's summary contains the reads and writes of the last complete period by key range, and
+//! names any busy region that is not being split.
 
 mod counts;
 
@@ -14,30 +14,30 @@ use strata_proto::stratapb::{self, KeyLoad, KeyRangeLoad};
 use strata_raftstore::{KeySample, SAMPLED_EVERY, StoreHandle};
 use strata_scheduler::BusyRegion;
 
-pub(crate) use counts::{COUNT_MAX, KeyCounts, RangeCounts, beginning, thin};
+pub(crate) use counts::{COUNT_MAX, KeyCounts, RangeCounts, thin, truncate_key};
 
 use crate::cluster::Cluster;
 use crate::pd::ReportQueue;
 
-/// Time over which reads and writes are counted together.
+/// Length of the period over which reads and writes are aggregated.
 pub(crate) const PERIOD: Duration = Duration::from_secs(30);
-/// Most ranges in the summary of a period.
+/// Maximum number of ranges in a period's summary.
 const RANGES_MAX: usize = 64;
-/// Most ranges that are kept until the period ends.
+/// Maximum number of ranges tracked during a period.
 const RANGES_KEPT_MAX: usize = 4096;
 
-/// See the module.
+/// Consumes the store's key samples and keeps the load statistics.
 pub(crate) struct Load {
     store: StoreHandle,
     cluster: Arc<Cluster>,
     reports: Arc<ReportQueue>,
-    /// Requests per second above which a region is too busy; 0: no limit.
+    /// Requests per second above which a region is too busy. 0 means no limit.
     requests_max: u64,
-    known: Mutex<Known>,
+    known: Mutex<Periods>,
 }
 
 #[derive(Default)]
-struct Known {
+struct Periods {
     period: Period,
     last_period: KeyLoad,
 }
@@ -58,14 +58,14 @@ impl Load {
         }
     }
 
-    /// The busy region that is not split, and the reads and writes of the last whole period.
-    pub(crate) fn told(&self) -> (Option<stratapb::BusyRegion>, KeyLoad) {
+    /// Returns the busy region that is not being split, and the load of the last complete period.
+    pub(crate) fn summary(&self) -> (Option<stratapb::BusyRegion>, KeyLoad) {
         let hot_range = self.reports.splits.lock().hot_range().map(summarise);
         (hot_range, self.known.lock().last_period.clone())
     }
 
     /// Processes the samples since the last call. Called once a second.
-    pub(crate) fn look(&self) {
+    pub(crate) fn tick(&self) {
         let samples = self.store.metrics().key_samples.take();
         let keys = samples
             .iter()
@@ -93,25 +93,25 @@ fn summarise(region: &BusyRegion) -> stratapb::BusyRegion {
         region_id: region.region_id,
         share: region.share,
         requests_per_second: region.requests as f64,
-        busiest_key: beginning(&region.busiest_key),
+        busiest_key: truncate_key(&region.busiest_key),
         busiest_share: region.busiest_share,
         needs_plain_keys: region.needs_plain_keys,
     }
 }
 
-/// The reads and writes of a period that has not ended.
+/// The reads and writes of the current period.
 #[derive(Debug, Default)]
 struct Period {
     number: u64,
-    looks: u64,
+    ticks: u64,
     counts: KeyCounts,
 }
 
 impl Period {
-    /// Adds the samples of one second. Returns the reads and writes of the period if that has ended.
+    /// Adds one second's samples. If that completes the period, returns its reads and writes.
     fn add(&mut self, samples: &[KeySample]) -> Option<KeyLoad> {
         for sample in samples {
-            let key = beginning(&sample.key);
+            let key = truncate_key(&sample.key);
             // Ranges may have been merged already, and the key may lie in one of them.
             let before = self.counts.range_mut(..=key.clone()).next_back();
             let range = match before {
@@ -123,14 +123,14 @@ impl Period {
             };
             range.counts[usize::from(sample.is_write)] += SAMPLED_EVERY;
         }
-        self.looks += 1;
-        if self.looks < PERIOD.as_secs() {
+        self.ticks += 1;
+        if self.ticks < PERIOD.as_secs() {
             if self.counts.len() > RANGES_KEPT_MAX {
                 self.counts = thin(std::mem::take(&mut self.counts), RANGES_KEPT_MAX / 2);
             }
             return None;
         }
-        self.looks = 0;
+        self.ticks = 0;
         self.number += 1;
         let counts = thin(std::mem::take(&mut self.counts), RANGES_MAX);
         let range = |(first_key, range): (Bytes, RangeCounts)| KeyRangeLoad {
@@ -152,9 +152,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn period_tells_what_was_read_and_written_in_a_few_ranges() {
+    fn period_aggregates_reads_and_writes_into_few_ranges() {
         let mut period = Period::default();
-        let mut told = Vec::new();
+        let mut loads = Vec::new();
         for second in 0..65 {
             let samples = (0..2000).map(|place| KeySample {
                 region_id: 7,
@@ -162,13 +162,13 @@ mod tests {
                 is_write: place % 4 == 0,
                 is_first: true,
             });
-            told.extend(period.add(&samples.collect::<Vec<_>>()));
+            loads.extend(period.add(&samples.collect::<Vec<_>>()));
         }
-        assert_eq!(told.len(), 2);
-        assert_eq!(told[1].period, 2);
-        // All keys begin alike, further than is told.
-        assert_eq!(told[0].ranges.len(), 1);
-        let range = &told[0].ranges[0];
+        assert_eq!(loads.len(), 2);
+        assert_eq!(loads[1].period, 2);
+        // All keys are equal once they are truncated for the summary.
+        assert_eq!(loads[0].ranges.len(), 1);
+        let range = &loads[0].ranges[0];
         assert_eq!(range.first_key.len(), KEY_BYTES_MAX);
         let seconds = PERIOD.as_secs();
         let (reads, writes) = (1500 * seconds, 500 * seconds);
@@ -183,8 +183,8 @@ mod tests {
                 is_write: false,
                 is_first: true,
             });
-            told.extend(period.add(&samples.collect::<Vec<_>>()));
+            loads.extend(period.add(&samples.collect::<Vec<_>>()));
         }
-        assert!(told[2].ranges.len() <= RANGES_MAX);
+        assert!(loads[2].ranges.len() <= RANGES_MAX);
     }
 }

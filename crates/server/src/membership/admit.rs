@@ -17,10 +17,10 @@ use crate::config::options::check_address;
 use crate::pd::{Locator, forwarding, is_forwarded};
 use crate::transport::check_election_timeout;
 
-/// Time to resolve the new node's address, connect, and read its incarnation.
+/// Timeout for resolving the new node's address, connecting, and reading its incarnation.
 const PROBE_TIME: Duration = Duration::from_secs(7);
 
-/// Serves `Join`. `own`: this store's identity.
+/// Serves `Join`. `own` is this store's identity.
 pub(crate) async fn admit(
     locator: &Locator,
     own: &StoreIdent,
@@ -28,7 +28,8 @@ pub(crate) async fn admit(
 ) -> Result<JoinResponse, Status> {
     let (cluster, message) = (&locator.cluster, request.get_ref());
     if message.is_restart {
-        // Dialing it there also tells it this node's address, in case both have moved.
+        // Connecting to the caller's new address also gives it this node's address, in case both
+        // have moved.
         if let Some(store) = message
             .store
             .as_ref()
@@ -56,9 +57,9 @@ pub(crate) async fn admit(
         .with_leader(
             deadline,
             forwarded,
-            |leadership| async move {
-                leadership.join(store, incarnation, deadline).await?;
-                let decisions = leadership.decisions();
+            |scheduler| async move {
+                scheduler.join(store, incarnation, deadline).await?;
+                let decisions = scheduler.decisions();
                 let mut records = decisions.stores.iter().flat_map(|list| &list.records);
                 let joined = records
                     .find(|record| record.incarnation == incarnation)
@@ -81,15 +82,15 @@ pub(crate) async fn admit(
                     .join(forwarding(message.clone(), time))
                     .await;
                 Ok(response
-                    .map_err(|status| name_old_store(leader, status))?
+                    .map_err(|status| explain_unimplemented(leader, status))?
                     .into_inner())
             },
         )
         .await
 }
 
-/// Explains the response of a scheduler that does not know a call.
-pub(crate) fn name_old_store(store_id: u64, status: Status) -> Status {
+/// Replaces `Unimplemented` from an older scheduler with an error that says which store to upgrade.
+pub(crate) fn explain_unimplemented(store_id: u64, status: Status) -> Status {
     match status.code() {
         Code::Unimplemented => Status::invalid_argument(format!(
             "this needs cluster level {MEMBERSHIP_LEVEL}: upgrade store {store_id}"
@@ -116,7 +117,7 @@ fn check(cluster: &Cluster, own: &StoreIdent, message: &JoinRequest) -> Result<S
     Ok(store)
 }
 
-/// Proves that the new node, and so no other store, is what listens at an address.
+/// Verifies that the new node, rather than another store, is listening at `address`.
 async fn probe(cluster: &Cluster, address: &str, incarnation: u64) -> Result<(), String> {
     let read = async { dial(address, PROBE_TIME, None).await?.read_u64().await };
     let cause = match timeout(PROBE_TIME, read).await {

@@ -1,4 +1,4 @@
-//! The new node's side of a join, and the check at its later starts.
+//! The new node's side of a join, and the membership check when it restarts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,17 +28,17 @@ use crate::pd::ReportQueue;
 
 /// How long a new node tries to reach the cluster.
 const JOIN_TIME: Duration = Duration::from_secs(60);
-/// Time for one request: the probe, an election, and the write.
+/// Timeout of one request, which covers the probe, an election and the write.
 const ATTEMPT_TIME: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A store's identity, and what its cluster has decided.
+/// A store's identity and its cluster's decisions.
 pub(crate) struct Joined {
     pub(crate) ident: StoreIdent,
     pub(crate) decisions: ClusterDecisions,
 }
 
-/// A node whose port is bound and not served yet.
+/// A node that has bound its port but is not serving yet.
 pub(crate) struct Joiner {
     pub(crate) options: NodeOptions,
     pub(crate) listener: TcpListener,
@@ -47,8 +47,9 @@ pub(crate) struct Joiner {
 }
 
 impl Joiner {
-    /// Asks the nodes of `--join`. `own` and `known` are from the data directory. With a store list there, the
-    /// node can start without a response, which gives `None`.
+    /// Calls `Join` on the nodes listed in `--join`. `own` and `known` come from the data
+    /// directory. If `known` has a store list, the node can start without a response, and `None` is
+    /// returned.
     pub(crate) async fn join(
         &self,
         own: Option<&StoreIdent>,
@@ -68,7 +69,7 @@ impl Joiner {
             is_restart: own.is_some(),
         };
         tokio::select! {
-            joined = self.ask(&request, own, known) => joined.map_err(NodeError::Refused),
+            joined = self.request_join(&request, own, known) => joined.map_err(NodeError::Refused),
             never = self.respond_to_probes(request.incarnation), if own.is_none() => match never {},
             () = interrupted, if known.stores.is_none() => Err(NodeError::Refused("interrupted: run the same command to join".to_owned())),
         }
@@ -77,14 +78,14 @@ impl Joiner {
     async fn respond_to_probes(&self, incarnation: u64) -> std::convert::Infallible {
         loop {
             match self.listener.accept().await {
-                // Eight bytes always fit into a new socket.
+                // Eight bytes always fit in a new socket's buffer, so this does not block.
                 Ok((mut socket, _)) => _ = socket.write_u64(incarnation).await,
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }
     }
 
-    async fn ask(
+    async fn request_join(
         &self,
         request: &JoinRequest,
         own: Option<&StoreIdent>,
@@ -98,7 +99,7 @@ impl Joiner {
                 "--join lists only this node: specify the address of a running node".to_owned(),
             );
         }
-        // A restart does not wait long, as the others may be starting, too.
+        // A restarting node waits only briefly, because the other nodes may be starting too.
         let time = if is_optional {
             self.options.config.transport.handshake_time
         } else {
@@ -113,7 +114,8 @@ impl Joiner {
             let mut refusal = None;
             while let Some((number, response)) = calls.next().await {
                 let address = &others[&number];
-                // Anything may listen at the address of a retired node. That must not keep a member down.
+                // An unrelated process may be listening at a retired node's address. Its errors
+                // must not prevent a member from starting.
                 let may_refuse = !is_optional || response.is_ok();
                 match response
                     .and_then(|response| accept(response, own, known, request.incarnation))
@@ -156,8 +158,8 @@ impl Joiner {
     }
 }
 
-/// Tells the nodes of `--join` where this one is, until it has caught up. The addresses in its store list may
-/// all be outdated.
+/// Announces this node's address to the nodes listed in `--join` until it has caught up, because
+/// all addresses in its store list may be outdated.
 pub(crate) async fn announce(
     options: NodeOptions,
     cluster: Arc<Cluster>,
@@ -194,7 +196,7 @@ pub(crate) async fn announce(
     }
 }
 
-/// An address book of the other nodes of `--join`, numbered from 1.
+/// Returns an address book of the other nodes listed in `--join`, numbered from 1.
 fn dialer(options: &NodeOptions, security: Option<Arc<Security>>) -> Cluster {
     let others = options
         .join
@@ -241,13 +243,14 @@ fn accept(
     known: &ClusterDecisions,
     incarnation: u64,
 ) -> Result<Joined, Status> {
-    let (told, decisions) = (
+    let (remote_ident, decisions) = (
         response.ident.unwrap_or_default(),
         response.decisions.unwrap_or_default(),
     );
-    let ident = own.unwrap_or(&told).clone();
+    let ident = own.unwrap_or(&remote_ident).clone();
     let standing = standing(&decisions, ident.store_id, incarnation);
-    // The sole bootstrap node may have lost its data. This node must start, as its greeting stops that one.
+    // The only bootstrap node may have lost its data. This node must still start, because its
+    // handshake is what makes the wiped node stop.
     if let [first] = ident.initial_stores[..]
         && first != ident.store_id
         && contradict(known, &decisions)
@@ -261,8 +264,8 @@ fn accept(
             )));
         }
     }
-    // Clusters that were bootstrapped with the same flags have the same id, but other incarnations.
-    if told.cluster_id != ident.cluster_id
+    // Clusters bootstrapped with the same flags have the same ID but different incarnations.
+    if remote_ident.cluster_id != ident.cluster_id
         || standing == Standing::Superseded
         || contradict(known, &decisions)
     {

@@ -1,11 +1,14 @@
-//! How a node becomes a store of a running cluster, and how it finds out that it is not one.
+//! How a node joins a running cluster as a store, and how it detects that it is not a member.
 //!
-//! Ask     The new node draws an incarnation and calls `Join` on a member (`join`).
-//! Probe   That member connects to the advertised address and must read the incarnation there (`admit`).
-//! Record  The leader of region 1 adds the store to the list, as joining.
-//! Start   The node syncs its identity and the list, and starts without replicas. Its first report makes it up.
+//! 1. The new node generates an incarnation and calls `Join` on a member (`join`).
+//! 2. The member connects to the advertised address, and must read the same incarnation from it
+//!    (`admit`).
+//! 3. The leader of region 1 adds the store to the list, in the joining state.
+//! 4. The node syncs its identity and the list, and starts without replicas. Its first report marks
+//!    it as up.
 //!
-//! A node that is interrupted before it has an identity asks again, and takes over the joining record.
+//! A node that is interrupted before it has an identity calls `Join` again, and takes over the
+//! joining record.
 
 mod admit;
 mod join;
@@ -19,21 +22,21 @@ use strata_scheduler::{find_record, set_level};
 use crate::config::options::NodeOptions;
 use crate::pd::TIKV_VERSION;
 
-pub(crate) use admit::{admit, name_old_store};
+pub(crate) use admit::{admit, explain_unimplemented};
 pub(crate) use join::{Joined, Joiner, announce};
 
-/// What a store list says of a data directory.
+/// The status of a data directory according to a store list.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     Listed,
-    /// The list is missing, older than the store's join, or of another cluster.
+    /// The list is missing, predates the store's join, or belongs to another cluster.
     Unlisted,
-    /// Another data directory has served under its id.
+    /// Another data directory has served under the same store ID.
     Superseded,
 }
 
-pub(crate) fn standing(told: &ClusterDecisions, store_id: u64, incarnation: u64) -> Standing {
-    match told
+pub(crate) fn standing(remote: &ClusterDecisions, store_id: u64, incarnation: u64) -> Standing {
+    match remote
         .stores
         .as_ref()
         .and_then(|list| find_record(list, store_id))
@@ -44,9 +47,9 @@ pub(crate) fn standing(told: &ClusterDecisions, store_id: u64, incarnation: u64)
     }
 }
 
-/// True if two store lists cannot be of the same cluster.
-pub(crate) fn contradict(known: &ClusterDecisions, told: &ClusterDecisions) -> bool {
-    let lists = known.stores.as_ref().zip(told.stores.as_ref());
+/// Returns whether the two store lists must belong to different clusters.
+pub(crate) fn contradict(known: &ClusterDecisions, remote: &ClusterDecisions) -> bool {
+    let lists = known.stores.as_ref().zip(remote.stores.as_ref());
     if lists.is_some_and(|(own, other)| own.client_cluster_id != other.client_cluster_id) {
         return true;
     }
@@ -59,12 +62,12 @@ pub(crate) fn contradict(known: &ClusterDecisions, told: &ClusterDecisions) -> b
                 .as_ref()
                 .filter(|store| store.node_state() != NodeState::Preparing);
             served.is_some_and(|store| {
-                standing(told, store.id, record.incarnation) == Standing::Superseded
+                standing(remote, store.id, record.incarnation) == Standing::Superseded
             })
         })
 }
 
-/// This node as it describes itself to the scheduler.
+/// Returns the store record that this node reports to the scheduler.
 pub(crate) fn own_store(options: &NodeOptions) -> Store {
     let address = options.advertised().to_owned();
     let mut store = Store {

@@ -1,7 +1,8 @@
-//! Keeps a wiped bootstrap node from serving an empty cluster under the id of its old one.
+//! Prevents a wiped bootstrap node from serving an empty cluster under its old cluster's ID.
 //!
-//! The sole bootstrap node of a cluster asks nobody before it serves, and learns the truth only when another
-//! store dials it. A marker file then keeps its supervisor from starting it again and again.
+//! A cluster's only bootstrap node serves without contacting other stores, so it learns that it was
+//! wiped only when another store connects. A marker file then makes it refuse to start when its
+//! supervisor restarts it.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ const MARKER: &str = "SUPERSEDED";
 
 /// Marks the data directory, and returns the error with which the node exits.
 pub(crate) fn mark(data_dir: &Path) -> NodeError {
-    // Without the marker, the next start finds out in the same way as this one.
+    // If this fails, the next start detects the problem again from a handshake.
     let _ = std::fs::write(data_dir.join(MARKER), "");
     refusal(data_dir)
 }

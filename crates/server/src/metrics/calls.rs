@@ -1,7 +1,7 @@
-//! Counts the calls of clients with their outcomes and durations.
+//! Records the outcomes and durations of client calls.
 //!
-//! They are in one histogram by call and outcome. The metric of earlier releases, which has two outcomes
-//! and no bound above 2.5 seconds, is derived from it.
+//! One histogram is labelled by call and outcome. The histogram of earlier releases, which has two
+//! outcomes and no bucket above 2.5 seconds, is derived from it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use prometheus::{HistogramOpts, HistogramVec};
 
 use super::store::{family, label};
 
-/// Bounds in seconds, up to a minute.
+/// Upper bounds of the buckets, in seconds.
 const SECONDS: &[f64] = &[
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 30.0, 60.0,
 ];
-/// Bounds that the family of released versions has.
+/// Number of buckets in the histogram of earlier releases.
 const RELEASED_BOUNDS: usize = 14;
 const _: () = assert!(RELEASED_BOUNDS <= SECONDS.len());
 const RELEASED_NAME: &str = "strata_call_duration_seconds";
@@ -26,44 +26,45 @@ const RELEASED_HELP: &str = "Request latency, by method and result.";
 /// Outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It was executed.
+    /// The call was executed.
     Served,
-    /// The client has to ask another replica, or to look the region up again.
+    /// The client must try another replica, or look up the region again.
     Redirected,
-    /// There was no room for it: the client tries again later.
+    /// The node had no capacity for the call, so the client retries later.
     Busy,
-    /// It failed, or could never be served.
+    /// The call failed or was invalid.
     Failed,
-    /// The client went away before there was an answer.
-    GivenUp,
+    /// The client cancelled the call before the response was ready.
+    Cancelled,
 }
 
 impl Outcome {
-    /// Its label.
+    /// Returns the value of the `outcome` label.
     fn name(self) -> &'static str {
         match self {
             Outcome::Served => "served",
             Outcome::Redirected => "redirected",
             Outcome::Busy => "busy",
             Outcome::Failed => "failed",
-            Outcome::GivenUp => "given_up",
+            Outcome::Cancelled => "given_up",
         }
     }
 }
 
-/// All calls since the start, of every kind.
+/// Totals of all calls since startup, across methods.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct CallTotals {
     /// Calls that have ended.
     pub(crate) calls: u64,
-    /// Those that were neither served nor sent elsewhere.
+    /// Calls that were neither served nor redirected.
     pub(crate) failures: u64,
-    /// Of those that were served: upper bounds in seconds, each with the number up to it.
+    /// Latency of the served calls, as pairs of an upper bound in seconds and a cumulative count.
     pub(crate) served: Vec<(f64, u64)>,
 }
 
 impl CallTotals {
-    /// The time within which 99 of 100 calls were served since `earlier`; 0 if there were none.
+    /// Returns the 99th percentile latency of the calls served since `earlier`, or 0 if there were
+    /// none.
     pub(crate) fn p99_since(&self, earlier: &CallTotals) -> f64 {
         let before = |place: usize| earlier.served.get(place).map_or(0, |(_, count)| *count);
         let counts = self.served.iter().enumerate();
@@ -78,7 +79,7 @@ impl CallTotals {
     }
 }
 
-/// See the module.
+/// A collector for the call histogram and its released equivalent.
 #[derive(Clone)]
 pub(super) struct CallMetrics {
     calls: HistogramVec,
@@ -162,7 +163,7 @@ fn value_of<'a>(metric: &'a Metric, name: &str) -> &'a str {
         .map_or("", |label| label.value())
 }
 
-/// The family as released versions have it.
+/// Derives the histogram of earlier releases from `calls`.
 fn released(calls: &MetricFamily) -> MetricFamily {
     let mut merged: BTreeMap<(String, &str), Histogram> = BTreeMap::new();
     for metric in calls.get_metric() {
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_tell_failures_and_the_time_of_all_but_one_in_a_hundred() {
+    fn totals_report_failures_and_p99_latency() {
         let metrics = CallMetrics::new();
         metrics.record("a", Outcome::Served, millis(20_000));
         let earlier = metrics.totals();
@@ -227,19 +228,19 @@ mod tests {
         metrics.record("b", Outcome::Served, millis(700));
         metrics.record("b", Outcome::Redirected, millis(1));
         metrics.record("b", Outcome::Busy, millis(1));
-        metrics.record("b", Outcome::GivenUp, millis(1));
+        metrics.record("b", Outcome::Cancelled, millis(1));
         let totals = metrics.totals();
         assert_eq!((totals.calls, totals.failures), (104, 2));
         assert_eq!(totals.p99_since(&earlier), 0.005);
     }
 
     #[test]
-    fn released_family_has_its_two_results_and_its_bounds() {
+    fn released_histogram_keeps_its_labels_and_buckets() {
         let metrics = CallMetrics::new();
         metrics.record("a", Outcome::Served, millis(4));
         metrics.record("a", Outcome::Busy, millis(4));
         metrics.record("a", Outcome::Failed, millis(9000));
-        metrics.record("a", Outcome::GivenUp, millis(4));
+        metrics.record("a", Outcome::Cancelled, millis(4));
         let families = metrics.collect();
         let released = &families[1];
         assert_eq!(released.name(), RELEASED_NAME);

@@ -1,8 +1,8 @@
-//! What a node counts and measures, and the text that `GET /metrics` answers.
+//! The node's metrics, and the response to `GET /metrics`.
 //!
-//! Calls of clients are in [`calls`], what the store counts is put into Prometheus' form by [`store`],
-//! transactions are in [`txn`], and the figures of the whole node come from its
-//! [`overview`](crate::overview). Names of released versions stay.
+//! [`calls`] measures client calls, [`store`] converts the store's counters to Prometheus format,
+//! and [`txn`] does the same for transactions. Node-wide gauges are set by the
+//! [`overview`](crate::overview). Released metric names must not change.
 
 mod calls;
 mod store;
@@ -22,7 +22,7 @@ use calls::CallMetrics;
 pub(crate) use calls::{CallTotals, Outcome};
 pub(crate) use txn::render_txn;
 
-/// Gauges of the whole node, each with its meaning.
+/// Names and help texts of the node-wide gauges.
 const NODE_GAUGES: [(&str, &str); 12] = [
     ("strata_regions", "Regions with a replica on this node."),
     (
@@ -74,7 +74,7 @@ const NODE_GAUGES: [(&str, &str); 12] = [
     ),
 ];
 
-/// Gauges of each engine, each with its meaning.
+/// Names and help texts of the per-engine gauges.
 const ENGINE_GAUGES: [(&str, &str); 4] = [
     ("strata_engine_flushes", "Memtable flushes in progress."),
     ("strata_engine_compactions", "Compactions in progress."),
@@ -85,16 +85,16 @@ const ENGINE_GAUGES: [(&str, &str); 4] = [
     ),
 ];
 
-fn place_of(gauges: &[(&str, &str)], name: &str) -> usize {
+fn index_of(gauges: &[(&str, &str)], name: &str) -> usize {
     let place = gauges.iter().position(|(known, _)| *known == name);
     place.unwrap_or_else(|| panic!("{name} is not a gauge"))
 }
 
-/// A single call.
+/// One sampled call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallSample {
     pub(crate) call: &'static str,
-    /// Until its answer.
+    /// Time until the response was ready.
     pub(crate) took: Duration,
 }
 
@@ -103,51 +103,51 @@ pub(crate) struct ServerMetrics {
     registry: Registry,
     calls: CallMetrics,
     samples: Samples<CallSample>,
-    /// Bytes that this process has had written to disks.
+    /// Bytes that this process has written to disk.
     pub(crate) disk_written: prometheus::Counter,
-    /// Time in which each engine held writers up.
+    /// Time for which each engine has stalled writes.
     pub(crate) engine_stalled: CounterVec,
-    /// Of the whole node, by name; see [`NODE_GAUGES`].
+    /// Node-wide gauges, in the order of [`NODE_GAUGES`].
     node: Vec<Gauge>,
-    /// Of each engine, by name; see [`ENGINE_GAUGES`].
+    /// Per-engine gauges, in the order of [`ENGINE_GAUGES`].
     engines: Vec<GaugeVec>,
-    /// 1 for each kind of finding that there is.
+    /// 1 for each kind of finding that is currently present.
     findings: IntGaugeVec,
     /// Raft messages dropped because the queue to a store was full.
     pub(crate) transport_dropped_full: IntCounter,
     /// Raft messages dropped because the connection to a store was lost.
     pub(crate) transport_dropped_lost: IntCounter,
-    /// Raft messages refused because they did not come from or go to the stores named.
+    /// Raft messages rejected because their sender or recipient did not match the connection.
     pub(crate) transport_refused: IntCounter,
     /// Frames sent to other stores.
     pub(crate) transport_frames: IntCounter,
-    /// Snapshots that another store has whole.
+    /// Snapshots that another store received completely.
     pub(crate) snapshots_sent: IntCounter,
-    /// Snapshots that were given up.
+    /// Snapshot transfers that were abandoned.
     pub(crate) snapshots_send_failed: IntCounter,
-    /// Chunks of snapshots sent, those of broken streams among them.
+    /// Snapshot chunks sent, including those on interrupted streams.
     pub(crate) snapshot_chunks_sent: IntCounter,
-    /// Streams of snapshots that ended early and had a successor.
+    /// Snapshot streams that were interrupted and retried.
     pub(crate) snapshot_streams_broken: IntCounter,
-    /// Snapshots that are whole here.
+    /// Snapshots that this store received completely.
     pub(crate) snapshots_received: IntCounter,
-    /// Streams of snapshots that this node ended with a refusal.
+    /// Snapshot streams that this node rejected.
     pub(crate) snapshots_refused: IntCounter,
-    /// Connections that broke off, or spoke neither HTTP nor as a store does.
+    /// Connections that failed, or used neither HTTP nor the store protocol.
     pub(crate) connections_failed: IntCounter,
     /// Connections closed because too many were open.
     pub(crate) connections_refused: IntCounter,
     /// Requests that waited for memory before they were read.
     pub(crate) request_memory_waits: IntCounter,
-    /// Reads that waited for the memory for their responses.
+    /// Reads that waited for memory for their responses.
     pub(crate) response_memory_waits: IntCounter,
-    /// Bytes per second to which writes are throttled; 0: they are not.
+    /// The write rate limit in bytes per second, or 0 if writes are not throttled.
     pub(crate) write_rate_limit: Gauge,
-    /// Steps of the wall clock by more than a minute.
+    /// Wall clock jumps of more than a minute.
     pub(crate) wall_clock_steps: IntCounter,
-    /// How far the wall clock is ahead of most other stores', in seconds.
+    /// How far the wall clock is ahead of most other stores, in seconds.
     pub(crate) wall_clock_ahead: Gauge,
-    /// How long syncs of the raft log take, in seconds.
+    /// Latency of Raft log syncs, in seconds.
     pub(crate) log_sync_seconds: Gauge,
     /// A vector without labels, so that the series is absent, not 0, on a node without TLS.
     pub(crate) certificate_expiry: GaugeVec,
@@ -315,7 +315,7 @@ impl ServerMetrics {
     /// # Panics
     /// If the name is not in [`NODE_GAUGES`].
     pub(crate) fn set(&self, name: &str, value: f64) {
-        self.node[place_of(&NODE_GAUGES, name)].set(value);
+        self.node[index_of(&NODE_GAUGES, name)].set(value);
     }
 
     /// Sets a gauge of an engine.
@@ -323,17 +323,17 @@ impl ServerMetrics {
     /// # Panics
     /// If the name is not in [`ENGINE_GAUGES`].
     pub(crate) fn set_of_engine(&self, name: &str, engine: &str, value: f64) {
-        let gauge = &self.engines[place_of(&ENGINE_GAUGES, name)];
+        let gauge = &self.engines[index_of(&ENGINE_GAUGES, name)];
         gauge.with_label_values(&[engine]).set(value);
     }
 
-    /// Sets whether there are findings of a kind.
-    pub(crate) fn set_finding(&self, kind: &str, is_there: bool) {
+    /// Sets whether there is a finding of this kind.
+    pub(crate) fn set_finding(&self, kind: &str, is_present: bool) {
         let gauge = self.findings.with_label_values(&[kind]);
-        gauge.set(i64::from(is_there));
+        gauge.set(i64::from(is_present));
     }
 
-    /// Begins to time a call for a region, as its client knows it.
+    /// Starts timing a call. `region_id` is the region that the client specified.
     pub(crate) fn call(&self, method: &'static str, region_id: u64) -> CallTimer<'_> {
         CallTimer {
             metrics: self,
@@ -344,7 +344,7 @@ impl ServerMetrics {
         }
     }
 
-    /// Counts a call that was begun then and has ended now.
+    /// Records a call that started at `begun` and has just ended.
     pub(crate) fn ended(
         &self,
         call: &'static str,
@@ -358,17 +358,17 @@ impl ServerMetrics {
         self.samples.note(1, took, sample);
     }
 
-    /// Single calls for a region that were kept, the oldest first.
+    /// Returns the sampled calls for a region, oldest first.
     pub(crate) fn samples_of(&self, region_id: u64) -> Vec<CallSample> {
         self.samples.of_region(region_id)
     }
 
-    /// All calls since the start.
+    /// Returns the totals of all calls since startup.
     pub(crate) fn call_totals(&self) -> CallTotals {
         self.calls.totals()
     }
 
-    /// Everything in Prometheus' text form.
+    /// Renders all metrics in Prometheus text format.
     pub(crate) fn render(&self, store: &StoreMetrics) -> String {
         let mut families = self.registry.gather();
         families.extend(store::families(store));
@@ -390,7 +390,8 @@ fn encode(families: &[MetricFamily]) -> String {
     String::from_utf8(bytes).unwrap_or_default()
 }
 
-/// A copy, under the conventional name, of a counter that was released without the `_total` suffix.
+/// If a counter was released without the conventional `_total` suffix, returns a copy with that
+/// suffix.
 fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
     if family.get_field_type() != MetricType::COUNTER || family.name().ends_with("_total") {
         return None;
@@ -400,7 +401,7 @@ fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
     Some(alias)
 }
 
-/// Times one call; one that is dropped unfinished was given up by its client.
+/// Times one call. If the timer is dropped unfinished, the call counts as cancelled by the client.
 pub(crate) struct CallTimer<'a> {
     metrics: &'a ServerMetrics,
     method: &'static str,
@@ -410,7 +411,7 @@ pub(crate) struct CallTimer<'a> {
 }
 
 impl CallTimer<'_> {
-    /// The call is answered.
+    /// Records that the call has completed with `outcome`.
     pub(crate) fn finish(mut self, outcome: Outcome) {
         self.is_finished = true;
         self.metrics
@@ -421,7 +422,7 @@ impl CallTimer<'_> {
 impl Drop for CallTimer<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
-            let outcome = Outcome::GivenUp;
+            let outcome = Outcome::Cancelled;
             self.metrics
                 .ended(self.method, self.region_id, outcome, self.begun);
         }

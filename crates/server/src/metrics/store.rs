@@ -1,9 +1,9 @@
-//! What the store counts, in Prometheus' form.
+//! Converts the store's metrics to Prometheus format.
 
 use prometheus::proto::{Bucket, Counter, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use strata_raftstore::{HistogramSnapshot, StoreMetrics};
 
-/// All counters and histograms of the store.
+/// Returns all of the store's counters and histograms.
 pub(super) fn families(store: &StoreMetrics) -> Vec<MetricFamily> {
     let counters = store.snapshot().into_iter();
     let counters =
@@ -11,7 +11,7 @@ pub(super) fn families(store: &StoreMetrics) -> Vec<MetricFamily> {
     counters.chain([stages(store)]).collect()
 }
 
-/// A counter without labels.
+/// Builds a counter without labels.
 pub(super) fn counter(name: &str, help: &str, value: u64) -> MetricFamily {
     let mut counter = Counter::default();
     counter.set_value(value as f64);
@@ -20,7 +20,6 @@ pub(super) fn counter(name: &str, help: &str, value: u64) -> MetricFamily {
     family(name, help, MetricType::COUNTER, vec![metric])
 }
 
-/// A family of metrics.
 pub(super) fn family(
     name: &str,
     help: &str,
@@ -35,7 +34,6 @@ pub(super) fn family(
     family
 }
 
-/// A label.
 pub(super) fn label(name: &str, value: &str) -> LabelPair {
     let mut label = LabelPair::default();
     label.set_name(name.to_owned());
@@ -43,7 +41,7 @@ pub(super) fn label(name: &str, value: &str) -> LabelPair {
     label
 }
 
-/// The histograms of the stages of writes.
+/// Returns the latency histograms of the write stages.
 fn stages(store: &StoreMetrics) -> MetricFamily {
     let stages = store.write_stages.each().into_iter();
     let metrics = stages.map(|(stage, histogram)| {
@@ -81,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stages_of_writes_are_histograms_of_one_family() {
+    fn write_stages_are_histograms_of_one_family() {
         let store = StoreMetrics::default();
         for (stage, histogram) in store.write_stages.each() {
             if stage == "commit" {
@@ -94,7 +92,8 @@ mod tests {
             .lines()
             .skip_while(|line| *line != "# TYPE strata_store_write_stage_seconds histogram")
             .collect();
-        // 20 bounds and the one without, sum and count; nothing of others in between.
+        // Each of the nine stages has 20 buckets, `+Inf`, a sum and a count, with no other metric
+        // in between.
         let family = &family[..1 + 9 * 23];
         let name = "strata_store_write_stage_seconds";
         assert!(family[1..].iter().all(|line| line.starts_with(name)));

@@ -1,11 +1,11 @@
-//! What the transaction service counts, in Prometheus' form.
+//! Converts the transaction service's metrics to Prometheus format.
 
 use prometheus::proto::{Counter, Gauge, Metric, MetricFamily, MetricType};
 use strata_txn::{SafePoints, Timestamp, TxnMetrics, TxnService};
 
 use super::store::{counter, family, label};
 
-/// The metrics of transactions and their garbage collection, in Prometheus' text form.
+/// Renders the metrics of transactions and garbage collection in Prometheus text format.
 pub(crate) fn render_txn(txn: &TxnService) -> String {
     super::encode(&families(
         txn.metrics(),
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_seconds_and_counters_end_in_total() {
+    fn durations_are_in_seconds_and_counter_names_end_in_total() {
         let metrics = TxnMetrics::default();
         metrics.async_prewrites.add(2);
         metrics.lock_wait_micros.add(1_500_000);

@@ -1,7 +1,8 @@
 //! Structured log lines, written to standard error by their own thread.
 //!
-//! A slow reader of the log must not stall the node, so lines beyond the queue are dropped and counted.
-//! The exception is a critical line: the process aborts after it, so its caller waits until it is written.
+//! A slow reader of the log must not stall the node, so lines beyond the queue are dropped and
+//! counted. The exception is a critical line: the process aborts after it, so its caller waits
+//! until it is written.
 
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use strata_raftstore::Counter;
 
 use crate::config::{LogConfig, LogFormat, LogLevel};
 
-/// Longest wait for the last lines of a process, in case nobody reads the log.
+/// Maximum time to wait for the last lines to be written, in case nothing reads the log.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 5 });
 
-/// Creates the logger of a node. A node that joins learns its id later.
+/// Creates a node's logger. `store_id` is shared because a joining node learns its ID later.
 pub(crate) fn logger(
     config: &LogConfig,
     store_id: Arc<AtomicU64>,
@@ -42,7 +43,8 @@ enum Task {
     Confirm(Sender<()>),
 }
 
-/// `slog_async::Async` can neither wait for a line nor tell its caller that it dropped one.
+/// A bounded log queue. `slog_async::Async` is not used, because it can neither wait until a line
+/// is written nor report a dropped line to its caller.
 struct Queue {
     tasks: Sender<Task>,
     dropped: Arc<Counter>,
@@ -50,7 +52,7 @@ struct Queue {
 
 impl Queue {
     fn new(config: &LogConfig, output: impl Write + Send + 'static, dropped: Arc<Counter>) -> Self {
-        // Both formats buffer a line, so that an abort or another writer does not cut it.
+        // Both formats buffer whole lines, so that an abort or another writer cannot split a line.
         let drain: Box<dyn Drain<Ok = (), Err = std::io::Error> + Send> = match config.format {
             LogFormat::Text => {
                 let text = slog_term::FullFormat::new(slog_term::PlainSyncDecorator::new(output));
@@ -66,7 +68,8 @@ impl Queue {
         std::thread::spawn(move || {
             for task in queued {
                 match task {
-                    // The log continues after an error: a full disk may get space again.
+                    // Keep logging after an error, because space may become available on a full
+                    // disk.
                     Task::Write(line) => line.log_to(&drain).unwrap_or_else(|_| failed.increment()),
                     Task::Confirm(written) => drop(written),
                 }
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn critical_line_is_written_whole_behind_a_full_queue() {
+    fn critical_line_is_written_even_if_the_queue_is_full() {
         for format in [LogFormat::Text, LogFormat::Json] {
             let (logger, output, dropped) = start(format);
             let stalled = output.0.lock();

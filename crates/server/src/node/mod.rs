@@ -1,14 +1,16 @@
-//! One storage node from start to stop.
+//! The lifecycle of a storage node.
 //!
-//! Start  Checks the options, binds the port and opens the data folder, in this order, so that an early
-//!        refusal leaves the folder untouched. Then starts the store with its threads, and last the
-//!        services.
-//! Run    Until the caller's `shutdown` completes. A broken invariant in the store or a failed disk ends the
-//!        process.
-//! Stop   In two stages within `server.shutdown-time`. The first takes half of that at most: the node
-//!        reports that it does not serve and transfers its leaders to other stores, and still answers all
-//!        calls. In the second, streams end, calls under way complete, the store stops and makes its
-//!        engines durable.
+//! At startup, the node checks the options, binds the port and opens the data directory, in that
+//! order, so that an early failure leaves the directory untouched. It then starts the store and its
+//! threads, and finally the services.
+//!
+//! The node runs until the caller's `shutdown` future completes. A broken invariant in the store or
+//! a disk failure terminates the process.
+//!
+//! Shutdown has two stages, within `server.shutdown-time`. In the first, which takes at most half
+//! of that time, the node reports that it is not serving and transfers its leaders, but still
+//! responds to all calls. In the second, streams are closed, in-flight calls complete, and the
+//! store stops and makes its engines durable.
 
 pub(crate) mod logging;
 pub(crate) mod open;
@@ -66,15 +68,15 @@ use crate::transport::{
     SnapshotLink, SnapshotStreams,
 };
 
-/// Pause between two log lines that name the stores for which admission waits.
+/// Interval between log lines that list the stores that admission is waiting for.
 const ADMISSION_LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// Pause between two checks of the certificate files while the node starts.
+/// Interval between checks of the certificate files during startup.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs a node until `shutdown` completes, then stops it in order.
+/// Runs a node until `shutdown` completes, then stops it gracefully.
 ///
 /// # Errors
-/// [`NodeError`] with its exit code and the one line for standard error.
+/// A [`NodeError`], which provides the exit code and a one-line message for standard error.
 pub async fn run(
     options: NodeOptions,
     shutdown: impl Future<Output = ()> + Send + 'static,
@@ -82,8 +84,8 @@ pub async fn run(
     run_until(options, Box::pin(shutdown)).await
 }
 
-/// Not generic, and boxed on both sides: every program that calls a generic function compiles it anew, and
-/// with it the whole node.
+/// A non-generic version of `run` with boxed futures. Otherwise, every binary that calls `run`
+/// would compile the whole node again.
 fn run_until(
     options: NodeOptions,
     shutdown: BoxFuture<'static, ()>,
@@ -113,7 +115,8 @@ async fn open_and_serve(
         let expiry = metrics.certificate_expiry.clone();
         Arc::new(CertificateMonitor::new(security, expiry, logger.clone()))
     });
-    // Joining fails until a defect of the certificate is fixed. Later, the overview checks it.
+    // A defective certificate blocks joining, so keep checking for a fixed one. After startup, the
+    // overview takes over these checks.
     let mut early_checks = JoinSet::new();
     if let Some(monitor) = certificates.clone() {
         monitor.check(Duration::from_millis(wall_clock_ms()));
@@ -164,7 +167,7 @@ async fn keep_checking(monitor: Arc<CertificateMonitor>) {
     }
 }
 
-/// A node whose store runs and whose port is not served yet.
+/// A node whose store is running, but which is not serving its port yet.
 struct Node {
     ident: StoreIdent,
     data_dir: PathBuf,
@@ -211,7 +214,7 @@ impl Node {
             persist_admission,
             mark_level,
         } = opened;
-        info!(logger, "starting"; "program" => &options.program,
+        info!(logger, "starting"; "program" => &options.build,
             "cluster" => format!("{:016x}", ident.cluster_id),
             "incarnation" => format!("{:016x}", ident.incarnation),
             "admitted" => ident.admitted, "raft_engine" => %raft_engine);
@@ -219,9 +222,9 @@ impl Node {
             info!(logger, "truncated an incomplete write that a crash left at the end of the Raft log";
                 "place" => %place);
         }
-        let decisions = open::decisions_in(&engines.kv, &ident, mark_level)?;
+        let decisions = open::load_decisions(&engines.kv, &ident, mark_level)?;
         let cluster = cluster_of(options, &ident, security, decisions);
-        let incarnations = open::incarnations_in(&engines.kv)?;
+        let incarnations = open::load_incarnations(&engines.kv)?;
         let admission = Arc::new(Admission::new(
             ident.admitted,
             cluster.others(),
@@ -333,7 +336,7 @@ impl Node {
             locator: self.locator.clone(),
             wall_clocks: self.wall_clocks.clone(),
             reserve_bytes: self.config.store.reserve_space.0,
-            program: options.program.clone(),
+            build: options.build.clone(),
             txn: self.txn.clone(),
             gc: GcOptions {
                 life_time: self.config.gc.life_time,
@@ -342,7 +345,7 @@ impl Node {
         };
         let overview = self
             .overview
-            .start(sources, &self.stop.subscribe(), http::draw);
+            .start(sources, &self.stop.subscribe(), http::render);
         let overview = overview.map_err(|error| {
             NodeError::Refused(format!(
                 "cannot start a thread: {error}; raise the process's thread limit"
@@ -460,7 +463,8 @@ impl Node {
         info!(self.logger, "serving";
             "address" => self.cluster.address(self.cluster.store_id).unwrap_or_default());
         let serving = tokio::spawn(server.run(listener));
-        // Any other store was vouched for before it served, so the stranger is the one that greets it.
+        // Only a sole bootstrap node can be superseded. Any other store was admitted by its cluster
+        // before it served, so the connecting store must be the foreign one.
         let is_superseded = async {
             self.cluster.superseded().await;
             self.ident.initial_stores == [self.ident.store_id]
@@ -486,7 +490,7 @@ impl Node {
                 "shutdown timed out: a disk may be unresponsive"
             );
         }
-        // Calls that are still under way are cut when the process ends.
+        // Calls that are still in flight are aborted when the process exits.
         let _ = timeout_at(now + time, serving).await;
         let store = self.store;
         spawn_blocking(move || store.shutdown())
@@ -497,7 +501,7 @@ impl Node {
     }
 }
 
-/// This node and its address book, from the command line.
+/// Builds this node's identity and address book from the command line.
 fn cluster_of(
     options: &NodeOptions,
     ident: &StoreIdent,
@@ -518,7 +522,7 @@ fn cluster_of(
     Arc::new(cluster.with_security(security).with_decisions(decisions))
 }
 
-/// Loads all regions and starts the store's threads, away from the network's threads.
+/// Loads all regions and starts the store's threads, without blocking the network threads.
 async fn start_store<E: SnapshotEngine>(
     store_id: u64,
     settings: StoreOptions,
@@ -532,24 +536,24 @@ async fn start_store<E: SnapshotEngine>(
         .map_err(|error| NodeError::Refused(error.to_string()))
 }
 
-/// Tells the leader of region 1, if that is this node, which stores live.
+/// Reports which stores are reachable to the scheduler's leader, if it runs on this node.
 struct LeaderLiveness(Arc<Locator>);
 
 impl Liveness for LeaderLiveness {
     fn connected(&self, store_id: u64) {
-        if let Some(leadership) = self.0.leading() {
-            leadership.on_connected(store_id);
+        if let Some(scheduler) = self.0.leading() {
+            scheduler.on_connected(store_id);
         }
     }
 
     fn refused(&self, store_id: u64) {
-        if let Some(leadership) = self.0.leading() {
-            leadership.on_refused(store_id);
+        if let Some(scheduler) = self.0.leading() {
+            scheduler.on_refused(store_id);
         }
     }
 }
 
-/// Logs the stores for which admission waits, until this store is admitted or the node stops.
+/// Logs the stores that admission is waiting for, until this store is admitted or the node stops.
 async fn log_missing(
     admission: Arc<Admission>,
     logger: Logger,

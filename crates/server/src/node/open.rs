@@ -1,7 +1,7 @@
-//! Opening the data folder: a new one is bootstrapped or joins a cluster, an initialised one must agree.
+//! Opens the data directory. A new directory is bootstrapped or joins a cluster.
 //!
-//! An initialised folder holds the identity and layout. The command line must name the same store and the
-//! same initial ids, and only adds addresses.
+//! An initialised directory holds the store's identity and layout. The command line must name the
+//! same store and the same initial store IDs, and contributes only the addresses.
 
 use std::fs::File;
 use std::io::Read;
@@ -21,7 +21,7 @@ use strata_storage::{
     RaftEngineKind, WalDamage, WriteBatch, keys,
 };
 
-use crate::cluster::decisions::{Decisions, together};
+use crate::cluster::decisions::{Decisions, merge_decisions};
 use crate::config::ApiV1;
 use crate::config::file_limit;
 use crate::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
@@ -29,42 +29,42 @@ use crate::config::settings::engine_options;
 use crate::membership::{Joined, superseded};
 use crate::transport::Incarnations;
 
-/// A store's engines with what the node needs to know and write of its identity.
+/// An opened data directory: its engines, its identity, and callbacks that update it.
 pub(crate) struct Opened<E: SnapshotEngine> {
     pub(crate) engines: Engines<E>,
     pub(crate) snapshots: SnapshotManager<E::Files>,
     pub(crate) ident: StoreIdent,
-    /// What the raft engine is.
+    /// The kind of Raft engine in use.
     pub(crate) raft_engine: RaftEngineKind,
-    /// Where its log was cut off, if a crash had left an unfinished write at its end.
+    /// Where the Raft engine's log was truncated, if a crash left an incomplete write at its end.
     pub(crate) truncated_at: Option<WalDamage>,
-    /// Regions as the cluster began, region 1 among them.
+    /// The cluster's initial regions, including region 1.
     pub(crate) layout: Vec<Region>,
-    /// Syncs that the store is admitted.
+    /// Durably records that the store is admitted.
     pub(crate) persist_admission: WriteDataDir,
-    /// Syncs the folder's format for a cluster level.
+    /// Durably marks the directory's format with a cluster level.
     pub(crate) mark_level: MarkLevel,
 }
 
 /// See [`DataDir::mark_level`].
 pub(crate) type MarkLevel = Box<dyn Fn(u64) -> Result<(), String> + Send + Sync>;
 
-/// Writes something to the data folder so that it survives a power cut.
+/// Makes a durable change to the data directory.
 pub(crate) type WriteDataDir = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// Opens the folder of the options, and bootstraps it if it is new. Blocks. `small_disk_bytes`: see
-/// [`EngineOptions`](strata_storage::EngineOptions). With `--join`, `join` asks the cluster; it gets
-/// the identity and the decisions in the folder.
+/// Opens the data directory, and bootstraps it if it is new. Blocks. For `small_disk_bytes`, see
+/// [`EngineOptions`](strata_storage::EngineOptions). With `--join`, the `join` callback contacts
+/// the cluster, given the identity and decisions found in the directory.
 ///
 /// # Errors
-/// One line that says why the folder is refused.
+/// The directory cannot be used, or the join failed.
 pub(crate) fn open(
     options: &NodeOptions,
     small_disk_bytes: Option<u64>,
     join: impl FnOnce(Option<&StoreIdent>, &ClusterDecisions) -> Result<Option<Joined>, NodeError>,
 ) -> Result<Opened<DiskEngine>, NodeError> {
     let refuse = |error: &dyn std::fmt::Display| NodeError::Refused(error.to_string());
-    // `file_limit::fit` logs a failure later; the engines may open all the same.
+    // `file_limit::fit` logs any failure later. The engines may still open.
     let _ = file_limit::raise();
     let initial: Vec<u64> = options.initial_cluster.keys().copied().collect();
     let expected = ExpectedIdentity {
@@ -81,9 +81,9 @@ pub(crate) fn open(
         let known = read_decisions(&dir.engines().kv)?;
         if let Some(Joined { ident, decisions }) = join(dir.ident(), &known)? {
             let decisions = ClusterDecisions {
-                // A store that joins must not make a new cluster look old.
+                // Merging with a joining store's empty decisions would wrongly clear this flag.
                 is_new_cluster: decisions.is_new_cluster,
-                ..together(&known, &decisions).map_err(NodeError::Refused)?
+                ..merge_decisions(&known, &decisions).map_err(NodeError::Refused)?
             };
             dir.mark_level(decisions.level)
                 .map_err(|error| refuse(&error))?;
@@ -96,7 +96,8 @@ pub(crate) fn open(
         let (ident, layout) = new_ident(options, &initial)?;
         dir.bootstrap(&ident, &layout)
             .map_err(|error| refuse(&error))?;
-        // After a crash before this write, the cluster keeps the hashed ID, which is consistent, too.
+        // If the node crashes before this write, the cluster keeps the hashed ID, which is also
+        // consistent.
         let decisions = ClusterDecisions {
             is_new_cluster: true,
             ..ClusterDecisions::default()
@@ -112,7 +113,8 @@ pub(crate) fn open(
     if !ident.admitted
         && (ident.initial_stores.len() == 1 || !ident.initial_stores.contains(&ident.store_id))
     {
-        // There is no other store to ask, or region 1 has recorded the incarnation.
+        // Either there is no other store to admit this one, or region 1 has already recorded its
+        // incarnation.
         dir.mark_admitted().map_err(|error| refuse(&error))?;
         ident.admitted = true;
     }
@@ -146,8 +148,8 @@ pub(crate) fn open(
     })
 }
 
-/// Identity and layout of a new cluster's store, by the command line alone but for the
-/// random incarnation.
+/// Returns the identity and layout for a store of a new cluster. Apart from the random incarnation,
+/// they depend only on the options.
 fn new_ident(
     options: &NodeOptions,
     initial: &[u64],
@@ -166,15 +168,15 @@ fn new_ident(
     let mut ident = spec.ident(options.id, random_number()?);
     ident.api_v1 = match options.config.api.v1 {
         ApiV1::Auto | ApiV1::Mixed => 0,
-        ApiV1::Raw => FOUNDED_RAW,
+        ApiV1::Raw => BOOTSTRAPPED_RAW,
     };
     Ok((ident, spec.layout()))
 }
 
-/// What the identity of a store says whose cluster was made for raw keys of API v1.
-const FOUNDED_RAW: u32 = 1;
+/// The value of `StoreIdent::api_v1` for a cluster that was bootstrapped with raw API v1 keys.
+const BOOTSTRAPPED_RAW: u32 = 1;
 
-/// A random number that no other start draws, never 0.
+/// Returns a nonzero random number from the operating system.
 pub(crate) fn random_number() -> Result<u64, NodeError> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")
@@ -185,10 +187,10 @@ pub(crate) fn random_number() -> Result<u64, NodeError> {
     Ok(u64::from_ne_bytes(bytes).max(1))
 }
 
-/// The incarnations of other stores that this store has recorded.
+/// Reads the recorded incarnations of the other stores.
 ///
 /// # Errors
-/// The engine failed, or a record is damaged; names it.
+/// The engine failed, or a record is corrupt.
 fn read_incarnations<E: Engine>(kv: &E) -> Result<Vec<StoreIncarnation>, NodeError> {
     let (start, end) = keys::store_incarnation_range();
     let mut records = Vec::new();
@@ -219,7 +221,7 @@ fn read_incarnations<E: Engine>(kv: &E) -> Result<Vec<StoreIncarnation>, NodeErr
     }
 }
 
-/// Records one incarnation so that it survives a power cut.
+/// Durably records one incarnation.
 fn write_incarnation<E: Engine>(kv: &E, found: &StoreIncarnation) -> Result<(), String> {
     let mut batch = WriteBatch::new();
     let key = keys::store_incarnation(found.store_id);
@@ -228,10 +230,10 @@ fn write_incarnation<E: Engine>(kv: &E, found: &StoreIncarnation) -> Result<(), 
         .map_err(|error| error.to_string())
 }
 
-/// The persisted decisions of region 1.
+/// Reads the persisted decisions of region 1.
 ///
 /// # Errors
-/// The engine failed, the record is damaged, or the cluster needs a newer program.
+/// The engine failed, the record is corrupt, or the cluster needs a newer binary.
 fn read_decisions<E: Engine>(kv: &E) -> Result<ClusterDecisions, NodeError> {
     let key = keys::cluster_decisions();
     let found = record::get(kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
@@ -248,7 +250,7 @@ fn read_decisions<E: Engine>(kv: &E) -> Result<ClusterDecisions, NodeError> {
     }
 }
 
-/// Writes the decisions so that they survive a power cut.
+/// Durably writes the decisions.
 fn write_decisions<E: Engine>(kv: &E, known: &ClusterDecisions) -> Result<(), String> {
     let mut batch = WriteBatch::new();
     record::put(&mut batch, Cf::Raft, keys::cluster_decisions(), known);
@@ -256,14 +258,14 @@ fn write_decisions<E: Engine>(kv: &E, known: &ClusterDecisions) -> Result<(), St
         .map_err(|error| error.to_string())
 }
 
-/// The decisions of region 1 from the data engine, to which changes are written.
-pub(crate) fn decisions_in<E: Engine>(
+/// Loads the decisions of region 1 from the data engine. Later changes are persisted there too.
+pub(crate) fn load_decisions<E: Engine>(
     kv: &E,
     ident: &StoreIdent,
     mark_level: MarkLevel,
 ) -> Result<Decisions, NodeError> {
     let mut known = read_decisions(kv)?;
-    if known.v1() == Version1Use::Undecided && ident.api_v1 == FOUNDED_RAW {
+    if known.v1() == Version1Use::Undecided && ident.api_v1 == BOOTSTRAPPED_RAW {
         known.set_v1(Version1Use::Raw);
     }
     let kv = kv.clone();
@@ -276,8 +278,8 @@ pub(crate) fn decisions_in<E: Engine>(
     Ok(Decisions::new(known, persist))
 }
 
-/// The incarnations of other stores from the data engine, to which new ones are written.
-pub(crate) fn incarnations_in<E: Engine>(kv: &E) -> Result<Arc<Incarnations>, NodeError> {
+/// Loads the other stores' incarnations from the data engine. New ones are persisted there too.
+pub(crate) fn load_incarnations<E: Engine>(kv: &E) -> Result<Arc<Incarnations>, NodeError> {
     let known = read_incarnations(kv)?;
     let kv = kv.clone();
     let persist = Box::new(move |found: &_| write_incarnation(&kv, found));
@@ -290,7 +292,7 @@ mod tests {
     use strata_storage::MemEngine;
 
     #[test]
-    fn incarnations_are_read_as_they_were_written() {
+    fn incarnations_round_trip_through_the_engine() {
         let engines = MemEngine::new_pair();
         let record = |store_id, incarnation| StoreIncarnation {
             store_id,
@@ -306,18 +308,18 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_read_as_they_were_written_unless_they_are_of_a_newer_version() {
+    fn decisions_round_trip_unless_their_level_is_too_new() {
         let kv = MemEngine::new_pair().kv;
-        let told = |level| ClusterDecisions {
+        let decisions = |level| ClusterDecisions {
             level,
             left_out: vec![3],
             in_use: 0,
             ..ClusterDecisions::default()
         };
         assert_eq!(read_decisions(&kv).unwrap(), ClusterDecisions::default());
-        write_decisions(&kv, &told(KNOWN_LEVEL)).unwrap();
-        assert_eq!(read_decisions(&kv).unwrap(), told(KNOWN_LEVEL));
-        write_decisions(&kv, &told(KNOWN_LEVEL + 1)).unwrap();
+        write_decisions(&kv, &decisions(KNOWN_LEVEL)).unwrap();
+        assert_eq!(read_decisions(&kv).unwrap(), decisions(KNOWN_LEVEL));
+        write_decisions(&kv, &decisions(KNOWN_LEVEL + 1)).unwrap();
         let refusal = read_decisions(&kv).unwrap_err().to_string();
         assert!(refusal.contains("newer version"), "{refusal}");
     }

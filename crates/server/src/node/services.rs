@@ -29,10 +29,10 @@ use crate::security::Access;
 use crate::services::clerk::ClerkService;
 use crate::services::strata::{ToolService, TransportService};
 use crate::tikv::{TikvService, serve_batch};
-use crate::transport::{ExchangeServer, Greeter, SnapshotServer};
+use crate::transport::{ExchangeServer, HandshakeAcceptor, SnapshotServer};
 
 impl Node {
-    /// All services and routes of the port.
+    /// Builds all services and routes of the port.
     pub(super) fn services(&self) -> PortServices<TikvService> {
         let store: StoreHandle = self.store.handle();
         let limit = self.config.server.max_message_size.bytes();
@@ -76,7 +76,7 @@ impl Node {
             config: self.config.server.clone(),
             splitter,
         };
-        let greeter = Greeter {
+        let acceptor = HandshakeAcceptor {
             cluster: self.cluster.clone(),
             incarnations: self.incarnations.clone(),
             transport: self.transport.clone(),
@@ -85,7 +85,7 @@ impl Node {
         };
         let handshake_time = self.config.transport.handshake_time;
         let exchange = ExchangeServer {
-            greeter: greeter.clone(),
+            acceptor: acceptor.clone(),
             store: store.clone(),
             wall_clocks: self.wall_clocks.clone(),
             metrics: self.metrics.clone(),
@@ -98,7 +98,7 @@ impl Node {
             ident: self.ident.clone(),
             config: self.config.server.clone(),
             snapshots: SnapshotServer {
-                greeter,
+                acceptor,
                 snapshots: self.snapshots.clone(),
                 handshake_time,
             },
@@ -131,7 +131,7 @@ impl Node {
             health: self.health.clone(),
             stopping: self.stop.subscribe(),
         };
-        /// The limits and the compression that all services have.
+        /// Applies the size limit and compression settings that all services share.
         macro_rules! service {
             ($service:expr) => {
                 $service

@@ -1,7 +1,7 @@
-//! A map of reads and writes on all nodes in the last hour, by time and key.
+//! A heat map of the last hour's reads and writes on all nodes, by time and key.
 //!
-//! For each period, nodes send counts for a few key ranges. The map has one set of ranges for all periods:
-//! its boundaries are an even selection of the starts of those ranges.
+//! For each period, nodes send counts for a few key ranges. The map uses the same rows for all
+//! periods, with boundaries picked evenly from the start keys of those ranges.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,40 +9,40 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_proto::stratapb::KeyLoad;
 
-use crate::load::{COUNT_MAX, KeyCounts, PERIOD, RangeCounts, beginning, thin};
+use crate::load::{COUNT_MAX, KeyCounts, PERIOD, RangeCounts, thin, truncate_key};
 
-/// Most periods of the map: an hour.
+/// Maximum number of periods in the map, which covers an hour.
 const PERIODS_MAX: usize = 120;
-/// Ranges of the map.
+/// Maximum number of key ranges in the map.
 const ROWS_MAX: usize = 256;
-/// Ranges of each period that are kept: 4 MiB.
+/// Maximum number of ranges kept per period, which bounds the memory to 4 MiB.
 const RANGES_MAX: usize = 128;
 
-/// See the module.
+/// Collects the key load of all nodes, and builds the heat map from it.
 #[derive(Debug, Default)]
 pub(crate) struct BusyKeys {
-    /// Number of the latest period, from the begin of the driver's clock.
+    /// Number of the latest period, counted from the start of the caller's clock.
     last: u64,
-    /// The latest last.
+    /// The counts of each period, oldest first.
     periods: VecDeque<KeyCounts>,
-    /// The last period of each node by its own count, and its number here.
+    /// For each node, its latest period in its own numbering and in this node's numbering.
     nodes: BTreeMap<u64, (u64, u64)>,
-    /// The map is not up to date.
-    is_old: bool,
+    /// Whether `map` needs to be rebuilt.
+    is_stale: bool,
     pub(crate) map: KeyMap,
 }
 
-/// Reads and writes by keys and time.
+/// Read and write counts by key range and time.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyMap {
     /// The first key of each range, ascending.
     pub(crate) starts: Vec<Bytes>,
-    /// Reads and writes of each range, one for each period, the latest last.
+    /// Counts indexed by kind (reads, then writes), key range and period, oldest period first.
     pub(crate) cells: [Vec<Vec<u64>>; 2],
 }
 
 impl BusyKeys {
-    /// Adds a node's counts of a period that has just ended. Time does not go back.
+    /// Adds a node's counts for a period that has just ended. `now` must not decrease.
     pub(crate) fn add(&mut self, now: Duration, store_id: u64, load: &KeyLoad) {
         let number = (now.as_millis() / PERIOD.as_millis()) as u64;
         if self.periods.is_empty() {
@@ -64,12 +64,15 @@ impl BusyKeys {
             next.clamp(self.last.saturating_sub(1), self.last)
         });
         self.nodes.insert(store_id, (load.period, at));
-        self.is_old = true;
+        self.is_stale = true;
         let back = 1 + (self.last - at) as usize;
         let place = self.periods.len().saturating_sub(back);
         if let Some(counts) = self.periods.get_mut(place) {
             for range in load.ranges.iter().take(RANGES_MAX) {
-                let (first, last) = (beginning(&range.first_key), beginning(&range.last_key));
+                let (first, last) = (
+                    truncate_key(&range.first_key),
+                    truncate_key(&range.last_key),
+                );
                 let new = || RangeCounts::new(first.clone());
                 let known = counts.entry(first.clone()).or_insert_with(new);
                 known.last = last.max(std::mem::take(&mut known.last));
@@ -81,9 +84,9 @@ impl BusyKeys {
         }
     }
 
-    /// Brings the map up to date.
+    /// Rebuilds the map if counts were added.
     pub(crate) fn refresh(&mut self) {
-        if std::mem::take(&mut self.is_old) {
+        if std::mem::take(&mut self.is_stale) {
             self.map = self.draw();
         }
     }
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_added_up_and_time_moves_on() {
+    fn counts_are_summed_across_nodes_and_old_periods_expire() {
         let mut keys = BusyKeys::default();
         let mut add = |at, store_id, load: KeyLoad| {
             keys.add(PERIOD * at, store_id, &load);
@@ -156,7 +159,7 @@ mod tests {
         assert_eq!(starts, ["a", "b"]);
         assert_eq!(cells[0], [[7, 0, 0, 0], [7, 0, 0, 9]]);
         assert_eq!(cells[1][0], [2, 0, 0, 0]);
-        // What is known of both together is shared out.
+        // The count of a range that spans both rows is divided between them.
         let (_, cells) = add(14, 1, one(5, "a", "bb", 10));
         assert_eq!(cells[0], [[7, 0, 0, 0, 5], [7, 0, 0, 9, 5]]);
         let (starts, _) = add(10_000, 1, load(std::iter::empty()));
@@ -165,11 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn periods_that_are_heard_late_are_not_put_together() {
+    fn late_periods_are_not_merged() {
         let mut keys = BusyKeys::default();
         let seconds = Duration::from_secs;
         keys.add(seconds(29), 1, &one(1, "a", "a", 5));
-        // Heard a second after the next period has begun, and just before that ends.
+        // One summary arrives a second after a period begins, and the next just before that period
+        // ends.
         keys.add(seconds(61), 1, &one(2, "a", "a", 6));
         keys.add(seconds(89), 1, &one(3, "a", "a", 7));
         keys.add(seconds(121), 1, &one(4, "a", "a", 8));
@@ -184,13 +188,13 @@ mod tests {
     }
 
     #[test]
-    fn map_is_small_whatever_is_told() {
+    fn map_size_is_bounded_for_any_input() {
         let mut keys = BusyKeys::default();
         for period in 0..200 {
             let name = |place: u32| format!("{:05}", place * 131 + period);
             let ranges = (0..500).map(|place| (name(place), name(place), 1, 0));
             keys.add(PERIOD * period, 1, &load(ranges));
-            // Nobody has seen that much; once is enough to hide all others of its time.
+            // An implausibly large count, which dwarfs all others in its period.
             let most = if period == 150 { u64::MAX } else { 0 };
             let strange = [
                 ("hot".to_owned(), "hot".to_owned(), 500, 0),

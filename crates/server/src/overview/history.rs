@@ -1,25 +1,25 @@
-//! A node's figures of the last day: one sample for ten seconds in the last hour, one for five minutes
-//! before that. It has a fixed size of 15 KiB for each node.
+//! A node's measurements over the last day: one sample per ten seconds for the last hour, and one
+//! per five minutes for the whole day. The history takes a fixed 15 KiB per node.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Figures that are kept.
+/// Number of measurements in each sample.
 pub(crate) const FIGURES: usize = 6;
 
-/// The figures of one moment; NaN: not known.
+/// The measurements at one point in time. NaN marks a missing value.
 pub(crate) type Moment = [f32; FIGURES];
 
-/// How a length of time is kept.
+/// The resolution and length of a history.
 struct Span {
-    /// Time that one moment stands for.
+    /// Time covered by one sample.
     step: Duration,
     moments: usize,
 }
 
-/// Between two moments of the last hour.
+/// Interval between samples in the history of the last hour.
 pub(crate) const HOUR_STEP: Duration = Duration::from_secs(10);
-/// Between two moments of the last day.
+/// Interval between samples in the history of the last day.
 pub(crate) const DAY_STEP: Duration = Duration::from_secs(300);
 
 const HOUR: Span = Span {
@@ -31,17 +31,17 @@ const DAY: Span = Span {
     moments: 288,
 };
 
-/// One length of time.
+/// A ring buffer of samples at one resolution.
 #[derive(Clone, Debug, Default)]
 struct Ring {
-    /// Number of the step of the last moment, from the begin of the driver's clock.
+    /// Step number of the last sample, counted from the start of the caller's clock.
     last: u64,
     moments: VecDeque<Moment>,
-    /// Moments that the last one is the mean of.
+    /// Number of measurements averaged into the last sample.
     added: f32,
 }
 
-/// See the module.
+/// A node's measurements for the last hour and the last day.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     hour: Ring,
@@ -54,7 +54,7 @@ impl Ring {
         if self.moments.is_empty() {
             self.last = step;
         } else if step > self.last {
-            // Nothing was known in between.
+            // Fill the missed steps with gaps.
             let missed = (step - self.last - 1).min(span.moments as u64);
             let gap = std::iter::repeat_n([f32::NAN; FIGURES], missed as usize);
             self.moments.extend(gap);
@@ -73,7 +73,7 @@ impl Ring {
         }
     }
 
-    /// The moments up to `now`, one for each step of the span, the latest last.
+    /// Returns one sample per step of the span, oldest first and ending at `now`.
     fn until(&self, span: &Span, now: Duration) -> Vec<Moment> {
         let step = (now.as_millis() / span.step.as_millis()) as u64;
         let silent = step.saturating_sub(self.last).min(span.moments as u64) as usize;
@@ -90,18 +90,18 @@ impl Ring {
 }
 
 impl History {
-    /// Adds the figures of a moment. Time does not go back.
+    /// Adds the measurements taken at `now`, which must not decrease.
     pub(crate) fn add(&mut self, now: Duration, moment: &Moment) {
         self.hour.add(&HOUR, now, moment);
         self.day.add(&DAY, now, moment);
     }
 
-    /// The last hour up to `now`.
+    /// Returns the samples of the hour up to `now`.
     pub(crate) fn hour(&self, now: Duration) -> Vec<Moment> {
         self.hour.until(&HOUR, now)
     }
 
-    /// The last day up to `now`.
+    /// Returns the samples of the day up to `now`.
     pub(crate) fn day(&self, now: Duration) -> Vec<Moment> {
         self.day.until(&DAY, now)
     }
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_kept_in_a_fixed_number_of_moments() {
+    fn history_keeps_a_fixed_number_of_samples() {
         let mut history = History::default();
         for second in 0..100_000 {
             history.add(seconds(second), &[second as f32; FIGURES]);
@@ -125,13 +125,13 @@ mod tests {
         let (hour, day) = (history.hour(now), history.day(now));
         assert_eq!((hour.len(), day.len()), (360, 288));
         assert_eq!(history.hour.moments.len(), 360);
-        // The mean of each ten seconds.
+        // Each sample is the mean of ten seconds.
         assert!((hour[359][0] - 99_994.5).abs() < 1.0, "{}", hour[359][0]);
         assert!((hour[0][0] - 96_404.5).abs() < 1.0, "{}", hour[0][0]);
     }
 
     #[test]
-    fn silence_is_a_gap_and_a_node_that_is_gone_moves_to_the_past() {
+    fn silence_leaves_gaps_and_old_samples_age_out() {
         let mut history = History::default();
         history.add(seconds(5), &[1.0; FIGURES]);
         history.add(seconds(45), &[2.0; FIGURES]);

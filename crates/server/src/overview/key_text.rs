@@ -1,13 +1,13 @@
-//! Renders keys for people: as text where they are text, else as hexadecimal digits, and never longer than
-//! a line. Pages still have to escape them.
+//! Formats keys for display: as text if they are valid text, otherwise in hexadecimal, and
+//! truncated to fit on a line. Pages must still escape the result.
 
-/// Characters of a key that are shown.
+/// Maximum number of characters shown for a key.
 const CHARACTERS_MAX: usize = 48;
 
-/// A key for people.
+/// Formats a key for display.
 pub(crate) fn shown(key: &[u8]) -> String {
     let text = std::str::from_utf8(key).ok();
-    // Characters that change how the text around them is displayed are shown as their code.
+    // Escape characters that would change how the surrounding text is displayed.
     let whole = match text.filter(|text| !text.chars().any(char::is_control)) {
         Some(text) => text.chars().flat_map(visible).collect(),
         None => format!("0x{}", hex::encode_upper(key)),
@@ -20,7 +20,7 @@ pub(crate) fn shown(key: &[u8]) -> String {
     }
 }
 
-/// A region boundary for people: the key that it encodes, if it does.
+/// Formats a region boundary for display, decoding it first if it is an encoded key.
 pub(crate) fn boundary_shown(boundary: &[u8]) -> String {
     match strata_storage::memcomparable::decode(boundary) {
         Ok((key, length)) if length == boundary.len() => shown(&key),
@@ -37,7 +37,7 @@ fn visible(character: char) -> impl Iterator<Item = char> {
     plain.into_iter().chain(escaped.into_iter().flatten())
 }
 
-/// Bytes of a key that somebody wrote with hexadecimal digits.
+/// Parses a key written in hexadecimal, with an optional `0x` prefix.
 pub(crate) fn from_hex(digits: &str) -> Option<Vec<u8>> {
     let digits = digits.trim().trim_start_matches("0x");
     hex::decode(digits).ok()
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_text_or_digits_and_never_long() {
+    fn keys_are_shown_as_text_or_hex_and_truncated() {
         assert_eq!(shown(b"user:1"), "user:1");
         assert_eq!(shown(b"say \"hi\" \\o/"), "say \"hi\" \\o/");
         assert_eq!(shown("schlüssel".as_bytes()), "schlüssel");

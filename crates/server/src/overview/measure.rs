@@ -1,5 +1,5 @@
-//! Measures this node's disk and process. The system's calls may block, as when a disk hangs, so a thread
-//! of its own makes them. Others read the last results and their age.
+//! Measures this node's disk and process. The system calls may block, for example when a disk
+//! hangs, so they run on a dedicated thread. Other threads read the latest results and their age.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,25 +15,26 @@ use crate::config::machine::memory_limit;
 use crate::disk::DiskSpace;
 use crate::metrics::ServerMetrics;
 
-/// Pressure from which the store's throttle counts as a stall: it then allows at most 16 MiB/s.
+/// Engine pressure at which throttling counts as a stall. The throttle then allows at most 16
+/// MiB/s.
 const THROTTLED_PERCENT: u64 = 50;
 
-/// The answers of the system.
+/// One set of process measurements.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Measured {
-    /// When the last of them came.
+    /// When the measurements were completed.
     pub(super) at: Instant,
-    /// Processor time since the start.
+    /// CPU time used since startup.
     pub(super) cpu_seconds: f64,
     pub(super) memory_bytes: u64,
     pub(super) memory_limit_bytes: u64,
     pub(super) open_files: u64,
     pub(super) open_files_max: u64,
-    /// Time since the start in which an engine held writers up.
+    /// Total time since startup for which an engine stalled writes.
     pub(super) stalled_seconds: f64,
 }
 
-/// Asks the system.
+/// Takes measurements from the operating system and the engines.
 pub(super) struct Measurer {
     pub(super) disk: DiskSpace,
     pub(super) store: StoreHandle,
@@ -62,15 +63,15 @@ impl Measurer {
         }
     }
 
-    /// Where the last answers are.
+    /// Returns a shared handle to the latest measurements.
     pub(super) fn latest(&self) -> Arc<Mutex<Measured>> {
         self.latest.clone()
     }
 
-    /// Asks once more.
+    /// Takes new measurements.
     pub(super) fn measure(&self) {
         let before = *self.latest.lock();
-        let is_stalled = self.look_at_engines(before.at.elapsed());
+        let is_stalled = self.check_engines(before.at.elapsed());
         self.disk.refresh();
         let process = self.process.collect();
         let of_process = |name: &str| {
@@ -101,8 +102,8 @@ impl Measurer {
         *self.latest.lock() = measured;
     }
 
-    /// Whether one of the engines holds writers up.
-    fn look_at_engines(&self, since: Duration) -> bool {
+    /// Updates the engine metrics, and returns whether either engine is stalling writes.
+    fn check_engines(&self, since: Duration) -> bool {
         let engines = self.store.pressure();
         let mut is_any = false;
         for (name, pressure) in [("kv", engines.kv), ("raft", engines.raft)] {
@@ -124,14 +125,14 @@ impl Measurer {
     }
 }
 
-/// Bytes that this process has had written to disks; 0 where the system does not say.
+/// Returns the number of bytes that this process has written to disk, or 0 if it is unknown.
 fn written_bytes() -> u64 {
     let page = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
-    number_behind(&page, "write_bytes:").unwrap_or(0)
+    number_after(&page, "write_bytes:").unwrap_or(0)
 }
 
-/// The number behind a word at the beginning of a line.
-fn number_behind(page: &str, word: &str) -> Option<u64> {
+/// Returns the number that follows `word` at the start of a line.
+fn number_after(page: &str, word: &str) -> Option<u64> {
     let line = page.lines().find_map(|line| line.strip_prefix(word))?;
     line.split_whitespace().next()?.parse().ok()
 }
@@ -141,9 +142,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_found_by_its_name() {
+    fn number_is_parsed_after_its_label() {
         let page = "rchar: 1\nwrite_bytes: 4096\ncancelled_write_bytes: 5\n";
-        assert_eq!(number_behind(page, "write_bytes:"), Some(4096));
-        assert_eq!(number_behind("MemTotal:  16 kB", "MemTotal:"), Some(16));
+        assert_eq!(number_after(page, "write_bytes:"), Some(4096));
+        assert_eq!(number_after("MemTotal:  16 kB", "MemTotal:"), Some(16));
     }
 }

@@ -1,11 +1,11 @@
-//! The whole cluster as this node sees it, for `strata why`, `GET /` and the metrics of findings.
+//! This node's view of the whole cluster, for `strata why`, `GET /` and the findings metric.
 //!
-//! ```text
-//! measure  a thread that measures disk and process; it may hang
-//! watch    a thread that makes this node's summary, evaluates those of all nodes, and draws the page
-//! share    a task that sends this node's summary to every other node
-//! ```
-//! Requests are answered from memory: they wait neither for another node nor for a disk.
+//! * The `measure` thread measures the disk and the process. It may hang.
+//! * The `overview` thread builds this node's summary, evaluates the summaries of all nodes, and
+//!   renders the cluster page.
+//! * The `share` task sends this node's summary to every other node.
+//!
+//! Requests are served from memory, so they never wait for another node or a disk.
 
 mod busy_keys;
 mod history;
@@ -44,14 +44,14 @@ pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
 pub(crate) use share::root_cause;
-pub(crate) use state::{Known, State};
-use summary::SummaryMaker;
+pub(crate) use state::{KnownNode, State};
+use summary::SummaryBuilder;
 pub(crate) use summary::report;
 
-/// Pause between two runs of a thread.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two iterations of each thread.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The plots of past figures, in the order of a [`Moment`].
+/// The plotted measurements, in the order of a [`Moment`].
 pub(crate) const PLOTS: [Plot; history::FIGURES] = [
     Plot::new("requests/s", "", true),
     Plot::new("p99 latency", "ms", false),
@@ -61,11 +61,11 @@ pub(crate) const PLOTS: [Plot; history::FIGURES] = [
     Plot::new("memory", "MiB", false),
 ];
 
-/// How one figure is shown.
+/// How one measurement is plotted.
 pub(crate) struct Plot {
     pub(crate) name: &'static str,
     pub(crate) unit: &'static str,
-    /// True: the cluster's figure is the sum over all nodes; false: the maximum.
+    /// Whether the cluster's value is the sum over all nodes, rather than the maximum.
     pub(crate) is_sum: bool,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Sources {
     pub(crate) health: Arc<Health>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) disk: DiskSpace,
-    /// `None` without TLS.
+    /// The certificate monitor, or `None` without TLS.
     pub(crate) certificates: Option<Arc<CertificateMonitor>>,
     pub(crate) load: Load,
     pub(crate) locator: Arc<Locator>,
@@ -92,23 +92,24 @@ pub(crate) struct Sources {
     pub(crate) gc: GcOptions,
     pub(crate) wall_clocks: Arc<WallClocks>,
     pub(crate) reserve_bytes: u64,
-    /// What the running program calls itself.
-    pub(crate) program: String,
+    /// The binary's version and commit.
+    pub(crate) build: String,
 }
 
-/// See the module.
+/// Holds the latest cluster state and the page rendered from it.
 pub(crate) struct Overview {
     cluster: Arc<Cluster>,
     begun: Instant,
     state: Mutex<State>,
-    /// The own summary, as it is sent.
+    /// This node's summary, as sent to the other nodes.
     own: Mutex<NodeSummary>,
-    /// The page of the cluster.
+    /// The rendered cluster page.
     page: Mutex<Arc<str>>,
 }
 
 impl Overview {
-    /// `layout`: the regions with which the cluster was founded.
+    /// Creates an empty overview. `layout` holds the regions with which the cluster was
+    /// bootstrapped.
     pub(crate) fn new(cluster: Arc<Cluster>, layout: &[Region]) -> Self {
         let layout = layout.iter().map(|region| ReplicaReport {
             region_id: region.id,
@@ -126,12 +127,13 @@ impl Overview {
         }
     }
 
-    /// Starts what keeps it up to date, until the node stops. `draw` makes the page.
+    /// Starts the threads and the task that update the overview until the node stops. `render`
+    /// produces the cluster page.
     pub(crate) fn start(
         self: &Arc<Self>,
         sources: Sources,
         stopping: &watch::Receiver<bool>,
-        draw: fn(&State, Duration, u64) -> String,
+        render: fn(&State, Duration, u64) -> String,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
         let measurer = Measurer::new(
             sources.disk.clone(),
@@ -139,56 +141,59 @@ impl Overview {
             sources.metrics.clone(),
         );
         let mut tasks = Vec::new();
-        // On its own thread: a hanging certificate volume must not look like a hanging data disk.
+        // Use a separate thread, so that a hung certificate volume is not taken for a hung disk.
         if let Some(monitor) = sources.certificates.clone() {
             let check = move || monitor.check(Duration::from_millis(wall_clock_ms()));
             tasks.push(every_second("certificates", stopping.clone(), check)?);
         }
         let latest = measurer.latest();
         let measuring = every_second("measure", stopping.clone(), move || measurer.measure())?;
-        let (overview, mut maker) = (self.clone(), SummaryMaker::new(sources, latest));
+        let (overview, mut builder) = (self.clone(), SummaryBuilder::new(sources, latest));
         let watching = every_second("overview", stopping.clone(), move || {
-            overview.look(&mut maker, draw);
+            overview.tick(&mut builder, render);
         })?;
         let sharing = tokio::spawn(share::share(self.clone(), stopping.clone()));
         tasks.extend([measuring, watching, sharing]);
         Ok(tasks)
     }
 
-    fn look(&self, maker: &mut SummaryMaker, draw: fn(&State, Duration, u64) -> String) {
-        maker.sources.load.look();
-        let summary = maker.current();
+    fn tick(&self, builder: &mut SummaryBuilder, render: fn(&State, Duration, u64) -> String) {
+        builder.sources.load.tick();
+        let summary = builder.current();
         let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
         let mut state = self.state.lock();
-        state.hear(now, at_ms, summary.clone());
+        state.on_summary(now, at_ms, summary.clone());
         let mut addresses = self.cluster.addresses();
-        // The others ignore a removed store, which is no reason for an alert.
+        // The other nodes ignore a removed store, so it must not report them as silent.
         addresses.retain(|id, _| *id == self.cluster.store_id || !self.cluster.is_removed());
-        state.look(now, at_ms, addresses);
+        state.tick(now, at_ms, addresses);
         // Before the state is ready, the metrics must not say that nothing is wrong.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
-            let is_there = state.findings.iter().any(|finding| finding.kind == kind);
-            maker.sources.metrics.set_finding(kind.name(), is_there);
+            let is_responsive = state.findings.iter().any(|finding| finding.kind == kind);
+            builder
+                .sources
+                .metrics
+                .set_finding(kind.name(), is_responsive);
         }
-        let page = draw(&state, now, at_ms);
+        let page = render(&state, now, at_ms);
         drop(state);
         *self.own.lock() = summary;
         *self.page.lock() = page.into();
     }
 
-    /// A summary of another node has come.
-    pub(crate) fn hear(&self, summary: NodeSummary) {
+    /// Records a summary received from another node.
+    pub(crate) fn on_summary(&self, summary: NodeSummary) {
         let mut state = self.state.lock();
-        state.hear(self.begun.elapsed(), wall_clock_ms(), summary);
+        state.on_summary(self.begun.elapsed(), wall_clock_ms(), summary);
     }
 
-    /// The state, and the current time on its clock.
+    /// Returns the locked state and the current time on its clock.
     pub(crate) fn state(&self) -> (MutexGuard<'_, State>, Duration) {
         let state = self.state.lock();
         (state, self.begun.elapsed())
     }
 
-    /// Approximate bytes of raw API v1 data on the other nodes, as they last reported them.
+    /// Returns the approximate size of the raw API v1 data on the other nodes, as last reported.
     pub(crate) fn others_raw_v1_bytes(&self) -> u64 {
         let state = self.state.lock();
         let others = state.nodes.iter().filter(|(id, _)| !state.is_own(**id));
@@ -196,7 +201,7 @@ impl Overview {
         figures.fold(0, |sum, figures| sum.saturating_add(figures.raw_v1_bytes))
     }
 
-    /// Stores that lag, or whose disk is slow or full.
+    /// Returns the stores that lag, or whose disk is slow or full.
     pub(crate) fn unfit_stores(&self) -> BTreeSet<u64> {
         let kinds = [
             Kind::DiskFull,
@@ -212,14 +217,14 @@ impl Overview {
         findings.filter_map(|finding| finding.store_id).collect()
     }
 
-    /// The page of the cluster, at most some seconds old.
+    /// Returns the cluster page, which is at most a few seconds old.
     pub(crate) fn page(&self) -> Arc<str> {
         self.page.lock().clone()
     }
 }
 
-/// The sum, or the highest, of the figures of all nodes at each moment.
-pub(crate) fn together(histories: &[Vec<Moment>]) -> Vec<Moment> {
+/// Combines the histories of all nodes, taking the sum or the maximum at each point in time.
+pub(crate) fn combine(histories: &[Vec<Moment>]) -> Vec<Moment> {
     let moments = histories.first().map_or(0, Vec::len);
     let at = |place: usize| {
         let mut all = [f32::NAN; history::FIGURES];
@@ -227,7 +232,7 @@ pub(crate) fn together(histories: &[Vec<Moment>]) -> Vec<Moment> {
             for ((sum, more), plot) in all.iter_mut().zip(history[place]).zip(&PLOTS) {
                 *sum = match plot.is_sum && !sum.is_nan() && !more.is_nan() {
                     true => *sum + more,
-                    // `max` ignores a value that is not known.
+                    // `max` ignores NaN, which marks a missing value.
                     false => sum.max(more),
                 };
             }
@@ -237,7 +242,8 @@ pub(crate) fn together(histories: &[Vec<Moment>]) -> Vec<Moment> {
     (0..moments).map(at).collect()
 }
 
-/// Runs something each second on a thread of its own. The task ends when the thread has.
+/// Calls `run` once a second on a dedicated thread. The returned task completes when the thread
+/// exits.
 fn every_second(
     name: &str,
     mut stopping: watch::Receiver<bool>,
@@ -248,8 +254,8 @@ fn every_second(
     let work = move || {
         while !*stopping.borrow() {
             run();
-            // Made within the runtime, whose timer it needs.
-            let next = async { tokio::time::timeout(LOOK_INTERVAL, stopping.changed()).await };
+            // The timeout must be created inside the runtime, because it needs the runtime's timer.
+            let next = async { tokio::time::timeout(TICK_INTERVAL, stopping.changed()).await };
             if runtime.block_on(next).is_ok() {
                 break;
             }
@@ -263,10 +269,10 @@ fn every_second(
     Ok(tokio::spawn(async move { drop(end.await) }))
 }
 
-/// Checks a summary that came from elsewhere.
+/// Validates a summary received from another node.
 ///
 /// # Errors
-/// One line that says what is wrong with it.
+/// A one-line description of why the summary is invalid.
 pub(crate) fn check(cluster: &Cluster, summary: &NodeSummary) -> Result<(), String> {
     share::check(cluster, summary)
 }

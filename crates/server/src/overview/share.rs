@@ -13,12 +13,12 @@ use super::Overview;
 use super::state::SHARE_INTERVAL;
 use crate::cluster::Cluster;
 
-/// Time for a node to take a summary.
+/// Timeout for sending a summary to a node.
 const SHARE_TIME: Duration = Duration::from_secs(3);
-/// Largest summary that is accepted, ten times what nodes send.
+/// Maximum size of an accepted summary, which is ten times what nodes send.
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
 
-/// Sends the own summary to all others again and again, until the node stops.
+/// Periodically sends this node's summary to all other nodes, until the node stops.
 pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver<bool>) {
     loop {
         tokio::select! {
@@ -51,16 +51,16 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
     let mut client = StoreTransportClient::new(channel);
     let response = match tokio::time::timeout(SHARE_TIME, client.share(request)).await {
         Ok(Ok(_)) => Ok(()),
-        // A released version does not know the call.
+        // An older release does not support the call, but the node is alive.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
         Ok(Err(status)) => Err(root_cause(&status)),
         Err(_) => Err(format!("no response within {} s", SHARE_TIME.as_secs())),
     };
     let (mut state, now) = overview.state();
-    state.answered(now, store_id, response);
+    state.on_share_result(now, store_id, response);
 }
 
-/// The root cause of a failure; the errors around it only say that there was one.
+/// Returns the root cause of a failure, because the errors that wrap it add no information.
 pub(crate) fn root_cause(status: &Status) -> String {
     let mut cause: &dyn std::error::Error = status;
     while let Some(next) = cause.source() {
@@ -68,7 +68,7 @@ pub(crate) fn root_cause(status: &Status) -> String {
     }
     match cause.downcast_ref::<Status>() {
         Some(status) => status.message().to_owned(),
-        // The number of a system error adds nothing to its text.
+        // Drop the OS error number, which adds nothing to the text.
         None => {
             let text = cause.to_string();
             match text.split_once(" (os error") {

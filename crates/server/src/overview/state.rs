@@ -1,11 +1,11 @@
-//! What a node knows of all nodes, as a stepped state machine: summaries and time in, findings and events
-//! out.
+//! A node's knowledge of all nodes, as a stepped state machine that turns summaries and time into
+//! findings and events.
 //!
-//! Hear   Takes summaries of all nodes, and whether the others accepted this node's own.
-//! Look   Once a second, finds silent nodes, problems with the time at which they began, and changes.
+//! It records the summaries of all nodes, and whether the other nodes accepted this node's summary.
+//! Once a second, it detects silent nodes and other problems, and tracks when each began.
 //!
-//! Nodes of earlier releases send no summary. They answer this node's, so they count as alive; their
-//! figures are unknown.
+//! Nodes of earlier releases send no summary. They respond to this node's summary, so they count as
+//! alive, but their measurements are unknown.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,85 +16,85 @@ use super::busy_keys::BusyKeys;
 use super::history::{History, Moment};
 use crate::findings::{Finding, Freshness, Kind, NodeView, findings};
 
-/// Between two summaries of a node.
+/// Interval at which a node sends its summary.
 pub(super) const SHARE_INTERVAL: Duration = Duration::from_secs(5);
-/// Time without a summary after which a node is silent: two of them are missing.
+/// Time without a summary after which a node counts as silent. Two summaries are missing by then.
 const SILENT_AFTER: Duration = Duration::from_secs(12);
 const _: () = assert!(SILENT_AFTER.as_millis() > 2 * SHARE_INTERVAL.as_millis());
-/// A finding that returns within this time is the same one.
+/// A finding that recurs within this time counts as the same finding.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Events that are kept.
+/// Maximum number of events kept.
 const EVENTS_MAX: usize = 200;
-/// Most nodes with a history, which takes 8 MiB for all.
+/// Maximum number of nodes with a history, which bounds the memory to 8 MiB.
 const HISTORIES_MAX: usize = 500;
 
-/// Something that has happened.
+/// An entry in the list of recent events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Event {
-    /// In milliseconds since 1970.
+    /// Time of the event, in milliseconds since 1970.
     pub(crate) at_ms: u64,
     pub(crate) text: String,
 }
 
-/// What is known of a node.
+/// What is known about one node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct KnownNode {
     pub(crate) address: String,
     pub(crate) summary: Option<NodeSummary>,
-    /// When the summary came.
-    pub(crate) heard: Option<Duration>,
-    /// When it last took a summary.
+    /// When the summary arrived.
+    pub(crate) received_at: Option<Duration>,
+    /// When the node last accepted this node's summary.
     reached: Option<Duration>,
-    /// Why it did not take the last one.
-    fault: Option<String>,
+    /// Why sending the last summary to the node failed.
+    share_error: Option<String>,
     pub(crate) history: History,
 }
 
-impl Known {
-    /// When the last sign of life came, if there was any.
+impl KnownNode {
+    /// Returns the time of the last sign of life, if any.
     fn last_sign(&self) -> Option<Duration> {
-        self.heard.max(self.reached)
+        self.received_at.max(self.reached)
     }
 
-    /// Its summary, if that is not old.
+    /// Returns the node's summary, unless it is stale.
     pub(crate) fn summary(&self, now: Duration) -> Option<&NodeSummary> {
-        let is_new = self.heard.is_some_and(|at| now < at + SILENT_AFTER);
+        let is_new = self.received_at.is_some_and(|at| now < at + SILENT_AFTER);
         self.summary.as_ref().filter(|_| is_new)
     }
 
-    /// Whether it has given a sign of life lately.
-    pub(crate) fn is_there(&self, now: Duration) -> bool {
+    /// Returns whether the node has recently shown a sign of life.
+    pub(crate) fn is_responsive(&self, now: Duration) -> bool {
         self.last_sign().is_some_and(|at| now < at + SILENT_AFTER)
     }
 }
 
-/// Since when a finding holds.
+/// When a finding was first and last observed.
 #[derive(Clone, Copy, Debug)]
 struct Since {
     at: Duration,
     at_ms: u64,
     seen: Duration,
-    is_told: bool,
+    is_reported: bool,
 }
 
-/// See the module.
+/// The state of all nodes, with the findings and events derived from it.
 pub(crate) struct State {
     own_id: u64,
     started: Duration,
     /// Regions of the bootstrap layout, for nodes that have not sent a summary yet.
     layout: Vec<ReplicaGroup>,
-    /// True once every node has given a sign of life since the start, or has had enough time for one.
+    /// Whether every node has shown a sign of life since startup, or has had enough time to do so.
     pub(crate) is_ready: bool,
-    pub(crate) nodes: BTreeMap<u64, Known>,
+    pub(crate) nodes: BTreeMap<u64, KnownNode>,
     pub(crate) findings: Vec<Finding>,
     pub(crate) busy_keys: BusyKeys,
     since: BTreeMap<(Kind, Option<u64>), (Since, String)>,
-    /// The latest last.
+    /// Recent events, oldest first.
     pub(crate) events: VecDeque<Event>,
 }
 
 impl State {
-    /// Of a node that starts now.
+    /// Creates the state for a node that starts at `now`.
     pub(crate) fn new(own_id: u64, now: Duration, layout: Vec<ReplicaGroup>) -> Self {
         State {
             own_id,
@@ -109,52 +109,61 @@ impl State {
         }
     }
 
-    /// Takes a node's summary.
-    pub(crate) fn hear(&mut self, now: Duration, at_ms: u64, summary: NodeSummary) {
+    /// Records a node's summary.
+    pub(crate) fn on_summary(&mut self, now: Duration, at_ms: u64, summary: NodeSummary) {
         let known = self.nodes.entry(summary.store_id).or_default();
         let before = known.summary.take();
         for text in changes(before.as_ref(), &summary) {
             note(&mut self.events, at_ms, text);
         }
-        // Several summaries contain the same period.
-        let period = |told: &NodeSummary| Some((told.started_ms, told.key_load.as_ref()?.period));
-        let is_news = before.as_ref().and_then(period) != period(&summary);
+        // Consecutive summaries repeat the same period, which must be added only once.
+        let period =
+            |summary: &NodeSummary| Some((summary.started_ms, summary.key_load.as_ref()?.period));
+        let is_new_period = before.as_ref().and_then(period) != period(&summary);
         if let Some(load) = summary
             .key_load
             .as_ref()
-            .filter(|load| is_news && load.period > 0)
+            .filter(|load| is_new_period && load.period > 0)
         {
             self.busy_keys.add(now, summary.store_id, load);
         }
         known.summary = Some(summary);
-        known.heard = Some(now);
+        known.received_at = Some(now);
     }
 
-    /// A node took a summary of this one, or did not.
-    pub(super) fn answered(&mut self, now: Duration, store_id: u64, response: Result<(), String>) {
+    /// Records whether a node accepted this node's summary.
+    pub(super) fn on_share_result(
+        &mut self,
+        now: Duration,
+        store_id: u64,
+        response: Result<(), String>,
+    ) {
         let known = self.nodes.entry(store_id).or_default();
         match response {
             Ok(()) => {
                 known.reached = Some(now);
-                known.fault = None;
+                known.share_error = None;
             }
-            Err(fault) => known.fault = Some(fault),
+            Err(share_error) => known.share_error = Some(share_error),
         }
     }
 
     /// Updates histories, findings and events. Called once a second.
-    pub(crate) fn look(&mut self, now: Duration, at_ms: u64, addresses: BTreeMap<u64, String>) {
+    pub(crate) fn tick(&mut self, now: Duration, at_ms: u64, addresses: BTreeMap<u64, String>) {
         self.nodes.retain(|id, _| addresses.contains_key(id));
         for (id, address) in addresses {
             self.nodes.entry(id).or_default().address = address;
         }
         for known in self.nodes.values_mut().take(HISTORIES_MAX) {
-            if let Some(figures) = known.summary(now).and_then(|told| told.figures.as_ref()) {
+            if let Some(figures) = known
+                .summary(now)
+                .and_then(|summary| summary.figures.as_ref())
+            {
                 known.history.add(now, &moment(figures));
             }
         }
         self.busy_keys.refresh();
-        // After a start it takes a while until the first summaries come.
+        // After startup, the first summaries take a while to arrive.
         self.is_ready |= now >= self.started + SILENT_AFTER
             || self.nodes.values().all(|known| known.last_sign().is_some());
         let found = match self.is_ready {
@@ -164,25 +173,25 @@ impl State {
         self.remember(now, at_ms, found);
     }
 
-    /// The nodes as a finding sees them.
+    /// Converts the known nodes to the input of `findings`.
     fn views(&self, now: Duration) -> Vec<NodeView> {
-        let view = |(id, known): (&u64, &Known)| {
+        let view = |(id, known): (&u64, &KnownNode)| {
             let of_store = |group: &&ReplicaGroup| group.voters.contains(id);
             let mut groups: Vec<_> = match &known.summary {
                 Some(summary) => summary.groups.clone(),
                 None => self.layout.iter().filter(of_store).cloned().collect(),
             };
-            // Regions have moved since then if they name a removed store.
+            // A group that includes a removed store is outdated, because its regions have moved.
             groups.retain(|group| group.voters.iter().all(|id| self.nodes.contains_key(id)));
-            let build = || known.summary.as_ref().map(|told| told.build.clone());
-            let summary = match known.is_there(now) {
-                // Of a node that is alive without a recent summary, only the program is known.
+            let build = || known.summary.as_ref().map(|summary| summary.build.clone());
+            let summary = match known.is_responsive(now) {
+                // If a node is alive but has no recent summary, only its build is known.
                 true => Ok(known.summary(now).cloned().unwrap_or_else(|| NodeSummary {
                     build: build().unwrap_or_default(),
                     ..NodeSummary::default()
                 })),
-                false => Err(match (&known.fault, known.last_sign()) {
-                    (Some(fault), _) => fault.clone(),
+                false => Err(match (&known.share_error, known.last_sign()) {
+                    (Some(share_error), _) => share_error.clone(),
                     (None, Some(at)) => {
                         format!("no report for {} s", now.saturating_sub(at).as_secs())
                     }
@@ -199,7 +208,8 @@ impl State {
         self.nodes.iter().map(view).collect()
     }
 
-    /// Records since when each finding holds. It is reported when it has held for a while.
+    /// Records when each finding began. A finding is reported once it has lasted for its grace
+    /// period.
     fn remember(&mut self, now: Duration, at_ms: u64, found: Vec<Finding>) {
         self.findings.clear();
         for mut finding in found {
@@ -209,16 +219,16 @@ impl State {
                     at: now,
                     at_ms,
                     seen: now,
-                    is_told: false,
+                    is_reported: false,
                 };
                 (since, String::new())
             });
             since.seen = now;
-            if now < since.at + patience(finding.kind) {
+            if now < since.at + grace_period(finding.kind) {
                 continue;
             }
-            if !since.is_told {
-                since.is_told = true;
+            if !since.is_reported {
+                since.is_reported = true;
                 cause.clone_from(&finding.cause);
                 note(&mut self.events, at_ms, format!("detected: {cause}"));
             }
@@ -228,28 +238,29 @@ impl State {
         let events = &mut self.events;
         self.since.retain(|_, (since, cause)| {
             let stays = now < since.seen + PAUSE_MAX;
-            if !stays && since.is_told {
+            if !stays && since.is_reported {
                 note(events, at_ms, format!("resolved: {cause}"));
             }
             stays
         });
     }
 
-    /// Whether the node itself is the one that asks.
+    /// Returns whether `store_id` is this node's store.
     pub(crate) fn is_own(&self, store_id: u64) -> bool {
         store_id == self.own_id
     }
 }
 
-/// How long a finding must hold before it is reported, as many problems pass by themselves.
-fn patience(kind: Kind) -> Duration {
+/// Returns how long a finding must last before it is reported, because many problems are transient.
+fn grace_period(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
-        // Neither passes by itself within seconds.
+        // Neither resolves itself within seconds.
         Kind::GcHeldUp | Kind::RegionOversized => 0,
         // Certificate and key briefly do not match while they are being replaced.
         Kind::CertificateUnusable => 3,
-        // A machine that was paused hears the others only with their next summaries.
+        // After a pause, this machine considers the others silent until their next summaries
+        // arrive.
         Kind::NoMajority | Kind::NoLeader | Kind::DiskHangs => 6,
         Kind::LeadersChange | Kind::BuildsDiffer | Kind::DiskSlow => 5,
         Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
@@ -265,7 +276,7 @@ fn note(events: &mut VecDeque<Event>, at_ms: u64, text: String) {
     events.push_back(Event { at_ms, text });
 }
 
-/// Events that follow from a new summary.
+/// Returns the events implied by the difference between two summaries of a node.
 fn changes(before: Option<&NodeSummary>, now: &NodeSummary) -> Vec<String> {
     let id = now.store_id;
     let Some(before) = before else {
@@ -296,7 +307,7 @@ fn changes(before: Option<&NodeSummary>, now: &NodeSummary) -> Vec<String> {
     texts
 }
 
-/// The figures of which the past is kept, in the order of [`PLOTS`](super::PLOTS).
+/// Extracts the measurements that the history keeps, in the order of [`PLOTS`](super::PLOTS).
 fn moment(figures: &NodeFigures) -> Moment {
     let share = |part: u64, whole: u64| match whole {
         0 => f32::NAN,
@@ -337,20 +348,21 @@ mod tests {
         (1..=3).map(|id| (id, format!("host-{id}:1"))).collect()
     }
 
-    /// Runs second by second; `says` tells which nodes send a summary at a time.
-    fn run(state: &mut State, times: std::ops::Range<u64>, says: impl Fn(u64, u64) -> bool) {
+    /// Advances the state second by second. `sends` selects the nodes that send a summary in each
+    /// second.
+    fn run(state: &mut State, times: std::ops::Range<u64>, sends: impl Fn(u64, u64) -> bool) {
         for second in times {
             for id in 1..=3 {
-                if says(second, id) {
-                    state.hear(seconds(second), second * 1000, summary(id));
+                if sends(second, id) {
+                    state.on_summary(seconds(second), second * 1000, summary(id));
                 }
             }
-            state.look(seconds(second), second * 1000, addresses());
+            state.tick(seconds(second), second * 1000, addresses());
         }
     }
 
     #[test]
-    fn node_that_falls_silent_is_found_and_its_return_is_noted() {
+    fn silent_node_is_detected_and_its_return_is_recorded() {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         run(&mut state, 0..100, |second, id| id < 3 || second < 50);
         let found = &state.findings;
@@ -364,13 +376,13 @@ mod tests {
         assert!(state.findings.is_empty());
         let texts: Vec<_> = state.events.iter().map(|event| &event.text[..9]).collect();
         assert_eq!(texts, ["detected:", "resolved:"]);
-        // Its past is there, with a gap.
+        // The node's history is kept, with a gap.
         let hour = state.nodes[&3].history.hour(seconds(119));
         assert!(hour.iter().filter(|moment| !moment[0].is_nan()).count() > 6);
     }
 
     #[test]
-    fn restart_that_is_quick_and_a_start_of_all_are_no_findings() {
+    fn quick_restart_and_cluster_startup_cause_no_findings() {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         run(&mut state, 0..200, |second, id| {
             second > 8 && !(id == 2 && (50..60).contains(&second))
@@ -380,21 +392,21 @@ mod tests {
     }
 
     #[test]
-    fn node_of_a_released_version_is_there_and_its_figures_are_unknown() {
+    fn older_node_without_summaries_counts_as_alive() {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         for second in 0..100 {
-            state.answered(seconds(second), 3, Ok(()));
+            state.on_share_result(seconds(second), 3, Ok(()));
             run(&mut state, second..second + 1, |_, id| id < 3);
         }
         assert!(state.findings.is_empty());
         assert!(state.nodes[&3].summary.is_none());
-        state.answered(seconds(100), 3, Err("connection refused".into()));
+        state.on_share_result(seconds(100), 3, Err("connection refused".into()));
         run(&mut state, 100..120, |_, id| id < 3);
         assert!(state.findings[0].cause.contains("(connection refused)"));
     }
 
     #[test]
-    fn finding_that_passes_by_itself_is_not_told_and_one_that_comes_and_goes_is_one() {
+    fn brief_finding_is_ignored_and_flapping_one_is_reported_once() {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         let stalled = |second: u64| {
             let mut summary = summary(2);
@@ -404,19 +416,19 @@ mod tests {
         for second in 0..200 {
             run(&mut state, second..second + 1, |_, id| id != 2);
             let is_short = second < 60 && second % 30 > 2;
-            let said = if is_short {
+            let report = if is_short {
                 summary(2)
             } else {
                 stalled(second)
             };
-            state.hear(seconds(second), second * 1000, said);
+            state.on_summary(seconds(second), second * 1000, report);
             let word = (second < 60).then_some(0);
             assert!(
                 word.is_none_or(|none| state.findings.len() == none),
                 "{second}"
             );
         }
-        state.look(seconds(200), 200_000, addresses());
+        state.tick(seconds(200), 200_000, addresses());
         let began = state
             .events
             .iter()

@@ -1,4 +1,4 @@
-//! Makes the summary of this node.
+//! Builds this node's summary.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{ReplicaReport, groups, is_behind};
 use crate::metrics::CallTotals;
 
-/// Time over which rates are taken.
+/// Window over which rates are computed.
 const RATE_TIME: Duration = Duration::from_secs(10);
-/// Time over which elections are counted.
+/// Window over which elections are counted.
 const ELECTIONS_TIME: Duration = Duration::from_secs(300);
-/// The pause between two summaries is at least this many times as long as making one takes.
-const REST: u32 = 50;
-/// Most lagging replicas in a summary.
+/// The interval between two summaries is at least this many times as long as building one takes.
+const IDLE_FACTOR: u32 = 50;
+/// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
-/// Operators in a summary.
+/// Maximum number of operators in a summary.
 const OPERATORS_MAX: usize = 16;
 
-/// What was counted at some moment.
+/// The counter values at one point in time.
 struct Counted {
     at: Instant,
     calls: CallTotals,
@@ -39,23 +39,23 @@ struct Counted {
     stalled_seconds: f64,
 }
 
-/// Makes summaries, one after the other.
-pub(super) struct SummaryMaker {
+/// Builds successive summaries, and keeps the earlier counter values needed for rates.
+pub(super) struct SummaryBuilder {
     pub(super) sources: Sources,
     measured: Arc<Mutex<Measured>>,
     started_ms: u64,
-    /// The latest last; the first is older than [`RATE_TIME`].
+    /// Recent counter values, oldest first. The first is older than [`RATE_TIME`].
     counted: VecDeque<Counted>,
-    /// Elections won until some moment; the first is older than [`ELECTIONS_TIME`].
+    /// Recent totals of elections won, oldest first. The first is older than [`ELECTIONS_TIME`].
     elections: VecDeque<(Instant, u64)>,
     last: NodeSummary,
-    /// When `last` is to be replaced.
+    /// When `last` is due to be rebuilt.
     next: Instant,
 }
 
-impl SummaryMaker {
+impl SummaryBuilder {
     pub(super) fn new(sources: Sources, measured: Arc<Mutex<Measured>>) -> Self {
-        SummaryMaker {
+        SummaryBuilder {
             sources,
             measured,
             started_ms: wall_clock_ms(),
@@ -66,18 +66,18 @@ impl SummaryMaker {
         }
     }
 
-    /// The latest summary. With many regions making one takes long, so it may use only one part in
-    /// [`REST`] of the time.
+    /// Returns the latest summary. Building one is slow with many regions, so it is cached to limit
+    /// that work to one part in [`IDLE_FACTOR`] of the time.
     pub(super) fn current(&mut self) -> NodeSummary {
         let begun = Instant::now();
         if begun >= self.next {
-            self.last = self.make();
-            self.next = begun + begun.elapsed() * REST;
+            self.last = self.build();
+            self.next = begun + begun.elapsed() * IDLE_FACTOR;
         }
         self.last.clone()
     }
 
-    fn make(&mut self) -> NodeSummary {
+    fn build(&mut self) -> NodeSummary {
         let Sources { cluster, store, .. } = &self.sources;
         let (cluster_id, store_id) = (cluster.cluster_id, cluster.store_id);
         let regions = store.regions();
@@ -86,14 +86,14 @@ impl SummaryMaker {
         let lagging = self.lagging(&regions);
         let figures = self.figures(&regions, leaders, &lagging);
         let Sources { health, load, .. } = &self.sources;
-        let (busy_region, key_load) = load.told();
+        let (busy_region, key_load) = load.summary();
         let certificates = self.sources.certificates.as_ref();
         NodeSummary {
             cluster_id,
             store_id,
-            build: self.sources.program.clone(),
+            build: self.sources.build.clone(),
             started_ms: self.started_ms,
-            fault: health.fault().unwrap_or_default(),
+            fault: health.unready_reason().unwrap_or_default(),
             figures: Some(figures),
             groups: groups(regions.iter().map(report)),
             lagging: lagging.into_iter().take(LAGGING_MAX).collect(),
@@ -108,7 +108,7 @@ impl SummaryMaker {
         }
     }
 
-    /// Over the same time as the latest [`Self::figures`].
+    /// Returns the transaction rates over the same window as the latest [`Self::figures`].
     fn transactions(&self) -> Option<TxnFigures> {
         let (first, last) = (self.counted.front()?, self.counted.back()?);
         let seconds = last.at.duration_since(first.at).as_secs_f64().max(0.001);
@@ -129,7 +129,7 @@ impl SummaryMaker {
         })
     }
 
-    /// Replicas of regions led here that lag, the worst first.
+    /// Returns the lagging replicas of the regions that this store leads, worst first.
     fn lagging(&self, regions: &[RegionSummary]) -> Vec<LaggingReplica> {
         let of_region = |region: &RegionSummary| {
             let region_id = region.region.id;
@@ -181,8 +181,8 @@ impl SummaryMaker {
         let calls = |count: fn(&CallTotals) -> u64| {
             rate(count(&first.calls) as f64, count(&last.calls) as f64)
         };
-        let leadership = self.sources.locator.leading();
-        let timestamps_ahead = leadership.map_or(Duration::ZERO, |held| held.timestamps_ahead());
+        let scheduler = self.sources.locator.leading();
+        let timestamps_ahead = scheduler.map_or(Duration::ZERO, |held| held.timestamps_ahead());
         let figures = NodeFigures {
             timestamps_ahead_ms: timestamps_ahead.as_millis() as u64,
             calls_per_second: calls(|totals| totals.calls),
@@ -240,7 +240,7 @@ impl SummaryMaker {
     }
 }
 
-/// Adds to a queue, in which one entry that is older than `time` stays.
+/// Appends `entry`, and drops all but the newest of the entries that are older than `time`.
 fn keep<T>(queue: &mut VecDeque<T>, entry: T, time: Duration, at: impl Fn(&T) -> Instant) {
     let now = at(&entry);
     queue.push_back(entry);
@@ -254,7 +254,7 @@ fn leads(region: &RegionSummary, store_id: u64) -> bool {
     leader.is_some_and(|leader| leader.store_id == store_id)
 }
 
-/// A replica in short.
+/// Converts a region summary to a replica report.
 pub(crate) fn report(region: &RegionSummary) -> ReplicaReport {
     let voters = region.region.peers.iter();
     let voters = voters.filter(|peer| peer.role() != PeerRole::Learner);

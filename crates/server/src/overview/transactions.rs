@@ -1,4 +1,4 @@
-//! The parts of this node's summary that are about transactions: their rates, garbage collection, and the regions
+//! The transaction-related parts of this node's summary: rates, garbage collection, and the regions
 //! that cannot be split because API v1 is transactional.
 
 use std::time::Duration;
@@ -9,16 +9,16 @@ use strata_proto::stratapb::{GcSummary, OpenGcRound, OversizedRegion, TxnFigures
 use strata_txn::{Timestamp, TxnMetrics, TxnService};
 
 use super::Sources;
-use crate::load::beginning;
+use crate::load::truncate_key;
 
-/// Most oversized regions in a summary.
+/// Maximum number of oversized regions in a summary.
 const OVERSIZED_MAX: usize = 8;
-/// Raw keys that share so many first bytes have no encoded key between them.
+/// Raw keys with a common prefix of this length have no encoded key between them.
 const SHARED_PREFIX_BYTES: usize = 8;
-/// Longest text of a failure or of a service's name in a summary, in characters.
+/// Maximum length of a failure message or service name in a summary, in characters.
 const TEXT_MAX: usize = 400;
 
-/// The counters of which a summary has rates.
+/// The counters from which a summary's rates are computed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TxnTotals {
     prewrites: u64,
@@ -43,7 +43,8 @@ impl TxnTotals {
     }
 }
 
-/// The rates between two totals that are `seconds` apart. `None`: no transaction has written here.
+/// Returns the rates between two totals that are `seconds` apart, or `None` if no transaction has
+/// written on this node.
 pub(super) fn figures(
     txn: &TxnService,
     first: TxnTotals,
@@ -66,21 +67,21 @@ pub(super) fn figures(
     (last != TxnTotals::default() || figures != TxnFigures::default()).then_some(figures)
 }
 
-/// `None` unless this node leads region 1.
+/// Returns the progress of garbage collection, or `None` unless this node leads region 1.
 pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
-    let leadership = sources.locator.leading()?;
-    let progress = leadership.coordinator.gc_progress(sources.store.now());
+    let scheduler = sources.locator.leading()?;
+    let progress = scheduler.coordinator.gc_progress(sources.store.now());
     let millis = |time: Duration| time.as_millis() as u64;
     let short = |text: &str| text.chars().take(TEXT_MAX).collect();
     let open_round = progress.open_round.map(|(age, key)| {
-        // With a deadline that has passed, the lookup does not wait for a leader.
-        let found = leadership.look_up(tokio::time::Instant::now(), |directory| {
+        // The deadline has already passed, so the lookup does not wait for a leader.
+        let found = scheduler.look_up(tokio::time::Instant::now(), |directory| {
             directory.find(&key).into_iter().cloned().collect()
         });
         let found = found.now_or_never().unwrap_or_default();
         OpenGcRound {
             age_ms: millis(age),
-            key: beginning(&key),
+            key: truncate_key(&key),
             region_id: found.first().map_or(0, |(region, _)| region.id),
             failure: short(&progress.failure),
         }
@@ -91,7 +92,7 @@ pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
         .saturating_sub(millis(sources.gc.life_time));
     let point = Some(progress.safe_points.txn).filter(|point| *point != Timestamp::ZERO);
     Some(GcSummary {
-        term: leadership.term,
+        term: scheduler.term,
         gc_safe_point: progress.safe_points.gc.0,
         round_interval_ms: millis(sources.gc.round_interval()),
         open_round,
@@ -100,7 +101,7 @@ pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
     })
 }
 
-/// The largest first.
+/// Returns the oversized regions that this store leads, largest first.
 pub(super) fn oversized(sources: &Sources) -> Vec<OversizedRegion> {
     let prefix = |key: &Bytes| key.slice(..key.len().min(SHARED_PREFIX_BYTES));
     let proposed: Vec<_> = {

@@ -1,4 +1,4 @@
-//! The regions of several ranges, each once, gathered from a scan for each range.
+//! Implements `BatchScanRegions` by scanning each range and removing duplicate regions.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,16 @@ use super::response;
 pub(super) struct FoundRegions {
     regions: Vec<Region>,
     ids: BTreeSet<u64>,
-    /// Regions in all.
+    /// Maximum total number of regions.
     limit: usize,
-    /// A gap in a range is an error.
-    whole: bool,
+    /// Whether a gap in a range is an error.
+    require_coverage: bool,
     gap: bool,
 }
 
 impl FoundRegions {
-    /// `limit` as the message has it: 0 or less is none.
-    pub(super) fn new(limit: i32, whole: bool) -> Self {
+    /// Creates an empty result. As in the request, a `limit` of 0 or less means no limit.
+    pub(super) fn new(limit: i32, require_coverage: bool) -> Self {
         FoundRegions {
             regions: Vec::new(),
             ids: BTreeSet::new(),
@@ -27,20 +27,20 @@ impl FoundRegions {
                 .ok()
                 .filter(|limit| *limit > 0)
                 .unwrap_or(usize::MAX),
-            whole,
+            require_coverage,
             gap: false,
         }
     }
 
-    /// The limit for the scan of the next range; `None`: there are enough regions. One more than is
-    /// missing, as the first region of a range may be the last one of the range before.
+    /// Returns the limit for scanning the next range, or `None` if there are enough regions. It
+    /// allows one extra region, because a range's first region may be the previous range's last.
     pub(super) fn next_limit(&self) -> Option<i32> {
         let left = self.limit.saturating_sub(self.regions.len());
         let repeated = usize::from(!self.regions.is_empty());
         (left > 0).then(|| i32::try_from(left.saturating_add(repeated)).unwrap_or(0))
     }
 
-    /// Adds what the scan of a range found.
+    /// Adds the regions found by scanning `range`.
     pub(super) fn add(&mut self, range: &KeyRange, found: Vec<Region>) {
         let limit = self.next_limit().unwrap_or(0);
         let cut = usize::try_from(limit).is_ok_and(|limit| limit > 0 && found.len() >= limit);
@@ -54,7 +54,8 @@ impl FoundRegions {
     }
 }
 
-/// True if a key of the range lies in none of the regions; `cut`: there are more than these.
+/// Returns whether some key of `range` is in none of the regions. `cut` means that the scan stopped
+/// at its limit.
 fn leaves_gap(range: &KeyRange, found: &[Region], cut: bool) -> bool {
     let mut covered = &range.start_key[..];
     for region in found.iter().filter_map(|found| found.region.as_ref()) {
@@ -69,13 +70,13 @@ fn leaves_gap(range: &KeyRange, found: &[Region], cut: bool) -> bool {
     !cut && (range.end_key.is_empty() || covered < &range.end_key[..])
 }
 
-/// The answer of the call.
+/// Builds the call's response.
 pub(super) fn response(cluster_id: u64, gathered: FoundRegions) -> BatchScanRegionsResponse {
-    if gathered.whole && gathered.gap {
+    if gathered.require_coverage && gathered.gap {
         let kind = ErrorType::RegionsNotContainAllKeyRange;
-        let words = "the regions found do not contain all key ranges; try again".to_owned();
+        let message = "the regions found do not contain all key ranges; try again".to_owned();
         return BatchScanRegionsResponse {
-            header: response::error_header(cluster_id, kind, words),
+            header: response::error_header(cluster_id, kind, message),
             regions: Vec::new(),
         };
     }
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_share_a_region_have_it_once() {
+    fn region_shared_by_two_ranges_is_returned_once() {
         let mut gathered = FoundRegions::new(0, true);
         gathered.add(
             &range("a", "c"),
@@ -147,22 +148,26 @@ mod tests {
         );
         assert_eq!(gathered.next_limit(), None);
         let result = response(9, gathered);
-        assert_eq!(result.header.as_ref().unwrap().error, None, "cut, no gap");
+        assert_eq!(
+            result.header.as_ref().unwrap().error,
+            None,
+            "reaching the limit is not a gap"
+        );
         assert_eq!(ids(&result), [2, 3]);
     }
 
     #[test]
-    fn a_gap_is_an_error_for_who_wants_everything() {
+    fn gap_is_an_error_only_if_full_coverage_is_required() {
         for found in [
             vec![region(2, "", "b"), region(4, "c", "")],
             vec![region(2, "", "b")],
             vec![],
         ] {
-            for whole in [true, false] {
-                let mut gathered = FoundRegions::new(0, whole);
+            for require_coverage in [true, false] {
+                let mut gathered = FoundRegions::new(0, require_coverage);
                 gathered.add(&range("a", "d"), found.clone());
                 let error = response(9, gathered).header.unwrap().error;
-                assert_eq!(error.is_some(), whole, "{found:?}");
+                assert_eq!(error.is_some(), require_coverage, "{found:?}");
             }
         }
     }

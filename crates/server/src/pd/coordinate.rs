@@ -18,7 +18,8 @@ use super::timestamps::grant;
 use crate::rpc::store_call::read_system;
 
 impl Locator {
-    /// Calls the coordinator, here or on the leader. `forwarded`: another store has sent the request.
+    /// Calls the coordinator, locally or on the leader. `forwarded` means that another store sent
+    /// the request.
     pub(crate) async fn coordinate(
         &self,
         body: Body,
@@ -32,12 +33,12 @@ impl Locator {
         let response = self.with_leader(
             deadline,
             forwarded,
-            |leadership| {
+            |scheduler| {
                 let body = body.clone();
                 async move {
-                    leadership
+                    scheduler
                         .coordinator
-                        .coordinate(&*leadership, body)
+                        .coordinate(&*scheduler, body)
                         .await
                         .map_err(Status::unavailable)
                 }
@@ -86,7 +87,7 @@ impl SystemHost for SchedulerLeader {
 
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
-            // An earlier version would stop at this command.
+            // A store of an earlier version would stop when applying this command.
             if self.cluster.decisions().in_use().get() < TRANSACTION_LEVEL {
                 return Err(InvalidRequest::TransactionsNotYet.to_string());
             }

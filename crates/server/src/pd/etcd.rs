@@ -1,5 +1,5 @@
-//! The two etcd calls that transactional Go clients make on PD's port. Without a response, they refuse to start, or
-//! refuse all reads after 100 seconds.
+//! The two etcd calls that transactional Go clients make on PD's port. Without a response, they
+//! refuse to start, or refuse all reads after 100 seconds.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 use super::PdService;
 use crate::cluster::Cluster;
 
-/// API v2 clients put their keyspace in front of it.
+/// The etcd key of the safe point. API v2 clients prefix it with their keyspace.
 const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
 
 /// Serves `etcdserverpb.KV` and `etcdserverpb.Cluster`.
@@ -44,7 +44,8 @@ impl Kv for EtcdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let mut kvs = Vec::new();
-        // Below this level, the leader may not know the call. Clients take a missing key for zero.
+        // Below this level, the leader may not support the call. Clients treat a missing key as
+        // zero.
         if key.ends_with(SAFE_POINT_KEY)
             && self.cluster.decisions().in_use().get() >= TRANSACTION_LEVEL
         {

@@ -1,7 +1,7 @@
-//! Keyspaces of API v2: there is one, DEFAULT.
+//! Keyspaces for API v2. Only DEFAULT exists.
 //!
-//! Clients of API v2 ask for theirs before anything else and give up where that fails. Its id is
-//! fixed, so every node answers by itself.
+//! API v2 clients load their keyspace first, and fail if they cannot. Its ID is fixed, so every
+//! node responds locally.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use super::locate::Locator;
 use super::response;
 
-/// The keyspace of clients that name none. Its id is 0.
+/// The keyspace for clients that specify none. Its ID is 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
 /// Serves `keyspacepb.Keyspace`.
@@ -47,10 +47,10 @@ impl Keyspace for KeyspaceService {
                 }),
             }
         } else {
-            // Never without the error: a Go client reads a keyspace that is not there.
-            let words = format!("keyspace {name:?} does not exist; use {DEFAULT_KEYSPACE}");
+            // The error must be set, or a Go client would use the missing keyspace.
+            let message = format!("keyspace {name:?} does not exist; use {DEFAULT_KEYSPACE}");
             LoadKeyspaceResponse {
-                header: response::error_header(cluster_id, ErrorType::EntryNotFound, words),
+                header: response::error_header(cluster_id, ErrorType::EntryNotFound, message),
                 keyspace: None,
             }
         };

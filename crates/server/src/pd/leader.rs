@@ -1,10 +1,10 @@
-//! What the leader of region 1 holds in memory for one term.
+//! The in-memory state that the leader of region 1 holds for one term.
 //!
-//! Load     After it wins region 1: one linearizable read of the replicated state.
-//! Report   Reports of stores go to the [`LeaderState`], which decides what is written to region 1.
-//! Look up  The directory finds the region, the lead its leader. If no leader is known, the look-up waits
-//!          for a report until its deadline.
-//! End      When the term is over, the [`Locator`] drops the object, and streams that use it end.
+//! * It is loaded after the election, with one linearizable read of the replicated state.
+//! * Store reports go to the [`LeaderState`], which decides what to write to region 1.
+//! * A lookup finds the region in the directory and its leader in the reports. If no leader is
+//!   known, it waits for a report until its deadline.
+//! * When the term ends, the [`Locator`] drops the state, and the streams that use it are closed.
 //!
 //! [`Locator`]: super::Locator
 
@@ -32,17 +32,17 @@ use crate::cluster::Cluster;
 use crate::config::SchedulerConfig;
 use crate::rpc::store_call::write_system;
 
-/// Time for one write of the scheduler's state.
+/// Timeout for one write of the scheduler's state.
 pub(super) const WRITE_TIME: Duration = Duration::from_secs(2);
-/// Pause after which a waiting look-up reads again which leader this store's own peer knows.
+/// How often a waiting lookup rechecks which leader the region's local peer knows.
 const OWN_PEER_POLL: Duration = Duration::from_millis(20);
 
-/// A region with the peer that leads it, as far as is known.
+/// A region and its leader, if known.
 pub(super) type Found = (Region, Option<Peer>);
 
-/// One term of leading region 1.
+/// The scheduler's leader for one term of region 1.
 pub(crate) struct SchedulerLeader {
-    /// The term of region 1 that this belongs to.
+    /// The term of region 1 in which this store is the leader.
     pub(crate) term: u64,
     pub(super) store: StoreHandle,
     pub(super) cluster: Arc<Cluster>,
@@ -54,7 +54,7 @@ pub(crate) struct SchedulerLeader {
     pub(super) oracle: Mutex<TimestampOracle>,
     /// Locked while a timestamp mark is replicated, so that one write serves all waiting requests.
     pub(super) reserving: tokio::sync::Mutex<()>,
-    /// Notified when reports have come.
+    /// Notified when reports arrive.
     reported: Notify,
     watchers: broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>,
 }
@@ -94,15 +94,15 @@ impl SchedulerLeader {
         }
     }
 
-    /// True if the own peer of region 1 is still in the term of this leadership. Called after a successful
-    /// read or write of region 1, it proves that this happened in this term: terms never fall, and a term
-    /// is published before anything done in it is answered.
-    pub(super) fn is_of_present_term(&self) -> bool {
-        self.present_term() == self.term
+    /// Returns whether the local peer of region 1 is still in this leader's term. After a
+    /// successful read or write of region 1, this proves that the operation happened in this term:
+    /// terms never decrease, and a term is published before any request in it gets a response.
+    pub(super) fn is_in_current_term(&self) -> bool {
+        self.current_term() == self.term
     }
 
-    /// The term of this store's peer of region 1; 0 without one.
-    pub(super) fn present_term(&self) -> u64 {
+    /// Returns the term of this store's peer of region 1, or 0 if there is no such peer.
+    pub(super) fn current_term(&self) -> u64 {
         let state = self.store.region_state(SYSTEM_REGION_ID);
         state.map_or(0, |state| state.term)
     }
@@ -114,30 +114,30 @@ impl SchedulerLeader {
         }
     }
 
-    /// How far timestamps are ahead of this store's wall clock.
+    /// Returns how far timestamps are ahead of this store's wall clock.
     pub(crate) fn timestamps_ahead(&self) -> Duration {
         self.oracle.lock().ahead(self.clocks())
     }
 
-    /// Takes the reports of one store.
+    /// Processes the reports of one store.
     pub(crate) fn on_reports(self: &Arc<Self>, reports: RegionReports) -> RegionReportsReply {
         let now = self.store.now();
         let known = self.cluster.decisions().known();
         let members = self.cluster.addresses().into_keys();
-        let heard = self
+        let outcome = self
             .leader_state
             .lock()
             .on_reports(now, reports, members, &known);
         self.reported.notify_waiters();
-        if !heard.fresh.is_empty() {
+        if !outcome.fresh.is_empty() {
             // Fails if there is no watcher.
-            let _ = self.watchers.send(Arc::new(heard.fresh));
+            let _ = self.watchers.send(Arc::new(outcome.fresh));
         }
-        self.start_updates(heard.updates, heard.decisions.in_use);
+        self.start_updates(outcome.updates, outcome.decisions.in_use);
         RegionReportsReply {
-            decisions: Some(heard.decisions),
+            decisions: Some(outcome.decisions),
             term: self.term,
-            ..heard.reply
+            ..outcome.reply
         }
     }
 
@@ -148,15 +148,15 @@ impl SchedulerLeader {
         }
     }
 
-    /// The decisions for all stores, from their records.
+    /// Derives the cluster-wide decisions from the store records.
     pub(crate) fn decisions(&self) -> ClusterDecisions {
         let members = self.cluster.addresses().into_keys();
         let known = self.cluster.decisions().known();
         self.leader_state.lock().decisions(members, &known)
     }
 
-    /// Writes an update to region 1, then what has changed meanwhile. A failed update is repeated with the
-    /// next report.
+    /// Writes an update to region 1, followed by any changes that accumulated meanwhile. A failed
+    /// update is retried with the next report.
     pub(super) async fn replicate(&self, update: Update, in_use: u64) -> Result<(), String> {
         let mut update = update;
         loop {
@@ -180,13 +180,14 @@ impl SchedulerLeader {
         }
     }
 
-    /// Allocates `count` consecutive ids that were never given out, and returns the first.
+    /// Allocates `count` consecutive unused IDs, and returns the first.
     ///
     /// # Errors
-    /// `Unavailable` if that was not replicated in time, `ResourceExhausted` if no ids are left.
+    /// `Unavailable` if the allocation was not replicated in time, or `ResourceExhausted` if no IDs
+    /// are left.
     pub(super) async fn allocate_ids(&self, count: u32, deadline: Instant) -> Result<u64, Status> {
         let time = deadline.saturating_duration_since(Instant::now());
-        // The store checks deadlines only with its ticks.
+        // The store checks deadlines only on its ticks, so apply a timeout here too.
         let written = write_system(&self.store, allocate_ids(count), time);
         let response = timeout_at(deadline, written)
             .await
@@ -204,20 +205,20 @@ impl SchedulerLeader {
         read_response(response).map_err(|error| error.to_string())
     }
 
-    /// A connection to a store was opened.
+    /// Records that a connection to a store was established.
     pub(crate) fn on_connected(&self, store_id: u64) {
         self.leader_state.lock().on_connected(store_id);
         self.reported.notify_waiters();
     }
 
-    /// A store's machine refuses connections.
+    /// Records that a store's machine refuses connections.
     pub(crate) fn on_refused(&self, store_id: u64) {
         let now = self.store.now();
         self.leader_state.lock().on_refused(now, store_id);
     }
 
-    /// Regions with their leaders. Waits until each has a leader that is not known to be
-    /// dead, or until `deadline`; then a region may come without one.
+    /// Returns regions with their leaders. Waits until each has a leader that is not known to be
+    /// dead. After `deadline`, a region may be returned without a leader.
     pub(crate) async fn look_up(
         &self,
         deadline: Instant,
@@ -240,7 +241,7 @@ impl SchedulerLeader {
         }
     }
 
-    /// Regions with their leaders as they are known now.
+    /// Returns regions with their currently known leaders, without waiting.
     pub(super) fn look_up_now(
         &self,
         find: &impl Fn(&RegionDirectory) -> Vec<Region>,
@@ -257,7 +258,7 @@ impl SchedulerLeader {
             .collect()
     }
 
-    /// The last report of a region's leader, with the peers on silent stores as down.
+    /// Returns the last report from a region's leader, with peers on silent stores marked as down.
     pub(crate) fn region_report(&self, region_id: u64) -> Option<RegionHeartbeatRequest> {
         self.leader_state
             .lock()
@@ -265,8 +266,9 @@ impl SchedulerLeader {
             .with_down_peers(self.store.now(), region_id)
     }
 
-    /// All stores, at the addresses that they report or at which this node looks for them. Their replicated
-    /// addresses may be older than `--initial-cluster`, and lead to the cluster from which this one was copied.
+    /// Returns all stores, with their reported addresses or else those in this node's address book.
+    /// The replicated addresses may predate `--initial-cluster`, and point to the cluster that this
+    /// one was copied from.
     pub(crate) fn stores(&self) -> Vec<Store> {
         let now = self.store.now();
         let leader_state = self.leader_state.lock();
@@ -290,15 +292,15 @@ impl SchedulerLeader {
                 let ago = now.saturating_sub(report.at);
                 let at = Duration::from_millis(wall_ms).saturating_sub(ago);
                 store.last_heartbeat = i64::try_from(at.as_nanos()).unwrap_or(i64::MAX);
-                if let Some(said) = &report.store {
-                    store.start_timestamp = said.start_timestamp;
+                if let Some(reported_store) = &report.store {
+                    store.start_timestamp = reported_store.start_timestamp;
                 }
             }
         }
         stores.into_values().collect()
     }
 
-    /// All stores with their statistics, for `strata status`.
+    /// Returns all stores with their statistics, for `strata status`.
     pub(crate) fn store_statuses(&self) -> Vec<StoreStatus> {
         let stores = self.stores();
         let now = self.store.now();
@@ -320,7 +322,7 @@ impl SchedulerLeader {
             .collect()
     }
 
-    /// Known reports, and those that come in from now on.
+    /// Returns the current region reports and a receiver for future ones.
     pub(crate) fn watch(
         &self,
     ) -> (

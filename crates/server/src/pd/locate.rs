@@ -1,13 +1,14 @@
 //! Finds the leader of region 1 and forwards calls to it.
 //!
-//! A node with a peer of region 1 knows the leader from that. Any other node asks the other stores in
-//! turn, and remembers which one answered as the leader. A forwarded call carries a header. A node that
-//! does not lead refuses such a call and names the leader that it knows, so that no call goes in circles.
+//! A node with a peer of region 1 learns the leader from that peer. Any other node tries the other
+//! stores in turn, and remembers which one responded as the leader. A forwarded call is marked with
+//! a header. A node that is not the leader refuses such a call and names the leader that it knows,
+//! so calls never loop.
 //!
-//! A known leader may be down or deposed by now. [`Locator::confirmed_leader`] returns one that has just
-//! proved that it leads.
+//! A known leader may since have failed or been deposed. [`Locator::confirmed_leader`] returns a
+//! store that has just proved its leadership.
 //!
-//! Invariant: every call ends before its caller gives up, so each leg has a margin of its own.
+//! Every call must complete before its caller times out, so each hop has its own deadline margin.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -35,23 +36,23 @@ use crate::rpc::store_call::read_system;
 
 /// Marks a call that one node forwards to another.
 const FORWARDED: &str = "strata-forwarded";
-/// Names the store that leads region 1, in a refusal.
+/// The metadata key with which a refusal names the store that leads region 1.
 const LEADER: &str = "strata-leader";
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Time for a store to prove that it leads. A leader answers at once, and one that hangs must not use up
-/// the time for asking others.
+/// Timeout for a store to prove its leadership. A healthy leader responds immediately, and a hung
+/// one must not use up the time needed to try other stores.
 const CONFIRM_TIME: Duration = Duration::from_millis(500);
 /// How long GetMembers waits for a leader if the caller has set no deadline.
 const MEMBERS_TIME: Duration = Duration::from_secs(3);
-/// Longest that GetMembers waits for a leader, whatever the caller's deadline.
+/// Maximum time that GetMembers waits for a leader, regardless of the caller's deadline.
 const MEMBERS_TIME_MAX: Duration = Duration::from_secs(10);
-/// Pause between two checks of the leader that this store's own peer of region 1 knows.
+/// How often to check which leader the local peer of region 1 knows.
 const LEADER_POLL: Duration = Duration::from_millis(50);
-/// Time for the first read of the replicated state in a term.
+/// Timeout for the first read of the replicated state in a term.
 const LOAD_TIME: Duration = Duration::from_secs(2);
 
-/// Knows the leader of region 1, this store or another.
+/// Tracks the leader of region 1, which may be this store or another.
 pub(crate) struct Locator {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) store: StoreHandle,
@@ -63,8 +64,8 @@ pub(crate) struct Locator {
     leading: watch::Sender<Option<Arc<SchedulerLeader>>>,
     /// Notified when this store's peer of region 1 may have won or lost leadership.
     wake: Arc<Notify>,
-    /// The store that last answered as the leader. It is used unless the local peer is trusted.
-    answered: Mutex<Option<u64>>,
+    /// The store that last responded as the leader. Used only if the local peer is not trusted.
+    last_responder: Mutex<Option<u64>>,
     doubts_own_peer: AtomicBool,
     turn: AtomicUsize,
     stopping: watch::Receiver<bool>,
@@ -92,14 +93,14 @@ impl Locator {
             logger,
             leading: watch::channel(None).0,
             wake,
-            answered: Mutex::new(None),
+            last_responder: Mutex::new(None),
             doubts_own_peer: AtomicBool::new(false),
             turn: AtomicUsize::new(0),
             stopping,
         })
     }
 
-    /// What scheduling is configured with.
+    /// Returns the scheduling settings.
     pub(crate) fn settings(&self) -> Settings {
         Settings {
             max_store_down_time: self.config.max_store_down_time,
@@ -112,26 +113,26 @@ impl Locator {
         }
     }
 
-    /// Becomes true when the node ends its streams.
+    /// Returns a receiver that becomes true when the node closes its streams.
     pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
         self.stopping.clone()
     }
 
-    /// What this store holds as the leader of region 1, if it leads and has loaded it.
+    /// Returns the scheduler's leader, if this store leads region 1 and has loaded its state.
     pub(crate) fn leading(&self) -> Option<Arc<SchedulerLeader>> {
         self.leading.borrow().clone()
     }
 
-    /// Changes of [`Locator::leading`].
+    /// Subscribes to changes of [`Locator::leading`].
     pub(crate) fn leading_changes(&self) -> watch::Receiver<Option<Arc<SchedulerLeader>>> {
         self.leading.subscribe()
     }
 
-    /// The store that leads region 1 as far as this node knows.
+    /// Returns the store that leads region 1, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<u64> {
         match self.trusts_own_peer() {
             true => self.leader_by_own_peer(),
-            false => *self.answered.lock(),
+            false => *self.last_responder.lock(),
         }
     }
 
@@ -146,12 +147,13 @@ impl Locator {
             && self.store.region_state(SYSTEM_REGION_ID).is_some()
     }
 
-    /// No leader has been reached for a while. Region 1 may have moved without this store's peer knowing.
+    /// Stops trusting the local peer, because no leader has been reached for a while. Region 1 may
+    /// have moved without that peer's knowledge.
     pub(super) fn doubt_own_peer(&self) {
         self.doubts_own_peer.store(true, Ordering::Relaxed);
     }
 
-    /// The store to ask: the leader, or each other store in turn.
+    /// Returns the store to try next: the known leader, or else each other store in turn.
     fn candidate(&self) -> Option<u64> {
         self.leader().or_else(|| {
             let others = (!self.trusts_own_peer()).then(|| self.cluster.others())?;
@@ -160,27 +162,27 @@ impl Locator {
         })
     }
 
-    /// When a call with these headers must be answered.
+    /// Returns the deadline for a call with these headers.
     pub(crate) fn deadline(&self, metadata: &MetadataMap) -> Instant {
         let own = self.config.forward_time;
-        Instant::now() + scheduler_time(metadata).map_or(own, |asked| own.min(asked))
+        Instant::now() + scheduler_time(metadata).map_or(own, |requested| own.min(requested))
     }
 
-    /// When GetMembers with these headers must be answered. Published clients allow seconds for it, long
-    /// enough for an election. They ask each node once, and fail if none names a leader. The Rust client
-    /// sets no deadline.
+    /// Returns the deadline for a GetMembers call with these headers. Published clients allow
+    /// several seconds, which is enough for an election. They try each node once, and fail if none
+    /// names a leader. The Rust client sets no deadline.
     pub(crate) fn members_deadline(&self, metadata: &MetadataMap) -> Instant {
         let time = scheduler_time(metadata).unwrap_or(MEMBERS_TIME);
         Instant::now() + time.min(MEMBERS_TIME_MAX)
     }
 
-    /// The store that has proved during this call that it leads region 1. Waits for the next leader if
-    /// there is none; `None` after `deadline`, or when this node stops.
+    /// Returns a store that has proved during this call that it leads region 1, waiting for an
+    /// election if necessary. Returns `None` after `deadline`, or when this node stops.
     pub(crate) async fn confirmed_leader(&self, deadline: Instant) -> Option<u64> {
         let mut stopping = self.stopping();
         let find = async {
             loop {
-                if let Ok(Some(leader)) = self.ask_who_leads(deadline).await {
+                if let Ok(Some(leader)) = self.try_confirm_leader(deadline).await {
                     return Some(leader);
                 }
                 if Instant::now() >= deadline {
@@ -195,15 +197,16 @@ impl Locator {
         }
     }
 
-    /// `None`: this store was the leader and cannot prove it, as when it is partitioned from the others.
-    async fn ask_who_leads(&self, deadline: Instant) -> Result<Option<u64>, Status> {
+    /// Confirms the current leader. Returns `None` if this store was the leader but cannot prove
+    /// it, for example during a partition.
+    async fn try_confirm_leader(&self, deadline: Instant) -> Result<Option<u64>, Status> {
         let own = self.cluster.store_id;
         self.with_leader(
             deadline,
             false,
-            |leadership| async move {
+            |scheduler| async move {
                 let left = deadline.saturating_duration_since(Instant::now());
-                let read = read_system(&leadership.store, left.min(CONFIRM_TIME)).await;
+                let read = read_system(&scheduler.store, left.min(CONFIRM_TIME)).await;
                 Ok(read.is_ok().then_some(own))
             },
             |leader, channel, time| async move {
@@ -214,7 +217,7 @@ impl Locator {
         .await
     }
 
-    /// Allocates `count` consecutive ids from region 1 that were never given out, and returns the first.
+    /// Allocates `count` consecutive unused IDs from region 1, and returns the first.
     ///
     /// # Errors
     /// No leader allocated them in time.
@@ -222,7 +225,7 @@ impl Locator {
         self.with_leader(
             deadline,
             false,
-            |leadership| async move { leadership.allocate_ids(count, deadline).await },
+            |scheduler| async move { scheduler.allocate_ids(count, deadline).await },
             |_, channel, time| async move {
                 let message = AllocIdRequest {
                     header: Some(RequestHeader {
@@ -235,7 +238,7 @@ impl Locator {
                     .alloc_id(forwarding(message, time))
                     .await;
                 let response = response?.into_inner();
-                // The answer names the last id.
+                // The response contains the last allocated ID.
                 let first =
                     (response.id.checked_add(1)).and_then(|end| end.checked_sub(count.into()));
                 first.ok_or_else(|| {
@@ -246,9 +249,9 @@ impl Locator {
         .await
     }
 
-    /// Runs `local` if this store leads region 1, else `remote` with the leader's id and channel, until
-    /// one answers or the deadline passes. `remote` may be executed twice: it is repeated if another store
-    /// becomes leader meanwhile.
+    /// Runs `local` if this store leads region 1, and otherwise `remote` with the leader's ID and
+    /// channel. Retries until there is a response or the deadline passes. `remote` may be executed
+    /// twice, because it is retried if another store becomes leader meanwhile.
     pub(crate) async fn with_leader<A, L, LF, R, RF>(
         &self,
         deadline: Instant,
@@ -264,8 +267,8 @@ impl Locator {
     {
         let mut changes = self.leading_changes();
         loop {
-            if let Some(leadership) = self.leading() {
-                return local(leadership).await;
+            if let Some(scheduler) = self.leading() {
+                return local(scheduler).await;
             }
             let own = self.cluster.store_id;
             if forwarded && !self.trusts_own_peer() {
@@ -274,7 +277,7 @@ impl Locator {
             match self.candidate().filter(|id| *id != own) {
                 Some(leader) if forwarded => return Err(not_leading(Some(leader))),
                 Some(leader) => {
-                    if let Some(response) = self.ask(leader, deadline, &remote).await {
+                    if let Some(response) = self.call_store(leader, deadline, &remote).await {
                         return response;
                     }
                 }
@@ -291,9 +294,9 @@ impl Locator {
         }
     }
 
-    /// Asks one store; `None`: it does not lead or cannot be reached, so another attempt
-    /// makes sense.
-    async fn ask<A, R, RF>(
+    /// Sends the call to one store. Returns `None` if the store is not the leader or is
+    /// unreachable, in which case the caller should retry.
+    async fn call_store<A, R, RF>(
         &self,
         leader: u64,
         deadline: Instant,
@@ -308,36 +311,38 @@ impl Locator {
             .channel(leader)
             .filter(|_| self.cluster.is_at_its_address(leader))
         else {
-            *self.answered.lock() = None;
+            *self.last_responder.lock() = None;
             return None;
         };
         let time = deadline.saturating_duration_since(Instant::now());
-        let asked = tokio::select! {
-            asked = timeout(time, remote(leader, channel, time)) => asked,
-            () = self.another_leads(leader) => return None,
+        let result = tokio::select! {
+            result = timeout(time, remote(leader, channel, time)) => result,
+            () = self.wait_for_other_leader(leader) => return None,
         };
-        match asked {
+        match result {
             Ok(Ok(response)) => {
-                *self.answered.lock() = Some(leader);
+                *self.last_responder.lock() = Some(leader);
                 Some(Ok(response))
             }
-            Ok(Err(status)) if answers_the_call(status.code()) => Some(Err(status)),
+            Ok(Err(status)) if is_final_response(status.code()) => Some(Err(status)),
             Ok(Err(status)) => {
-                // An unknown store, or this one, would be asked again and again.
+                // Ignore a hint that names an unknown store or this store, because it would be
+                // retried forever.
                 let named = leader_named_by(status.metadata());
                 let named = named.filter(|id| self.cluster.others().contains(id));
-                *self.answered.lock() = named;
+                *self.last_responder.lock() = named;
                 None
             }
             Err(_) => {
-                *self.answered.lock() = None;
+                *self.last_responder.lock() = None;
                 None
             }
         }
     }
 
-    /// Returns when this node knows another leader than `leader`, which may hang and never answer.
-    async fn another_leads(&self, leader: u64) {
+    /// Waits until this node learns of a leader other than `leader`, which may hang and never
+    /// respond.
+    async fn wait_for_other_leader(&self, leader: u64) {
         loop {
             tokio::time::sleep(LEADER_POLL).await;
             if self.leader().is_some_and(|known| known != leader) {
@@ -346,22 +351,23 @@ impl Locator {
         }
     }
 
-    /// Follows this store's peer of region 1 until the node stops.
+    /// Tracks the leadership of the local peer of region 1 until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut stopping = self.stopping();
         let mut last_leader = None;
         while !*stopping.borrow() {
             let by_own_peer = self.leader_by_own_peer();
-            // A stale peer learns of no new leader.
-            let is_news = std::mem::replace(&mut last_leader, by_own_peer) != by_own_peer;
-            if by_own_peer.is_some() && (is_news || by_own_peer == *self.answered.lock())
+            // A stale peer never learns of a new leader, so a change shows that the peer is
+            // current.
+            let has_changed = std::mem::replace(&mut last_leader, by_own_peer) != by_own_peer;
+            if by_own_peer.is_some() && (has_changed || by_own_peer == *self.last_responder.lock())
                 || self.leading().is_some()
             {
                 self.doubts_own_peer.store(false, Ordering::Relaxed);
             }
             self.follow().await;
-            if let Some(leadership) = self.leading() {
-                leadership.tick(&self.settings());
+            if let Some(scheduler) = self.leading() {
+                scheduler.tick(&self.settings());
             }
             tokio::select! {
                 () = tokio::time::sleep(LEADER_POLL) => {}
@@ -372,7 +378,7 @@ impl Locator {
         self.leading.send_replace(None);
     }
 
-    /// Loads a new term, or ends the old one.
+    /// Loads the scheduler's state when this store becomes leader, and drops it when the term ends.
     async fn follow(&self) {
         let term = self
             .store
@@ -384,7 +390,7 @@ impl Locator {
                     .is_some_and(|leader| leader.store_id == self.cluster.store_id)
             })
             .map(|state| state.term);
-        let held = self.leading().map(|leadership| leadership.term);
+        let held = self.leading().map(|scheduler| scheduler.term);
         if term == held {
             return;
         }
@@ -401,7 +407,7 @@ impl Locator {
         match SystemState::load(&*view, &self.bootstrap) {
             Ok(system) => {
                 info!(self.logger, "the scheduler's leader"; "term" => term);
-                let leadership = SchedulerLeader::new(
+                let scheduler = SchedulerLeader::new(
                     term,
                     self.store.clone(),
                     self.cluster.clone(),
@@ -409,7 +415,7 @@ impl Locator {
                     self.logger.clone(),
                     system,
                 );
-                self.leading.send_replace(Some(Arc::new(leadership)));
+                self.leading.send_replace(Some(Arc::new(scheduler)));
             }
             Err(error) => {
                 warn!(self.logger, "cannot read the scheduler's state"; "reason" => %error);
@@ -418,9 +424,9 @@ impl Locator {
     }
 }
 
-/// True for codes that the leader gives as its answer; others say that it was not reached
-/// or does not lead.
-fn answers_the_call(code: Code) -> bool {
+/// Returns whether `code` is the leader's own response. Other codes mean that the store was
+/// unreachable or is not the leader.
+fn is_final_response(code: Code) -> bool {
     matches!(
         code,
         Code::InvalidArgument
@@ -431,8 +437,8 @@ fn answers_the_call(code: Code) -> bool {
     )
 }
 
-/// The error of a node that does not lead region 1. Clients look for the words "is not leader" and then
-/// try another node.
+/// Returns the error for a node that does not lead region 1. Clients match on "is not leader" and
+/// then try another node.
 pub(crate) fn not_leading(leader: Option<u64>) -> Status {
     let mut status = Status::unavailable(match leader {
         Some(leader) => format!("this node is not leader of the scheduler, store {leader} is"),
@@ -451,7 +457,7 @@ fn leader_named_by(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(LEADER)?.to_str().ok()?.parse().ok()
 }
 
-/// True if another node forwarded the call.
+/// Returns whether another node forwarded the call.
 pub(crate) fn is_forwarded(metadata: &MetadataMap) -> bool {
     metadata.contains_key(FORWARDED)
 }
@@ -470,14 +476,14 @@ pub(crate) async fn confirm(leader: u64, channel: Channel, time: Duration) -> Re
     }
 }
 
-/// A message as it is forwarded.
+/// Builds a request that is marked as forwarded and has a timeout.
 pub(crate) fn forwarding<T>(message: T, time: Duration) -> Request<T> {
     let mut request = marked(message);
     request.set_timeout(time);
     request
 }
 
-/// The same for a stream that may stay open for ever.
+/// Builds a request that is marked as forwarded but has no timeout, for long-lived streams.
 pub(crate) fn marked<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
@@ -491,18 +497,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_the_leader_it_knows() {
+    fn not_leader_error_names_the_known_leader() {
         assert_eq!(leader_named_by(not_leading(Some(3)).metadata()), Some(3));
         assert_eq!(leader_named_by(not_leading(None).metadata()), None);
         assert_eq!(not_leading(None).code(), Code::Unavailable);
         for refusal in [not_leading(None), not_leading(Some(3))] {
-            let words = refusal.message();
-            assert!(words.contains("is not leader"), "{words}");
+            let message = refusal.message();
+            assert!(message.contains("is not leader"), "{message}");
         }
     }
 
     #[test]
-    fn forwarded_calls_are_marked_and_timed() {
+    fn forwarded_calls_carry_a_marker_and_a_timeout() {
         let request = forwarding((), Duration::from_millis(600));
         assert!(is_forwarded(request.metadata()));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The lookup of one region: GetRegion, GetPrevRegion and GetRegionByID.
+//! Single-region lookups: GetRegion, GetPrevRegion and GetRegionByID.
 
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
@@ -15,15 +15,15 @@ use super::response;
 /// Looks the region up on the leader of region 1.
 pub(super) async fn region_response(
     cluster_id: u64,
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     deadline: Instant,
     find: impl Fn(&RegionDirectory) -> Option<Region>,
 ) -> Result<GetRegionResponse, Status> {
     let find = |directory: &RegionDirectory| find(directory).into_iter().collect();
-    let found = leadership.look_up(deadline, find).await.into_iter().next();
+    let found = scheduler.look_up(deadline, find).await.into_iter().next();
     let report = found
         .as_ref()
-        .and_then(|(region, _)| leadership.region_report(region.id));
+        .and_then(|(region, _)| scheduler.region_report(region.id));
     Ok(response::region(cluster_id, found, report))
 }
 

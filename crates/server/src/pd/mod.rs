@@ -1,15 +1,16 @@
-//! The scheduler's side of a node: leading it, finding its leader, and PD's protocol.
+//! The scheduler's part of a node: leading the scheduler, finding its leader, and serving PD's
+//! protocol.
 //!
-//! Lead     When this store leads region 1, [`SchedulerLeader`] holds directory, reports and
-//!          timestamps; it is loaded anew for each term (`leadership`).
-//! Locate   Every node answers unary calls by asking the leader, for at most
-//!          `scheduler.forward-time`; a forwarded call is never forwarded again (`locate`).
-//! Report   Each store reports the regions that it leads to the leader of region 1
-//!          (`reporter`).
-//! Schedule The leader ticks the scheduler and replicates changes of the store list (`scheduling`).
-//! Serve    `pdpb.PD` (`service`), its timestamps (`timestamps`) and streams of lookups
-//!          (`query_region`); `keyspacepb.Keyspace` (`keyspace`).
-//! GC       The leader coordinates transactions (`coordinate`); clients move safe points (`safe_points`, `etcd`).
+//! * `leader`: while this store leads region 1, a [`SchedulerLeader`] holds the region directory,
+//!   the reports and the timestamp oracle. It is reloaded for each term.
+//! * `locate`: every node serves unary calls by forwarding them to the leader, for at most
+//!   `scheduler.forward-time`. A call is never forwarded twice.
+//! * `reporter`: each store reports the regions that it leads to the leader of region 1.
+//! * `scheduling`: the leader ticks the scheduler and replicates changes to the store list.
+//! * `service`, `timestamps` and `query_region` serve `pdpb.PD`, and `keyspace` serves
+//!   `keyspacepb.Keyspace`.
+//! * `coordinate`: the leader coordinates transactions. Clients use safe points through
+//!   `safe_points` and `etcd`.
 
 mod batch_scan;
 mod coordinate;
@@ -37,5 +38,6 @@ pub(crate) use locate::{Locator, forwarding, is_forwarded, marked};
 pub(crate) use reporter::{ReportQueue, Reporter};
 pub(crate) use service::PdService;
 
-/// The version of TiKV whose protocol the nodes speak. Clients ask for it: API v2 needs 6.1 with some.
+/// The TiKV version whose protocol the nodes implement. Some clients require at least 6.1 for API
+/// v2.
 pub(crate) const TIKV_VERSION: &str = "8.5.0";

@@ -1,10 +1,11 @@
-//! Streams of lookups with many keys and ids in each request. Go clients find regions this way.
+//! Serves QueryRegion, a stream of lookups with many keys and IDs per request. Go clients use it to
+//! find regions.
 //!
-//! One answer for each request, in order. Clients wait for it without a timeout, so it is sent at once,
-//! even if a region has no leader at the moment.
+//! Each request gets one response, in order. Clients wait for it without a timeout, so it is sent
+//! immediately, even if a region currently has no leader.
 //!
-//! If another store leads the scheduler, each region is looked up there with a unary call, which every
-//! version of a node serves.
+//! If another store leads the scheduler, each region is looked up there with a unary call, which
+//! all versions support.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -27,34 +28,34 @@ use super::leader::SchedulerLeader;
 use super::locate::{Locator, forwarding};
 use super::response;
 
-/// Answers of one stream.
+/// The responses of one stream.
 pub(crate) type QueryRegionStream =
     Pin<Box<dyn Stream<Item = Result<QueryRegionResponse, Status>> + Send>>;
 
-/// Most lookups in a request: ten times as many as a Go client sends.
-const LOOK_UPS_MAX: usize = 100_000;
-/// Calls to the leader at once for one request.
-const CALLS_TOGETHER: usize = 16;
-/// Timeout of one of them. The leader waits this long for a region's next leader.
+/// Maximum number of lookups per request, which is ten times what a Go client sends.
+const LOOKUPS_MAX: usize = 100_000;
+/// Maximum number of concurrent calls to the leader for one request.
+const CONCURRENT_CALLS: usize = 16;
+/// Timeout of each call to the leader, which waits this long for a region to elect a leader.
 const CALL_TIME: Duration = Duration::from_millis(200);
 
-/// What names a region.
+/// The way in which a lookup identifies a region.
 #[derive(Clone, Debug)]
-enum LookUp {
-    /// Its id.
+enum Lookup {
+    /// The region with this ID.
     Id(u64),
-    /// A key that it holds.
+    /// The region that contains this key.
     Key(Bytes),
-    /// A key that its right neighbour holds.
+    /// The region before the one that contains this key.
     Before(Bytes),
 }
 
-impl LookUp {
+impl Lookup {
     fn find<'a>(&self, directory: &'a RegionDirectory) -> Option<&'a Region> {
         match self {
-            LookUp::Id(id) => directory.by_id(*id),
-            LookUp::Key(key) => directory.find(key),
-            LookUp::Before(key) => directory.previous(key),
+            Lookup::Id(id) => directory.by_id(*id),
+            Lookup::Key(key) => directory.find(key),
+            Lookup::Before(key) => directory.previous(key),
         }
     }
 }
@@ -73,7 +74,7 @@ pub(super) fn serve(
         Ok(Some((response, (locator, requests))))
     });
     Box::pin(responses.take_until(async move {
-        // An error is a sender that is gone: the node has stopped.
+        // An error means that the sender was dropped because the node has stopped.
         let _ = stopping.wait_for(|stopping| *stopping).await;
     }))
 }
@@ -86,40 +87,40 @@ async fn respond(
     let cluster_id = locator.cluster.wait_for_client_cluster_id(deadline).await?;
     response::check_header(request.header.as_ref(), cluster_id)?;
     let (keys, previous) = (request.keys.len(), request.prev_keys.len());
-    let asked = keys + previous + request.ids.len();
-    if asked > LOOK_UPS_MAX {
+    let count = keys + previous + request.ids.len();
+    if count > LOOKUPS_MAX {
         return Err(Status::resource_exhausted(format!(
-            "{asked} region lookups exceed the limit of {LOOK_UPS_MAX} per request"
+            "{count} region lookups exceed the limit of {LOOKUPS_MAX} per request"
         )));
     }
-    let look_ups: Vec<_> = request
+    let lookups: Vec<_> = request
         .keys
         .into_iter()
-        .map(LookUp::Key)
-        .chain(request.prev_keys.into_iter().map(LookUp::Before))
-        .chain(request.ids.into_iter().map(LookUp::Id))
+        .map(Lookup::Key)
+        .chain(request.prev_keys.into_iter().map(Lookup::Before))
+        .chain(request.ids.into_iter().map(Lookup::Id))
         .collect();
     let found = locator
         .with_leader(
             deadline,
             false,
-            |leadership| std::future::ready(Ok(known(&leadership, &look_ups))),
-            |_, channel, _| ask(channel, look_ups.clone()),
+            |scheduler| std::future::ready(Ok(resolve_locally(&scheduler, &lookups))),
+            |_, channel, _| resolve_remotely(channel, lookups.clone()),
         )
         .await?;
-    assert_eq!(found.len(), look_ups.len(), "one slot for each lookup");
+    assert_eq!(found.len(), lookups.len(), "one slot for each lookup");
     Ok(response(cluster_id, found, keys, previous))
 }
 
-/// The answer for regions in the order of the request: first those of `keys` keys, then those
-/// before `previous` keys, then those that were named by their ids.
+/// Builds the response. `found` is in request order: `keys` lookups by key, then `previous` lookups
+/// of the preceding region, then the lookups by ID.
 fn response(
     cluster_id: u64,
     found: Vec<Option<RegionResponse>>,
     keys: usize,
     previous: usize,
 ) -> QueryRegionResponse {
-    // A client reads one entry for each key, whatever was found.
+    // A client expects one entry per key, even if no region was found.
     let id_of = |found: &RegionResponse| found.region.as_ref().map_or(0, |region| region.id);
     let mut ids = found.iter().map(|found| found.as_ref().map_or(0, id_of));
     let key_id_map = ids.by_ref().take(keys).collect();
@@ -137,23 +138,23 @@ fn response(
     }
 }
 
-/// Regions as this store knows them, in one view of the directory.
-fn known(leadership: &SchedulerLeader, look_ups: &[LookUp]) -> Vec<Option<RegionResponse>> {
-    let exists = RefCell::new(Vec::with_capacity(look_ups.len()));
-    let found = leadership.look_up_now(&|directory| {
+/// Resolves the lookups locally, against one consistent view of the directory.
+fn resolve_locally(scheduler: &SchedulerLeader, lookups: &[Lookup]) -> Vec<Option<RegionResponse>> {
+    let exists = RefCell::new(Vec::with_capacity(lookups.len()));
+    let found = scheduler.look_up_now(&|directory| {
         let mut exists = exists.borrow_mut();
         exists.clear();
-        look_ups
+        lookups
             .iter()
-            .filter_map(|look_up| {
-                let region = look_up.find(directory).cloned();
+            .filter_map(|lookup| {
+                let region = lookup.find(directory).cloned();
                 exists.push(region.is_some());
                 region
             })
             .collect()
     });
     let mut found = found.into_iter().map(|(region, leader)| {
-        let report = leadership.region_report(region.id).unwrap_or_default();
+        let report = scheduler.region_report(region.id).unwrap_or_default();
         RegionResponse {
             region: Some(region),
             leader,
@@ -168,22 +169,22 @@ fn known(leadership: &SchedulerLeader, look_ups: &[LookUp]) -> Vec<Option<Region
         .collect()
 }
 
-/// Asks the store that leads the scheduler for each region.
-async fn ask(
+/// Looks up each region on the store that leads the scheduler.
+async fn resolve_remotely(
     channel: Channel,
-    look_ups: Vec<LookUp>,
+    lookups: Vec<Lookup>,
 ) -> Result<Vec<Option<RegionResponse>>, Status> {
     let client = PdClient::new(channel);
-    stream::iter(look_ups)
-        .map(|look_up| ask_for_one(client.clone(), look_up))
-        .buffered(CALLS_TOGETHER)
+    stream::iter(lookups)
+        .map(|lookup| resolve_one(client.clone(), lookup))
+        .buffered(CONCURRENT_CALLS)
         .try_collect()
         .await
 }
 
-async fn ask_for_one(
+async fn resolve_one(
     mut client: PdClient<Channel>,
-    look_up: LookUp,
+    lookup: Lookup,
 ) -> Result<Option<RegionResponse>, Status> {
     let by_key = |region_key| {
         let message = GetRegionRequest {
@@ -192,10 +193,10 @@ async fn ask_for_one(
         };
         forwarding(message, CALL_TIME)
     };
-    let response = match look_up {
-        LookUp::Key(key) => client.get_region(by_key(key)).await?,
-        LookUp::Before(key) => client.get_prev_region(by_key(key)).await?,
-        LookUp::Id(region_id) => {
+    let response = match lookup {
+        Lookup::Key(key) => client.get_region(by_key(key)).await?,
+        Lookup::Before(key) => client.get_prev_region(by_key(key)).await?,
+        Lookup::Id(region_id) => {
             let message = GetRegionByIdRequest {
                 region_id,
                 ..Default::default()
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_has_its_place_and_each_region_comes_once() {
+    fn response_has_one_entry_per_key_and_no_duplicate_regions() {
         let responses = vec![found(2), None, found(2), None, found(3), found(4), None];
         let result = response(9, responses, 3, 2);
         assert_eq!(result.key_id_map, [2, 0, 2]);

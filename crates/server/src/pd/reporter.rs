@@ -1,4 +1,5 @@
-//! Runs the store's [`Agent`]: sends its reports to the leader of region 1, and executes what comes back.
+//! Runs the store's [`Agent`]: sends its reports to the leader of region 1, and executes the
+//! actions in the responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,23 +20,23 @@ use crate::disk::DiskSpace;
 use crate::disk::log_sync::SLOW_SYNC;
 use crate::metrics::ServerMetrics;
 
-/// Pause before reports are sent again that no leader took.
+/// Delay before resending reports that no leader accepted.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How often the agent is asked for a message.
+/// How often the agent is polled for a message.
 const POLL: Duration = Duration::from_millis(50);
-/// Time without a response after which all stores are asked for the leader.
+/// Time without a response after which the leader is searched for on all stores.
 const SEARCH_AFTER: Duration = Duration::from_secs(3);
 /// Deadline of an operator's step.
 const STEP_TIME: Duration = Duration::from_secs(5);
 
-/// What the store's threads leave for the control plane.
+/// Passes reports and split proposals from the store's threads to the control plane.
 pub(crate) struct ReportQueue {
     agent: Mutex<Agent>,
     pub(crate) splits: Mutex<AutoSplits>,
     /// Notified when `splits` may have a new proposal.
     pub(crate) split_proposed: Notify,
     ready: Notify,
-    /// Notified when the own peer of region 1 has changed.
+    /// Notified when the local peer of region 1 has changed.
     system_changed: Arc<Notify>,
 }
 
@@ -86,7 +87,7 @@ impl ReportSink for ReportQueue {
     }
 }
 
-/// See the module.
+/// The task that sends this store's reports to the scheduler.
 pub(crate) struct Reporter {
     pub(crate) locator: Arc<Locator>,
     pub(crate) queue: Arc<ReportQueue>,
@@ -131,7 +132,7 @@ impl Reporter {
     }
 
     fn next_message(&self) -> Option<RegionReports> {
-        // Until then it may be a wiped node under the id of another store.
+        // Until it is admitted, this may be a wiped node that is using an existing store's ID.
         if !self.health.is_admitted() {
             return None;
         }
@@ -190,15 +191,15 @@ impl Reporter {
     }
 }
 
-/// The leader of region 1 and, where this store is it, its term: a leader that was elected
-/// again has lost what it knew.
+/// Returns the store that leads region 1, and its term. The term matters because a re-elected
+/// leader has lost the earlier reports.
 fn current_leader(locator: &Locator) -> Option<(u64, u64)> {
-    if let Some(leadership) = locator.leading() {
-        return Some((locator.cluster.store_id, leadership.term));
+    if let Some(scheduler) = locator.leading() {
+        return Some((locator.cluster.store_id, scheduler.term));
     }
     let leader = locator.leader()?;
     if leader == locator.cluster.store_id {
-        // It leads and has not loaded its state yet.
+        // This store is the leader, but has not loaded the scheduler's state yet.
         return None;
     }
     let term = locator
@@ -208,15 +209,16 @@ fn current_leader(locator: &Locator) -> Option<(u64, u64)> {
     Some((leader, term))
 }
 
-/// Sends one message, and follows the decisions in the response. `None`: either has failed.
+/// Sends one message and applies the decisions in the response. Returns `None` if either step
+/// fails.
 async fn send(locator: &Locator, message: &RegionReports) -> Option<RegionReportsReply> {
     let deadline = Instant::now() + locator.config.forward_time;
     let sent = locator
         .with_leader(
             deadline,
             false,
-            |leadership| {
-                let taken = leadership.on_reports(message.clone());
+            |scheduler| {
+                let taken = scheduler.on_reports(message.clone());
                 async { Ok(taken) }
             },
             |_, channel, time| {
@@ -236,7 +238,7 @@ async fn send(locator: &Locator, message: &RegionReports) -> Option<RegionReport
         reply.decisions.clone().unwrap_or_default(),
     );
     if decisions != *cluster.decisions().known() {
-        tokio::task::spawn_blocking(move || cluster.hear(&decisions))
+        tokio::task::spawn_blocking(move || cluster.merge(&decisions))
             .await
             .ok()?
             .ok()?;

@@ -1,7 +1,7 @@
-//! Answers of PD's protocol, in the forms that published clients can take.
+//! Builds PD responses in the forms that published clients accept.
 //!
-//! Clients unwrap the header of every answer, and treat any error in it, even one of type OK, as a
-//! failure. So all headers are made here.
+//! Clients unwrap the header of every response, and treat any error in it as a failure, even one of
+//! type OK. All headers are therefore built here.
 
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::{
@@ -10,7 +10,7 @@ use strata_proto::pdpb::{
 };
 use tonic::Status;
 
-/// The header of a successful answer.
+/// Returns the header for a successful response.
 pub(super) fn header(cluster_id: u64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         cluster_id,
@@ -18,7 +18,7 @@ pub(super) fn header(cluster_id: u64) -> Option<ResponseHeader> {
     })
 }
 
-/// The header of an answer that says what is wrong.
+/// Returns a header that carries an error.
 pub(super) fn error_header(
     cluster_id: u64,
     kind: ErrorType,
@@ -33,25 +33,26 @@ pub(super) fn error_header(
     })
 }
 
-/// Refuses a call that was meant for another cluster, in words that clients look for. A call
-/// without a header or without a cluster id is taken.
+/// Refuses a call for another cluster, with the message that clients match on. A call without a
+/// header or a cluster ID is accepted.
 pub(super) fn check_header(header: Option<&RequestHeader>, cluster_id: u64) -> Result<(), Status> {
     match header.map_or(0, |header| header.cluster_id) {
         0 => Ok(()),
-        asked if asked == cluster_id => Ok(()),
-        asked => Err(Status::failed_precondition(format!(
-            "mismatch cluster id, need {cluster_id} but got {asked}"
+        requested if requested == cluster_id => Ok(()),
+        requested => Err(Status::failed_precondition(format!(
+            "mismatch cluster id, need {cluster_id} but got {requested}"
         ))),
     }
 }
 
-/// Rounded down; 100 if there was nothing to do.
+/// Returns `done` as a percentage of `all`, rounded down, or 100 if `all` is 0.
 pub(super) fn percentage(done: usize, all: usize) -> u64 {
     assert!(done <= all, "{done} of {all} are done");
     (done * 100).checked_div(all).unwrap_or(100) as u64
 }
 
-/// One node as a member. All fields are the same in every answer, because clients compare members.
+/// Describes a node as a PD member. The fields must be identical in every response, because clients
+/// compare members.
 pub(super) fn member(store_id: u64, url: String) -> Member {
     Member {
         name: format!("store-{store_id}"),
@@ -62,7 +63,7 @@ pub(super) fn member(store_id: u64, url: String) -> Member {
     }
 }
 
-/// The answer to a look-up of one region; no region leaves the fields unset.
+/// Builds the response to a single-region lookup. The fields stay unset if no region was found.
 pub(super) fn region(
     cluster_id: u64,
     found: Option<(Region, Option<Peer>)>,
@@ -82,8 +83,8 @@ pub(super) fn region(
     }
 }
 
-/// The answer to a scan, in the old parallel arrays and in the new form. A region without
-/// a leader has an empty peer in the old one.
+/// Builds the response to a scan, filling both the legacy parallel arrays and the newer `regions`
+/// field. In the arrays, a region without a leader has an empty peer.
 pub(super) fn regions(
     cluster_id: u64,
     found: Vec<(Region, Option<Peer>)>,
@@ -114,8 +115,8 @@ pub(super) fn regions(
     }
 }
 
-/// The store with an id, or the header that says there is none, in words by which clients know that
-/// it is gone for good.
+/// Finds a store by ID. If it does not exist, the header carries the message by which clients
+/// recognise a permanently removed store.
 pub(super) fn store(
     cluster_id: u64,
     stores: Vec<Store>,
@@ -145,18 +146,18 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_cluster_is_refused_and_no_header_is_taken() {
-        let asked = |cluster_id| RequestHeader {
+    fn foreign_cluster_id_is_refused_and_missing_header_is_accepted() {
+        let requested = |cluster_id| RequestHeader {
             cluster_id,
             ..Default::default()
         };
         assert!(check_header(None, 9).is_ok());
-        assert!(check_header(Some(&asked(0)), 9).is_ok());
-        assert!(check_header(Some(&asked(9)), 9).is_ok());
-        let refusal = check_header(Some(&asked(8)), 9).unwrap_err();
+        assert!(check_header(Some(&requested(0)), 9).is_ok());
+        assert!(check_header(Some(&requested(9)), 9).is_ok());
+        let refusal = check_header(Some(&requested(8)), 9).unwrap_err();
         assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
-        let words = refusal.message();
-        assert!(words.contains("mismatch cluster id"), "{words}");
+        let message = refusal.message();
+        assert!(message.contains("mismatch cluster id"), "{message}");
     }
 
     #[test]
@@ -168,13 +169,13 @@ mod tests {
         let (header, found) = store(9, vec![known.clone()], 1);
         assert_eq!((header.unwrap().error, found), (None, Some(known)));
         let (header, found) = store(9, Vec::new(), 1);
-        let words = header.unwrap().error.unwrap().message;
-        assert_eq!(words, "invalid store ID 1, not found");
+        let message = header.unwrap().error.unwrap().message;
+        assert_eq!(message, "invalid store ID 1, not found");
         assert_eq!(found, None);
     }
 
     #[test]
-    fn scans_fill_both_forms_alike() {
+    fn scan_response_fills_both_legacy_and_new_fields() {
         let region = |id| Region {
             id,
             ..Default::default()

@@ -12,7 +12,7 @@ impl SchedulerLeader {
         &self,
         update: UpdateRestore,
     ) -> Result<UpdateRestoreResponse, Status> {
-        // An earlier version would stop at this command.
+        // A store of an earlier version would stop when applying this command.
         if self.decisions().in_use < RESTORE_LEVEL {
             return Err(Status::unavailable(
                 InvalidRequest::BackupsNotYet.to_string(),
@@ -24,7 +24,8 @@ impl SchedulerLeader {
         Ok(UpdateRestoreResponse { marker })
     }
 
-    /// The marker as of the last update that had a response. It is for display, and needs no quorum.
+    /// Returns the marker as of the last completed update. It is only for display, so it needs no
+    /// quorum.
     pub(crate) fn restore_marker(&self) -> Option<RestoreMarker> {
         *self.restore.lock()
     }

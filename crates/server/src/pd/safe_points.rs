@@ -1,4 +1,5 @@
-//! PD's calls for GC safe points. Garbage collection runs without them: they only advance it or hold it back.
+//! PD's calls for GC safe points. Garbage collection runs without them: they only advance it or
+//! hold it back.
 
 use bytes::Bytes;
 use strata_proto::pdpb::*;
@@ -10,23 +11,20 @@ use tonic::Status;
 use super::leader::SchedulerLeader;
 use super::response;
 
-/// Longest time of a call, which may write to region 1.
+/// Maximum duration of a call, which may write to region 1.
 pub(super) const CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(3);
-/// PD's name for garbage collection itself, among the services.
+/// The service ID that PD uses for garbage collection itself.
 const GC_WORKER: &[u8] = b"gc_worker";
 
-async fn read(leadership: &SchedulerLeader) -> Result<stratapb::GcState, Status> {
-    leadership
-        .read_gc_state()
-        .await
-        .map_err(Status::unavailable)
+async fn read(scheduler: &SchedulerLeader) -> Result<stratapb::GcState, Status> {
+    scheduler.read_gc_state().await.map_err(Status::unavailable)
 }
 
-fn header(leadership: &SchedulerLeader, error: Option<String>) -> Option<ResponseHeader> {
+fn header(scheduler: &SchedulerLeader, error: Option<String>) -> Option<ResponseHeader> {
     match error {
-        None => response::header(leadership.cluster.client_cluster_id()),
+        None => response::header(scheduler.cluster.client_cluster_id()),
         Some(message) => response::error_header(
-            leadership.cluster.client_cluster_id(),
+            scheduler.cluster.client_cluster_id(),
             ErrorType::Unknown,
             message,
         ),
@@ -35,16 +33,16 @@ fn header(leadership: &SchedulerLeader, error: Option<String>) -> Option<Respons
 
 /// Records a request to collect up to `point`. The inner error is for the response's header.
 async fn request(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     point: u64,
 ) -> Result<Result<stratapb::GcState, String>, Status> {
-    let now = leadership.timestamp().await.map_err(Status::unavailable)?;
+    let now = scheduler.timestamp().await.map_err(Status::unavailable)?;
     if point > now.0 {
         return Ok(Err(format!(
             "safe point {point} is in the future: the current timestamp is {now}"
         )));
     }
-    Ok(leadership
+    Ok(scheduler
         .update_gc(UpdateGc {
             now_ms: now.physical_ms(),
             change: Some(Change::Request(point)),
@@ -52,45 +50,47 @@ async fn request(
         .await)
 }
 
-pub(super) async fn get(leadership: &SchedulerLeader) -> Result<GetGcSafePointResponse, Status> {
-    let state = read(leadership).await?;
+pub(super) async fn get(scheduler: &SchedulerLeader) -> Result<GetGcSafePointResponse, Status> {
+    let state = read(scheduler).await?;
     Ok(GetGcSafePointResponse {
-        header: header(leadership, None),
+        header: header(scheduler, None),
         safe_point: state.requested.max(state.gc_safe_point),
     })
 }
 
-/// As PD does, it returns the highest requested value: clients take any other for a failure.
+/// Requests a safe point. Like PD, returns the highest requested value, because clients treat any
+/// other value as a failure.
 pub(super) async fn update(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     point: u64,
 ) -> Result<UpdateGcSafePointResponse, Status> {
-    let state = request(leadership, point).await?;
+    let state = request(scheduler, point).await?;
     Ok(UpdateGcSafePointResponse {
         new_safe_point: state.as_ref().map_or(0, |state| state.requested),
-        header: header(leadership, state.err()),
+        header: header(scheduler, state.err()),
     })
 }
 
-/// The caller goes on to remove all locks up to the returned point, so that does not pass a hold.
+/// Advances the safe point, but not past a hold, because the caller then removes all locks up to
+/// the returned point.
 pub(super) async fn advance(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     target: u64,
 ) -> Result<AdvanceSafePointResponse, Status> {
-    let before = read(leadership).await?;
-    let after = match request(leadership, target).await? {
+    let before = read(scheduler).await?;
+    let after = match request(scheduler, target).await? {
         Ok(state) => state,
         Err(error) => {
             return Ok(AdvanceSafePointResponse {
-                header: header(leadership, Some(error)),
+                header: header(scheduler, Some(error)),
                 ..Default::default()
             });
         }
     };
-    let now = leadership.timestamp().await.map_err(Status::unavailable)?;
-    let (point, blocker_description) = leadership.coordinator.reachable_point(now, &after);
+    let now = scheduler.timestamp().await.map_err(Status::unavailable)?;
+    let (point, blocker_description) = scheduler.coordinator.reachable_point(now, &after);
     Ok(AdvanceSafePointResponse {
-        header: header(leadership, None),
+        header: header(scheduler, None),
         old_safe_point: before.requested.min(point.0),
         new_safe_point: point.0,
         blocker_description,
@@ -98,10 +98,10 @@ pub(super) async fn advance(
 }
 
 pub(super) async fn update_service(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     request: UpdateServiceGcSafePointRequest,
 ) -> Result<UpdateServiceGcSafePointResponse, Status> {
-    let now_ms = leadership
+    let now_ms = scheduler
         .timestamp()
         .await
         .map_err(Status::unavailable)?
@@ -112,7 +112,7 @@ pub(super) async fn update_service(
         safe_point: request.safe_point,
         expires_ms: now_ms.saturating_add(ttl_ms),
     };
-    let state = match leadership
+    let state = match scheduler
         .update_gc(UpdateGc {
             now_ms,
             change: Some(Change::Service(service)),
@@ -122,14 +122,14 @@ pub(super) async fn update_service(
         Ok(state) => state,
         Err(error) => {
             return Ok(UpdateServiceGcSafePointResponse {
-                header: header(leadership, Some(error)),
+                header: header(scheduler, Some(error)),
                 ..Default::default()
             });
         }
     };
-    // No service is below the transaction safe point.
+    // No service safe point is below the transaction safe point.
     Ok(UpdateServiceGcSafePointResponse {
-        header: header(leadership, None),
+        header: header(scheduler, None),
         service_id: Bytes::from_static(GC_WORKER),
         ttl: i64::MAX,
         min_safe_point: state.txn_safe_point,
@@ -137,10 +137,10 @@ pub(super) async fn update_service(
 }
 
 pub(super) async fn state(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     keyspace_scope: Option<KeyspaceScope>,
 ) -> Result<GetGcStateResponse, Status> {
-    let (state, now_ms) = (read(leadership).await?, leadership.store.wall_ms());
+    let (state, now_ms) = (read(scheduler).await?, scheduler.store.wall_ms());
     let barrier = |service: &ServiceSafePoint| {
         Some(GcBarrierInfo {
             barrier_id: String::from_utf8_lossy(&service.id).into_owned(),
@@ -155,7 +155,7 @@ pub(super) async fn state(
         gc_barriers: state.services.iter().filter_map(barrier).collect(),
     };
     Ok(GetGcStateResponse {
-        header: header(leadership, None),
+        header: header(scheduler, None),
         gc_state: Some(gc_state),
     })
 }

@@ -1,4 +1,4 @@
-//! PD's ScatterRegion, and GetOperator, with which clients wait for it.
+//! PD's ScatterRegion, and GetOperator, which clients poll until the scatter completes.
 
 use strata_proto::pdpb::{ErrorType, GetOperatorResponse, OperatorStatus, ScatterRegionResponse};
 use tonic::Status;
@@ -7,10 +7,12 @@ use super::leader::SchedulerLeader;
 use super::response;
 use crate::pd::splitter::KEYS_MAX;
 
+/// Starts scattering the given regions.
+///
 /// # Errors
-/// `InvalidArgument` for more regions than one call can split off.
+/// `InvalidArgument` if there are more regions than one split call can create.
 pub(super) fn scatter(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     ids: &[u64],
 ) -> Result<ScatterRegionResponse, Status> {
     if ids.len() > KEYS_MAX {
@@ -19,11 +21,8 @@ pub(super) fn scatter(
             ids.len()
         )));
     }
-    let (cluster_id, now) = (
-        leadership.cluster.client_cluster_id(),
-        leadership.store.now(),
-    );
-    let mut leader_state = leadership.leader_state.lock();
+    let (cluster_id, now) = (scheduler.cluster.client_cluster_id(), scheduler.store.now());
+    let mut leader_state = scheduler.leader_state.lock();
     let accepted = ids
         .iter()
         .filter(|id| leader_state.scatter(now, **id))
@@ -46,16 +45,16 @@ pub(super) fn scatter(
     })
 }
 
-pub(super) fn operator(leadership: &SchedulerLeader, region_id: u64) -> GetOperatorResponse {
-    let cluster_id = leadership.cluster.client_cluster_id();
-    match leadership.leader_state.lock().operator_reason(region_id) {
+pub(super) fn operator(scheduler: &SchedulerLeader, region_id: u64) -> GetOperatorResponse {
+    let cluster_id = scheduler.cluster.client_cluster_id();
+    match scheduler.leader_state.lock().operator_reason(region_id) {
         Some(reason) => GetOperatorResponse {
             header: response::header(cluster_id),
             region_id,
             desc: reason.into(),
             status: OperatorStatus::Running.into(),
         },
-        // As in PD. Clients take it for the end of the operator.
+        // PD returns the same error. Clients take it to mean that the operator has finished.
         None => GetOperatorResponse {
             header: response::error_header(
                 cluster_id,

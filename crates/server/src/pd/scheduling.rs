@@ -1,5 +1,5 @@
-//! Drives the scheduling of the leader of region 1, and replicates requested changes of the store list. All
-//! decisions are those of [`LeaderState`].
+//! Drives scheduling on the leader of region 1, and replicates requested changes to the store list.
+//! [`LeaderState`] makes all decisions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tonic::Status;
 use super::leader::SchedulerLeader;
 use crate::rpc::store_call::read_system;
 
-/// Pause before a request looks at the store list again.
+/// Delay before a request checks the store list again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl SchedulerLeader {
@@ -94,7 +94,7 @@ impl SchedulerLeader {
         Ok(MovePeerResponse { waits_for })
     }
 
-    /// Removes a lost store at once.
+    /// Removes a lost store immediately.
     pub(crate) async fn forget(
         self: &Arc<Self>,
         store_id: u64,
@@ -126,21 +126,22 @@ impl SchedulerLeader {
         deadline: Instant,
         mut decide: impl FnMut(&mut LeaderState, Duration) -> Result<Option<Update>, ChangeRefused>,
     ) -> Result<(), Status> {
-        // A deposed leader would judge the request by an old list.
+        // A deposed leader would validate the request against a stale list.
         let confirmed = read_system(
             &self.store,
             deadline.saturating_duration_since(Instant::now()),
         )
         .await
         .is_ok();
-        while confirmed && self.is_of_present_term() && Instant::now() < deadline {
+        while confirmed && self.is_in_current_term() && Instant::now() < deadline {
             let decided = decide(&mut self.leader_state.lock(), self.store.now());
             match decided {
                 Ok(None) => return Ok(()),
-                // In its own task, as the caller may disconnect.
+                // The update runs in its own task, because the caller may disconnect.
                 Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
                 Err(ChangeRefused::Busy) => {}
-                // The wait may outlast the call, so the client repeats it, and can show the reason.
+                // The wait may outlast the call, so return the reason for the client to show while
+                // it retries.
                 Err(refused @ ChangeRefused::Joining(_)) => {
                     return Err(Status::aborted(refused.to_string()));
                 }

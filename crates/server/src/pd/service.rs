@@ -1,10 +1,11 @@
-//! PD's protocol on every node.
+//! Serves PD's protocol on every node.
 //!
-//! Any node forwards unary calls to the leader of region 1. Streams of timestamps are forwarded only if
-//! the client permits it, with the header that it uses for PD: a client that can reach the leader should
-//! connect to it. Region 1 appears in no answer.
+//! Any node forwards unary calls to the leader of region 1. Timestamp streams are forwarded only if
+//! the client allows it with PD's forwarding header, because a client that can reach the leader
+//! should connect to it directly. Region 1 never appears in a response.
 //!
-//! The calls are methods of one trait, so they share this file. The longer ones do their work in sibling modules.
+//! The calls are methods of one trait, so they share this file. The longer ones do their work in
+//! sibling modules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +29,11 @@ use super::timestamps::{self, TsoStream};
 use super::{safe_points, scatter, split};
 use crate::rpc::deadline::scheduler_time;
 
-/// Largest answer that a node takes from the leader to pass it on, in bytes.
+/// Maximum size of a response that a node forwards from the leader, in bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// Names the leader that a client cannot reach itself, and so permits forwarding. The value is ignored: it
-/// may be outdated, and this node knows the leader.
+/// The header with which a client that cannot reach the leader allows forwarding. Its value, the
+/// leader's address, is ignored: it may be outdated, and this node knows the leader.
 const FORWARDED_HOST: &str = "pd-forwarded-host";
 
 /// Serves `pdpb.PD`.
@@ -53,12 +54,12 @@ impl PdService {
         PdService { locator, logger }
     }
 
-    /// Valid after [`Self::check_header`].
+    /// Returns the cluster ID. Valid only after [`Self::check_header`].
     fn cluster_id(&self) -> u64 {
         self.locator.cluster.client_cluster_id()
     }
 
-    /// Waits until this node has a cluster ID, and refuses a call for another one.
+    /// Waits until this node knows its cluster ID, and refuses a call for another cluster.
     async fn check_header(
         &self,
         header: Option<&RequestHeader>,
@@ -68,7 +69,8 @@ impl PdService {
         response::check_header(header, cluster.wait_for_client_cluster_id(deadline).await?)
     }
 
-    /// Runs a call at the leader of region 1: `local` here, `remote` there. It takes at most `time_max`.
+    /// Runs a call on the leader of region 1 within `time_max`, using `local` if this store is the
+    /// leader and `remote` otherwise.
     async fn at_leader<Q, A, L, LF, R, RF>(
         &self,
         time_max: Duration,
@@ -84,13 +86,14 @@ impl PdService {
         R: Fn(PdClient<Channel>, Request<Q>) -> RF + Send + Sync,
         RF: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        let time = scheduler_time(request.metadata()).map_or(time_max, |asked| asked.min(time_max));
+        let time = scheduler_time(request.metadata())
+            .map_or(time_max, |requested| requested.min(time_max));
         let deadline = Instant::now() + time;
         let forwarded = is_forwarded(request.metadata());
         let message = request.into_inner();
         self.check_header(header(&message), deadline).await?;
         self.check_not_removed()?;
-        let pass_on = |_, channel: Channel, time: Duration| {
+        let forward = |_, channel: Channel, time: Duration| {
             let client = PdClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
             let response = remote(client, forwarding(message.clone(), time));
             async move { response.await.map(Response::into_inner) }
@@ -99,14 +102,15 @@ impl PdService {
             .with_leader(
                 deadline,
                 forwarded,
-                |leadership| local(leadership, message.clone(), deadline),
-                pass_on,
+                |scheduler| local(scheduler, message.clone(), deadline),
+                forward,
             )
             .await
             .map(Response::new)
     }
 
-    /// After this error clients ask for the members, and so learn the addresses that remain.
+    /// Fails if this store was removed. Clients then request the members, and so learn the
+    /// remaining addresses.
     fn check_not_removed(&self) -> Result<(), Status> {
         match self.locator.cluster.is_removed() {
             true => Err(Status::unavailable(
@@ -116,7 +120,7 @@ impl PdService {
         }
     }
 
-    /// All members, and the one that leads if there is one.
+    /// Builds the response that lists all members and the leader, if any.
     fn members(&self, leader: Option<u64>) -> GetMembersResponse {
         let cluster = &self.locator.cluster;
         let members: Vec<_> = cluster
@@ -137,21 +141,21 @@ impl PdService {
         }
     }
 
-    /// Passes a stream of timestamps on to the leader.
-    async fn pass_tso_on(
+    /// Forwards a timestamp stream to the leader.
+    async fn forward_tso(
         &self,
         channel: Channel,
         requests: Streaming<TsoRequest>,
         ends_at: Option<Instant>,
     ) -> Result<TsoStream, Status> {
-        // An error of the client's stream ends the forwarded one, too.
+        // An error on the client's stream also ends the forwarded stream.
         let mut request = marked(requests.map_while(Result::ok));
         if let Some(ends_at) = ends_at {
             request.set_timeout(ends_at.saturating_duration_since(Instant::now()));
         }
         let responses = PdClient::new(channel).tso(request).await?.into_inner();
         let logger = self.logger.clone();
-        Ok(timestamps::pass_on(
+        Ok(timestamps::forward(
             &self.locator,
             responses,
             ends_at,
@@ -182,16 +186,16 @@ impl Pd for PdService {
         // The stream checks the header of each request.
         self.check_header(None, deadline).await?;
         let ends_at = scheduler_time(request.metadata()).map(|time| Instant::now() + time);
-        let stays =
+        let no_forwarding =
             is_forwarded(request.metadata()) || !request.metadata().contains_key(FORWARDED_HOST);
         let place = self
             .locator
             .with_leader(
                 deadline,
-                stays,
-                |leadership| async move { Ok(TsoPlace::Here(leadership)) },
+                no_forwarding,
+                |scheduler| async move { Ok(TsoPlace::Here(scheduler)) },
                 |leader, channel, time| async move {
-                    // A stream cannot be repeated, so it is forwarded only to a confirmed leader.
+                    // A stream cannot be retried, so it is forwarded only to a confirmed leader.
                     confirm(leader, channel.clone(), time).await?;
                     Ok(TsoPlace::At(channel))
                 },
@@ -199,15 +203,15 @@ impl Pd for PdService {
             .await?;
         let requests = request.into_inner();
         let stream = match place {
-            TsoPlace::Here(leadership) => timestamps::serve(
+            TsoPlace::Here(scheduler) => timestamps::serve(
                 self.locator.clone(),
-                leadership,
+                scheduler,
                 requests,
                 ends_at,
                 self.logger.clone(),
             ),
             TsoPlace::At(channel) => {
-                let opened = self.pass_tso_on(channel, requests, ends_at);
+                let opened = self.forward_tso(channel, requests, ends_at);
                 timeout_at(deadline, opened)
                     .await
                     .map_err(|_| not_leading(None))??
@@ -224,9 +228,9 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, deadline| async move {
+            |scheduler, message, deadline| async move {
                 let count = message.count.max(1);
-                let first = leadership.allocate_ids(count, deadline).await?;
+                let first = scheduler.allocate_ids(count, deadline).await?;
                 Ok(AllocIdResponse {
                     header: response::header(self.cluster_id()),
                     id: first + u64::from(count) - 1,
@@ -246,10 +250,10 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
+            |scheduler, message, _| async move {
                 let (header, store) =
-                    response::store(self.cluster_id(), leadership.stores(), message.store_id);
-                let leader_state = leadership.leader_state.lock();
+                    response::store(self.cluster_id(), scheduler.stores(), message.store_id);
+                let leader_state = scheduler.leader_state.lock();
                 let stats = (leader_state.reports().store(message.store_id))
                     .and_then(|report| report.stats);
                 Ok(GetStoreResponse {
@@ -271,9 +275,9 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
+            |scheduler, message, _| async move {
                 let gone = strata_proto::metapb::StoreState::Tombstone as i32;
-                let mut stores = leadership.stores();
+                let mut stores = scheduler.stores();
                 stores.retain(|store| !message.exclude_tombstone_stores || store.state != gone);
                 Ok(GetAllStoresResponse {
                     header: response::header(self.cluster_id()),
@@ -294,8 +298,8 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, deadline| async move {
-                region_response(self.cluster_id(), &leadership, deadline, |directory| {
+            |scheduler, message, deadline| async move {
+                region_response(self.cluster_id(), &scheduler, deadline, |directory| {
                     directory.find(&message.region_key).cloned()
                 })
                 .await
@@ -315,8 +319,8 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, deadline| async move {
-                region_response(self.cluster_id(), &leadership, deadline, |directory| {
+            |scheduler, message, deadline| async move {
+                region_response(self.cluster_id(), &scheduler, deadline, |directory| {
                     directory.previous(&message.region_key).cloned()
                 })
                 .await
@@ -336,8 +340,8 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, deadline| async move {
-                region_response(self.cluster_id(), &leadership, deadline, |directory| {
+            |scheduler, message, deadline| async move {
+                region_response(self.cluster_id(), &scheduler, deadline, |directory| {
                     directory.by_id(message.region_id).cloned()
                 })
                 .await
@@ -356,13 +360,13 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, deadline| async move {
-                // Zero and below: all of them.
+            |scheduler, message, deadline| async move {
+                // A limit of zero or less means no limit.
                 let limit = usize::try_from(message.limit)
                     .ok()
                     .filter(|limit| *limit > 0)
                     .unwrap_or(usize::MAX);
-                let found = leadership
+                let found = scheduler
                     .look_up(deadline, |directory| {
                         directory
                             .scan(&message.start_key, &message.end_key)
@@ -372,7 +376,7 @@ impl Pd for PdService {
                     })
                     .await;
                 Ok(response::regions(self.cluster_id(), found, |id| {
-                    leadership.region_report(id)
+                    scheduler.region_report(id)
                 }))
             },
             |mut client, request| async move { client.scan_regions(request).await },
@@ -388,9 +392,9 @@ impl Pd for PdService {
             split::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, deadline| async move {
+            |scheduler, message, deadline| async move {
                 split::split(
-                    &leadership,
+                    &scheduler,
                     message.split_keys,
                     message.retry_limit,
                     deadline,
@@ -410,12 +414,11 @@ impl Pd for PdService {
             split::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, deadline| async move {
+            |scheduler, message, deadline| async move {
                 let (keys, retries) = (message.split_keys, message.retry_limit);
-                let split = split::split(&leadership, keys.clone(), retries, deadline).await?;
+                let split = split::split(&scheduler, keys.clone(), retries, deadline).await?;
                 // An earlier attempt of this call may have created some of the regions.
-                let scattered =
-                    scatter::scatter(&leadership, &split::ending_at(&leadership, &keys))?;
+                let scattered = scatter::scatter(&scheduler, &split::ending_at(&scheduler, &keys))?;
                 Ok(SplitAndScatterRegionsResponse {
                     header: split.header,
                     split_finished_percentage: split.finished_percentage,
@@ -436,10 +439,10 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
+            |scheduler, message, _| async move {
                 match &message.regions_id[..] {
-                    [] => scatter::scatter(&leadership, &[message.region_id]),
-                    ids => scatter::scatter(&leadership, ids),
+                    [] => scatter::scatter(&scheduler, &[message.region_id]),
+                    ids => scatter::scatter(&scheduler, ids),
                 }
             },
             |mut client, request| async move { client.scatter_region(request).await },
@@ -455,8 +458,8 @@ impl Pd for PdService {
             self.locator.config.forward_time,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
-                Ok(scatter::operator(&leadership, message.region_id))
+            |scheduler, message, _| async move {
+                Ok(scatter::operator(&scheduler, message.region_id))
             },
             |mut client, request| async move { client.get_operator(request).await },
         )
@@ -472,7 +475,7 @@ impl Pd for PdService {
         Ok(Response::new(stream))
     }
 
-    /// Made of scans, which every version of a node serves.
+    /// Implemented with `ScanRegions` calls, which all versions support.
     async fn batch_scan_regions(
         &self,
         request: Request<BatchScanRegionsRequest>,
@@ -485,7 +488,7 @@ impl Pd for PdService {
             let Some(limit) = gathered.next_limit() else {
                 break;
             };
-            // Each range may hold all regions, so other tasks may run between two.
+            // Each range may cover all regions, so yield to other tasks between ranges.
             tokio::task::yield_now().await;
             if Instant::now() >= deadline {
                 return Err(Status::resource_exhausted(
@@ -516,7 +519,7 @@ impl Pd for PdService {
             safe_points::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, _, _| async move { safe_points::get(&leadership).await },
+            |scheduler, _, _| async move { safe_points::get(&scheduler).await },
             |mut client, request| async move { client.get_gc_safe_point(request).await },
         )
         .await
@@ -530,8 +533,8 @@ impl Pd for PdService {
             safe_points::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
-                safe_points::update(&leadership, message.safe_point).await
+            |scheduler, message, _| async move {
+                safe_points::update(&scheduler, message.safe_point).await
             },
             |mut client, request| async move { client.update_gc_safe_point(request).await },
         )
@@ -546,8 +549,8 @@ impl Pd for PdService {
             safe_points::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
-                safe_points::update_service(&leadership, message).await
+            |scheduler, message, _| async move {
+                safe_points::update_service(&scheduler, message).await
             },
             |mut client, request| async move { client.update_service_gc_safe_point(request).await },
         )
@@ -562,8 +565,8 @@ impl Pd for PdService {
             safe_points::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
-                safe_points::state(&leadership, message.keyspace_scope).await
+            |scheduler, message, _| async move {
+                safe_points::state(&scheduler, message.keyspace_scope).await
             },
             |mut client, request| async move { client.get_gc_state(request).await },
         )
@@ -578,8 +581,8 @@ impl Pd for PdService {
             safe_points::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
-                safe_points::advance(&leadership, message.target).await
+            |scheduler, message, _| async move {
+                safe_points::advance(&scheduler, message.target).await
             },
             |mut client, request| async move { client.advance_txn_safe_point(request).await },
         )
@@ -594,8 +597,8 @@ impl Pd for PdService {
             safe_points::CALL_TIME_MAX,
             request,
             |message| message.header.as_ref(),
-            |leadership, message, _| async move {
-                safe_points::advance(&leadership, message.target).await
+            |scheduler, message, _| async move {
+                safe_points::advance(&scheduler, message.target).await
             },
             |mut client, request| async move { client.advance_gc_safe_point(request).await },
         )

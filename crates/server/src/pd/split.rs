@@ -1,7 +1,7 @@
-//! PD's SplitRegions: each key goes to the leader of the region that holds it.
+//! PD's SplitRegions, which sends each key to the leader of the region that contains it.
 //!
-//! Keys have the form of region boundaries. A key is done when a region of the directory begins at it, which
-//! also covers a lost response and a client that repeats its call.
+//! Keys are given as region boundaries. A key is done when a region in the directory starts at it,
+//! which also handles lost responses and client retries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,22 +22,23 @@ use super::locate::{forwarding, not_leading};
 use super::response;
 use crate::pd::splitter::KEYS_MAX;
 
-/// Longest time of a call, as in PD.
+/// Maximum duration of a call, as in PD.
 pub(super) const CALL_TIME_MAX: Duration = Duration::from_secs(60);
-/// Longest time for one split, and for the directory to show it.
+/// Timeout for one split, and for its result to appear in the directory.
 const STEP_TIME: Duration = Duration::from_secs(10);
-/// Regions that are split at the same time.
-const REGIONS_TOGETHER: usize = 8;
-/// Pause before keys are tried again, in which a stale directory catches up.
+/// Maximum number of regions that are split concurrently.
+const CONCURRENT_SPLITS: usize = 8;
+/// Delay before keys are retried, which lets a stale directory catch up.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const DIRECTORY_POLL: Duration = Duration::from_millis(20);
 
-/// Splits regions at `keys`. Those that fail are regrouped and tried again, up to `retry_limit` times.
+/// Splits regions at `keys`. Keys that fail are regrouped and retried up to `retry_limit` times.
 ///
 /// # Errors
-/// `InvalidArgument` for too many keys, `Unavailable` if this node has lost the leadership of region 1.
+/// `InvalidArgument` for too many keys, `Unavailable` if this node has lost the leadership of
+/// region 1.
 pub(super) async fn split(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     mut keys: Vec<Bytes>,
     retry_limit: u64,
     deadline: Instant,
@@ -50,37 +51,38 @@ pub(super) async fn split(
     }
     keys.sort();
     keys.dedup();
-    let mut left = remaining(leadership, &keys);
+    let mut left = remaining(scheduler, &keys);
     let mut new_keys: Vec<Bytes> = left.values().flatten().cloned().collect();
     new_keys.sort();
     for retries_left in (0..=retry_limit).rev() {
-        let split = |(region_id, keys)| split_one(leadership, region_id, keys, deadline);
+        let split = |(region_id, keys)| split_one(scheduler, region_id, keys, deadline);
         stream::iter(left)
-            .for_each_concurrent(REGIONS_TOGETHER, split)
+            .for_each_concurrent(CONCURRENT_SPLITS, split)
             .await;
-        if retries_left > 0 && !remaining(leadership, &new_keys).is_empty() {
+        if retries_left > 0 && !remaining(scheduler, &new_keys).is_empty() {
             sleep_until(deadline.min(Instant::now() + RETRY_PAUSE)).await;
         }
-        left = remaining(leadership, &new_keys);
+        left = remaining(scheduler, &new_keys);
         if left.is_empty() || Instant::now() >= deadline {
             break;
         }
-        if !leadership.is_of_present_term() {
+        if !scheduler.is_in_current_term() {
             return Err(not_leading(None));
         }
     }
-    let regions_id = ending_at(leadership, &new_keys);
+    let regions_id = ending_at(scheduler, &new_keys);
     let done = keys.len() - new_keys.len() + regions_id.len();
     Ok(SplitRegionsResponse {
-        header: response::header(leadership.cluster.client_cluster_id()),
+        header: response::header(scheduler.cluster.client_cluster_id()),
         finished_percentage: response::percentage(done, keys.len()),
         regions_id,
     })
 }
 
-/// The regions that end at these keys. They are the new ones, as the right part of a split keeps the id.
-pub(super) fn ending_at(leadership: &SchedulerLeader, keys: &[Bytes]) -> Vec<u64> {
-    let leader_state = leadership.leader_state.lock();
+/// Returns the regions that end at these keys. These are the new regions, because the right part of
+/// a split keeps the original ID.
+pub(super) fn ending_at(scheduler: &SchedulerLeader, keys: &[Bytes]) -> Vec<u64> {
+    let leader_state = scheduler.leader_state.lock();
     let find = |key: &Bytes| {
         leader_state
             .directory()
@@ -93,9 +95,9 @@ pub(super) fn ending_at(leadership: &SchedulerLeader, keys: &[Bytes]) -> Vec<u64
         .collect()
 }
 
-/// The keys at which no region begins, by the region that holds them.
-fn remaining(leadership: &SchedulerLeader, keys: &[Bytes]) -> BTreeMap<u64, Vec<Bytes>> {
-    let leader_state = leadership.leader_state.lock();
+/// Returns the keys that are not region boundaries yet, grouped by the region that contains them.
+fn remaining(scheduler: &SchedulerLeader, keys: &[Bytes]) -> BTreeMap<u64, Vec<Bytes>> {
+    let leader_state = scheduler.leader_state.lock();
     let mut by_region = BTreeMap::<u64, Vec<Bytes>>::new();
     for key in keys {
         if let Some(region) = leader_state
@@ -111,7 +113,7 @@ fn remaining(leadership: &SchedulerLeader, keys: &[Bytes]) -> BTreeMap<u64, Vec<
 
 /// Splits one region at ascending keys, and waits for the directory to show the parts.
 async fn split_one(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     region_id: u64,
     keys: Vec<Bytes>,
     deadline: Instant,
@@ -120,7 +122,7 @@ async fn split_one(
     let (mut done, mut failure) = (Vec::new(), None);
     // The last part keeps the region's id, and holds the keys of the next group.
     for group in keys.chunks(MAX_SPLIT_KEYS) {
-        match send(leadership, region_id, group, step_deadline()).await {
+        match send(scheduler, region_id, group, step_deadline()).await {
             Ok(()) => done.extend_from_slice(group),
             // A bad key fails only its own group.
             Err(status) if status.code() == Code::InvalidArgument => failure = Some(status),
@@ -131,13 +133,13 @@ async fn split_one(
         }
     }
     if let Some(status) = failure {
-        // The response has no field for it.
-        info!(leadership.logger, "a requested split failed"; "region" => region_id, "reason" => status.message());
+        // The response has no field for the error, so log it.
+        info!(scheduler.logger, "a requested split failed"; "region" => region_id, "reason" => status.message());
     }
     let deadline = step_deadline();
-    while !remaining(leadership, &done).is_empty()
+    while !remaining(scheduler, &done).is_empty()
         && Instant::now() < deadline
-        && leadership.is_of_present_term()
+        && scheduler.is_in_current_term()
     {
         sleep_until(deadline.min(Instant::now() + DIRECTORY_POLL)).await;
     }
@@ -145,19 +147,19 @@ async fn split_one(
 
 /// Sends one split to the region's leader.
 async fn send(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     region_id: u64,
     keys: &[Bytes],
     deadline: Instant,
 ) -> Result<(), Status> {
-    let mut found = leadership
+    let mut found = scheduler
         .look_up(deadline, |directory| {
             directory.by_id(region_id).into_iter().cloned().collect()
         })
         .await;
     let channel = found
         .pop()
-        .and_then(|(_, leader)| leadership.cluster.channel(leader?.store_id));
+        .and_then(|(_, leader)| scheduler.cluster.channel(leader?.store_id));
     let mut client =
         StrataClient::new(channel.ok_or_else(|| Status::unavailable("it has no leader"))?);
     let late = || Status::deadline_exceeded("it timed out");

@@ -1,5 +1,5 @@
-//! Runs the [`Split`]s of regions that this store leads. They are requested by the store itself, the command line,
-//! TiKV's SplitRegion and PD's SplitRegions.
+//! Runs the [`Split`]s of regions that this store leads. They are requested by the store itself,
+//! the command line, TiKV's SplitRegion and PD's SplitRegions.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep};
 use crate::pd::{Locator, ReportQueue};
 use crate::rpc::store_call::call;
 
-/// Most split keys in one call of a TiKV client.
+/// Maximum number of split keys in one call from a TiKV client.
 pub(crate) const KEYS_MAX: usize = 10_000;
 
-/// Splits regions.
+/// Executes region splits, with IDs allocated from region 1.
 pub(crate) struct Splitter {
     locator: Arc<Locator>,
     ids: Mutex<IdBlock>,
@@ -33,10 +33,10 @@ impl Splitter {
         })
     }
 
-    /// See [`Split::new`]. Returns all parts in the order of their keys.
+    /// Splits a region, and returns all parts in key order. See [`Split::new`].
     ///
     /// # Errors
-    /// Those of the store; `ServerIsBusy` if region 1 does not respond.
+    /// Any error from the store, or `ServerIsBusy` if region 1 does not respond.
     pub(crate) async fn split(
         &self,
         header: RequestHeader,
@@ -72,7 +72,7 @@ impl Splitter {
         }
     }
 
-    /// Splits regions that are too large or too busy, one after the other, until the node stops.
+    /// Splits regions that are too large or too busy, one at a time, until the node stops.
     pub(crate) async fn run(
         self: Arc<Self>,
         queue: Arc<ReportQueue>,

@@ -1,8 +1,8 @@
-//! Streams of timestamps, answered by the leader of region 1 alone.
+//! Timestamp streams, which only the leader of region 1 serves.
 //!
-//! Each request gets exactly one response, in order, with its own count. Requests that wait together form one
-//! [`TimestampRound`], which decides. A stream ends as soon as leadership is lost, because clients wait for a
-//! response without a timeout.
+//! Each request gets exactly one response, in order and with the requested count. Requests that are
+//! pending together share one [`TimestampRound`], which decides how to serve them. A stream is
+//! closed as soon as leadership is lost, because clients wait for a response without a timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,34 +23,34 @@ use super::locate::{Locator, not_leading};
 use super::response;
 use crate::rpc::store_call::{call, system_request};
 
-/// Answers of one stream.
+/// The responses of one stream.
 pub(crate) type TsoStream = Pin<Box<dyn Stream<Item = Result<TsoResponse, Status>> + Send>>;
 type ResponseSender = mpsc::Sender<Result<TsoResponse, Status>>;
 
-/// Requests that share one check of the lease.
-const REQUESTS_TOGETHER: usize = 256;
-/// Answers that wait for a slow client before its requests are no longer read.
+/// Maximum number of requests that share one lease check.
+const REQUESTS_PER_ROUND: usize = 256;
+/// Number of responses buffered for a slow client before reading its requests is paused.
 const RESPONSES_WAITING: usize = 64;
 
 /// Serves one stream until it ends or leadership is lost.
 pub(super) fn serve(
     locator: Arc<Locator>,
-    leadership: Arc<SchedulerLeader>,
+    scheduler: Arc<SchedulerLeader>,
     requests: Streaming<TsoRequest>,
     ends_at: Option<Instant>,
     logger: Logger,
 ) -> TsoStream {
-    let held = leadership.clone();
+    let held = scheduler.clone();
     stream(
-        |responses| async move { answer_all(&held, requests, &responses).await },
-        async move { lead_lost(&locator, &leadership).await },
+        |responses| async move { respond_to_all(&held, requests, &responses).await },
+        async move { leadership_lost(&locator, &scheduler).await },
         ends_at,
         logger,
     )
 }
 
-/// Forwards the answers of the leader until it ends the stream or this node stops.
-pub(super) fn pass_on(
+/// Forwards the leader's responses until it closes the stream or this node stops.
+pub(super) fn forward(
     locator: &Locator,
     mut from_leader: Streaming<TsoResponse>,
     ends_at: Option<Instant>,
@@ -68,7 +68,7 @@ pub(super) fn pass_on(
             }
         },
         async move {
-            // The sender is gone: the node has stopped.
+            // An error means that the sender was dropped because the node has stopped.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         },
         ends_at,
@@ -76,10 +76,10 @@ pub(super) fn pass_on(
     )
 }
 
-/// A stream that `response` fills until it returns (`None`: all requests are answered), `lost` completes or
-/// the time is up.
+/// Returns a stream that `respond` fills. The stream ends when `respond` returns (`None` on
+/// success), `lost` completes, or the deadline passes.
 fn stream<F>(
-    response: impl FnOnce(ResponseSender) -> F,
+    respond: impl FnOnce(ResponseSender) -> F,
     lost: impl Future<Output = ()> + Send + 'static,
     ends_at: Option<Instant>,
     logger: Logger,
@@ -88,10 +88,10 @@ where
     F: Future<Output = Option<Status>> + Send + 'static,
 {
     let (responses, stream) = mpsc::channel(RESPONSES_WAITING);
-    let answering = response(responses.clone());
+    let responding = respond(responses.clone());
     tokio::spawn(async move {
         let status = tokio::select! {
-            status = answering => status,
+            status = responding => status,
             () = lost => Some(not_leading(None)),
             () = time_up(ends_at) => Some(Status::unavailable("no timestamp in time; try again")),
             () = responses.closed() => None,
@@ -104,7 +104,7 @@ where
     Box::pin(ReceiverStream::new(stream))
 }
 
-/// Returns at the caller's deadline; never if there is none.
+/// Waits until the caller's deadline, or forever if there is none.
 async fn time_up(ends_at: Option<Instant>) {
     match ends_at {
         Some(ends_at) => sleep_until(ends_at).await,
@@ -112,14 +112,14 @@ async fn time_up(ends_at: Option<Instant>) {
     }
 }
 
-/// Returns when the term of this leadership is over.
-async fn lead_lost(locator: &Locator, leadership: &SchedulerLeader) {
+/// Waits until this leader's term has ended.
+async fn leadership_lost(locator: &Locator, scheduler: &SchedulerLeader) {
     let mut changes = locator.leading_changes();
     loop {
         let same = changes
             .borrow_and_update()
             .as_ref()
-            .is_some_and(|held| held.term == leadership.term);
+            .is_some_and(|held| held.term == scheduler.term);
         if !same || changes.changed().await.is_err() {
             return;
         }
@@ -127,14 +127,14 @@ async fn lead_lost(locator: &Locator, leadership: &SchedulerLeader) {
 }
 
 /// Responds until the client ends the stream (`None`) or something fails.
-async fn answer_all(
-    leadership: &SchedulerLeader,
+async fn respond_to_all(
+    scheduler: &SchedulerLeader,
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
     responses: &ResponseSender,
 ) -> Option<Status> {
-    let cluster_id = leadership.cluster.client_cluster_id();
-    let mut together = requests.ready_chunks(REQUESTS_TOGETHER);
-    while let Some(requests) = together.next().await {
+    let cluster_id = scheduler.cluster.client_cluster_id();
+    let mut batches = requests.ready_chunks(REQUESTS_PER_ROUND);
+    while let Some(requests) = batches.next().await {
         let mut round = TimestampRound::default();
         for request in requests {
             let request = match request {
@@ -144,7 +144,7 @@ async fn answer_all(
             if let Err(status) = response::check_header(request.header.as_ref(), cluster_id) {
                 return Some(status);
             }
-            let timestamp = match grant(leadership, &mut round, request.count).await {
+            let timestamp = match grant(scheduler, &mut round, request.count).await {
                 Ok(timestamp) => timestamp,
                 Err(OracleError::NotLeading) => return Some(not_leading(None)),
                 Err(error) => return Some(Status::invalid_argument(error.to_string())),
@@ -162,28 +162,28 @@ async fn answer_all(
     None
 }
 
-/// Executes the steps of one request.
+/// Allocates `count` timestamps for one request, running the store calls that `round` needs.
 pub(super) async fn grant(
-    leadership: &SchedulerLeader,
+    scheduler: &SchedulerLeader,
     round: &mut TimestampRound,
     count: u32,
 ) -> Result<Timestamp, OracleError> {
-    let (store, oracle) = (&leadership.store, &leadership.oracle);
+    let (store, oracle) = (&scheduler.store, &scheduler.oracle);
     let mut turn = None;
     loop {
-        let step = round.step(&mut oracle.lock(), count, leadership.clocks())?;
+        let step = round.step(&mut oracle.lock(), count, scheduler.clocks())?;
         let (body, time) = match step {
             TimestampStep::Respond(timestamp) => return Ok(timestamp),
             // Another stream may be writing a mark that covers this request, too.
             TimestampStep::Call(RequestBody::SystemWrite(_)) if turn.is_none() => {
-                turn = Some(leadership.reserving.lock().await);
+                turn = Some(scheduler.reserving.lock().await);
                 continue;
             }
             TimestampStep::Call(body @ RequestBody::SystemWrite(_)) => (body, WRITE_TIME),
-            TimestampStep::Call(body) => (body, leadership.config.forward_time),
+            TimestampStep::Call(body) => (body, scheduler.config.forward_time),
         };
         let response = call(store, system_request(store, body, time)).await.ok();
-        let term = leadership.present_term();
+        let term = scheduler.current_term();
         round.on_response(&mut oracle.lock(), response, term)?;
     }
 }
@@ -214,7 +214,7 @@ mod tests {
         fn send_snapshot(&self, _: u64, _: RaftMessage) {}
     }
 
-    /// A store that leads region 1, and a leadership that began so many terms ago.
+    /// Starts a store that leads region 1, with a `SchedulerLeader` from `terms_ago` terms earlier.
     async fn leading(terms_ago: u64) -> (Store, SchedulerLeader) {
         let logger = Logger::root(slog::Discard, slog::o!());
         let spec = ClusterSpec::new(&[1], "test", 6, 1).unwrap();
@@ -245,7 +245,7 @@ mod tests {
         let cluster = Arc::new(Cluster::new(9, 1, 7, 0, addresses, &config));
         let term = handle.region_state(SYSTEM_REGION_ID).unwrap().term - terms_ago;
         let system = SystemState::load(&*view, &spec.layout()).unwrap();
-        let leadership = SchedulerLeader::new(
+        let scheduler = SchedulerLeader::new(
             term,
             handle,
             cluster,
@@ -258,7 +258,7 @@ mod tests {
             logger,
             system,
         );
-        (store, leadership)
+        (store, scheduler)
     }
 
     async fn stop(store: Store) {
@@ -267,9 +267,9 @@ mod tests {
             .unwrap();
     }
 
-    /// A stream lives longer than a lease: each request needs one that is known to hold after it came.
+    /// A stream outlives a lease, so the lease must be checked after each request arrives.
     #[tokio::test]
-    async fn the_lease_is_checked_for_requests_that_come_later() {
+    async fn lease_is_checked_for_every_request_of_a_stream() {
         let request = || {
             Ok(TsoRequest {
                 header: Some(RequestHeader {
@@ -280,30 +280,30 @@ mod tests {
                 ..TsoRequest::default()
             })
         };
-        let (store, leadership) = leading(0).await;
+        let (store, scheduler) = leading(0).await;
         let (requests, stream) = mpsc::channel(4);
-        let (responses, mut answered) = mpsc::channel(4);
-        let answering = answer_all(&leadership, ReceiverStream::new(stream), &responses);
-        let metrics = leadership.store.metrics();
+        let (responses, mut received) = mpsc::channel(4);
+        let responding = respond_to_all(&scheduler, ReceiverStream::new(stream), &responses);
+        let metrics = scheduler.store.metrics();
         let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
-        let asking = async {
+        let requesting = async {
             for _ in 0..3 {
                 let before = reads();
                 requests.send(request()).await.unwrap();
-                answered.recv().await.unwrap().unwrap();
+                received.recv().await.unwrap().unwrap();
                 assert!(reads() > before, "a timestamp without a read of region 1");
             }
             drop(requests);
         };
-        let (failure, ()) = tokio::join!(answering, asking);
+        let (failure, ()) = tokio::join!(responding, requesting);
         assert!(failure.is_none(), "{failure:?}");
         stop(store).await;
     }
 
     #[tokio::test]
-    async fn a_lead_of_an_earlier_term_gives_out_nothing() {
-        let (store, leadership) = leading(1).await;
-        let granted = grant(&leadership, &mut TimestampRound::default(), 1).await;
+    async fn leader_of_an_earlier_term_grants_no_timestamps() {
+        let (store, scheduler) = leading(1).await;
+        let granted = grant(&scheduler, &mut TimestampRound::default(), 1).await;
         assert_eq!(granted, Err(OracleError::NotLeading));
         stop(store).await;
     }

@@ -1,5 +1,5 @@
-//! Logs connections that the port closes. Their clients see at most a TLS alert code, so the node's log is the
-//! one place that has the cause.
+//! Logs connections that the port closes. Their clients see at most a TLS alert code, so the node's
+//! log is the one place that has the cause.
 
 use std::io;
 use std::net::SocketAddr;
@@ -48,7 +48,7 @@ impl ConnectionLog {
     }
 }
 
-/// The time of the last warning.
+/// Allows one warning per interval, by remembering the time of the last one.
 #[derive(Default)]
 struct RateLimit(Mutex<Option<Instant>>);
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_tls_errors_warn_and_at_a_limited_rate() {
+    fn only_tls_errors_cause_warnings_which_are_rate_limited() {
         let (log, start) = (ConnectionLog::default(), Instant::now());
         assert!(!log.warns_of_failure(io::ErrorKind::ConnectionReset, start));
         let warns = |second: &u64| {

@@ -1,7 +1,7 @@
-//! How long a request may take.
+//! Computes how long a request may take.
 //!
-//! A client says so in the `grpc-timeout` header. A margin is taken off, so that the answer still
-//! reaches the client; at least half of the time always stays.
+//! A client sets its timeout in the `grpc-timeout` header. A margin is subtracted so that the
+//! response reaches the client in time, but at least half of the timeout always remains.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::config::ServerConfig;
 
-/// Time for a request with these headers.
+/// Returns the time allowed for a request with these headers.
 pub(crate) fn request_time(metadata: &MetadataMap, config: &ServerConfig) -> Duration {
     match grpc_timeout(metadata) {
         Some(timeout) => timeout
@@ -19,19 +19,20 @@ pub(crate) fn request_time(metadata: &MetadataMap, config: &ServerConfig) -> Dur
     }
 }
 
-/// Taken off the time of a call to the scheduler, so that its answer arrives before the caller gives
-/// up; a quarter of the time where that is less. A call that is forwarded has it taken off on each
-/// leg, and published clients give a whole call as little as 200 ms.
+/// Subtracted from the timeout of a scheduler call, so that the response arrives before the caller
+/// times out. The margin is capped at a quarter of the timeout, because it applies to each hop of a
+/// forwarded call, and published clients allow as little as 200 ms in total.
 const SCHEDULER_MARGIN: Duration = Duration::from_millis(100);
 
-/// Time for a call to the scheduler with these headers; `None`: the caller waits for ever.
+/// Returns the time allowed for a scheduler call with these headers, or `None` if the caller set no
+/// timeout.
 pub(crate) fn scheduler_time(metadata: &MetadataMap) -> Option<Duration> {
-    let asked = grpc_timeout(metadata)?;
-    Some(asked - SCHEDULER_MARGIN.min(asked / 4))
+    let requested = grpc_timeout(metadata)?;
+    Some(requested - SCHEDULER_MARGIN.min(requested / 4))
 }
 
-/// The `grpc-timeout` header: up to eight digits and a unit. A malformed one counts as
-/// absent, as the gRPC specification leaves it to the server.
+/// Parses the `grpc-timeout` header, which has up to eight digits and a unit. A malformed header is
+/// ignored; the gRPC specification leaves that choice to the server.
 pub(crate) fn grpc_timeout(metadata: &MetadataMap) -> Option<Duration> {
     let text = metadata.get("grpc-timeout")?.to_str().ok()?;
     let digits = text.get(..text.len().checked_sub(1)?)?;
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_margin_comes_off_and_half_always_stays() {
+    fn margin_is_subtracted_but_half_of_the_timeout_remains() {
         assert_eq!(time(Some("2000000u")), Duration::from_millis(1900));
         assert_eq!(time(Some("2S")), Duration::from_millis(1900));
         assert_eq!(time(Some("120m")), Duration::from_millis(60));
@@ -73,10 +74,10 @@ mod tests {
     }
 
     #[test]
-    fn calls_to_the_scheduler_end_before_their_caller_gives_up_on_both_legs() {
-        let time = |asked| {
+    fn scheduler_calls_leave_a_margin_on_each_hop() {
+        let time = |requested| {
             let mut metadata = MetadataMap::new();
-            metadata.insert("grpc-timeout", format!("{asked}m").parse().unwrap());
+            metadata.insert("grpc-timeout", format!("{requested}m").parse().unwrap());
             scheduler_time(&metadata).unwrap()
         };
         assert_eq!(time(3000), Duration::from_millis(2900));
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn no_or_a_malformed_timeout_is_ten_minutes() {
+    fn missing_or_malformed_timeout_defaults_to_ten_minutes() {
         for header in [
             None,
             Some("m"),

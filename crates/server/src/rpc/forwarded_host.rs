@@ -1,8 +1,8 @@
-//! Calls of TiKV's service for another store, which their client cannot reach itself.
+//! Forwards TiKV calls to a store that the client cannot reach directly.
 //!
-//! The header `tikv-forwarded-host` names the store. The call is forwarded without decoding message or
-//! response, and without the header, so that it makes only one hop. Only stores of the cluster can be
-//! named.
+//! The `tikv-forwarded-host` header names the store, which must belong to the cluster. The call is
+//! forwarded without decoding the request or response. The header is removed, so that a call makes
+//! only one hop.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use crate::cluster::Cluster;
 static FORWARDED_HOST: http::HeaderName = http::HeaderName::from_static("tikv-forwarded-host");
 
 /// Where a call is served.
-pub(crate) enum Place {
+pub(crate) enum Destination {
     Here,
     At(Channel),
-    /// The header names no store of the cluster.
-    Nowhere(Status),
+    /// The header does not name a store of this cluster.
+    Unknown(Status),
 }
 
-/// Finds the store that a call is for.
+/// Determines the store that a call is addressed to.
 #[derive(Clone)]
 pub(crate) struct ForwardedHosts {
     cluster: Arc<Cluster>,
@@ -35,38 +35,38 @@ impl ForwardedHosts {
         ForwardedHosts { cluster }
     }
 
-    /// Takes the header off and says where the call goes.
-    pub(crate) fn place(&self, headers: &mut http::HeaderMap) -> Place {
+    /// Removes the forwarding header, and returns where the call must be served.
+    pub(crate) fn destination(&self, headers: &mut http::HeaderMap) -> Destination {
         let Some(host) = headers.remove(&FORWARDED_HOST) else {
-            return Place::Here;
+            return Destination::Here;
         };
         let store_id = host
             .to_str()
             .ok()
             .and_then(|host| self.cluster.store_at(host));
         if store_id == Some(self.cluster.store_id) {
-            return Place::Here;
+            return Destination::Here;
         }
         match store_id.and_then(|id| self.cluster.channel_for_clients(id)) {
-            Some(channel) => Place::At(channel),
-            // What TiKV answers where it cannot connect: the client looks for another way.
-            None => Place::Nowhere(Status::unavailable(
+            Some(channel) => Destination::At(channel),
+            // TiKV returns the same code if it cannot connect. The client then tries another route.
+            None => Destination::Unknown(Status::unavailable(
                 "tikv-forwarded-host is not a store of this cluster",
             )),
         }
     }
 }
 
-/// Passes a call on and its answer back.
-pub(crate) async fn pass_on(
+/// Forwards a call and returns its response.
+pub(crate) async fn forward(
     mut channel: Channel,
     request: http::Request<Body>,
 ) -> http::Response<Body> {
-    let answered = async {
+    let response = async {
         poll_fn(|context| channel.poll_ready(context)).await?;
         channel.call(request).await
     };
-    answered
+    response
         .await
         .unwrap_or_else(|error| Status::from_error(Box::new(error)).into_http())
 }
@@ -79,27 +79,33 @@ mod tests {
     use crate::config::Config;
 
     #[tokio::test]
-    async fn bad_input_forwarded_host_that_is_no_member_is_refused() {
+    async fn bad_input_forwarded_host_outside_the_cluster_is_refused() {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         let cluster = Cluster::new(9, 1, 7, 0, addresses, &Config::default());
         let hosts = ForwardedHosts::new(Arc::new(cluster));
-        let place = |host: Option<&[u8]>| {
+        let destination = |host: Option<&[u8]>| {
             let mut headers = http::HeaderMap::new();
             if let Some(host) = host {
                 let host = http::HeaderValue::from_bytes(host).unwrap();
                 headers.insert(&FORWARDED_HOST, host);
             }
-            let place = hosts.place(&mut headers);
-            assert!(headers.is_empty(), "the next node must not pass it on");
-            place
+            let destination = hosts.destination(&mut headers);
+            assert!(
+                headers.is_empty(),
+                "the next node must not forward the call"
+            );
+            destination
         };
-        assert!(matches!(place(None), Place::Here));
-        assert!(matches!(place(Some(b"a:1")), Place::Here));
-        assert!(matches!(place(Some(b"b:1")), Place::At(_)));
-        assert!(matches!(place(Some(b"http://b:1")), Place::At(_)));
-        for stranger in [&b"c:1"[..], b"b", b"", b"b:1,c:1", b"\xff"] {
-            let Place::Nowhere(refusal) = place(Some(stranger)) else {
-                panic!("{stranger:?} is no member");
+        assert!(matches!(destination(None), Destination::Here));
+        assert!(matches!(destination(Some(b"a:1")), Destination::Here));
+        assert!(matches!(destination(Some(b"b:1")), Destination::At(_)));
+        assert!(matches!(
+            destination(Some(b"http://b:1")),
+            Destination::At(_)
+        ));
+        for unknown_host in [&b"c:1"[..], b"b", b"", b"b:1,c:1", b"\xff"] {
+            let Destination::Unknown(refusal) = destination(Some(unknown_host)) else {
+                panic!("{unknown_host:?} is not a member");
             };
             assert_eq!(refusal.code(), tonic::Code::Unavailable);
         }

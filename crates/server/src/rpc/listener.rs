@@ -1,14 +1,17 @@
-//! The node's one port: HTTP/2 for gRPC, HTTP/1.1 for tooling, and other stores' streams of raft
-//! messages, side by side. The first byte tells a stream of raft messages from the others, and TLS,
-//! under which all of them may come (`security`).
+//! The node's single port, which serves gRPC over HTTP/2, HTTP/1.1 for tools, and Raft message
+//! streams from other stores. A connection's first byte identifies a Raft stream or TLS, which can
+//! carry all three (`security`).
 //!
-//! A connection that does not speak HTTP is closed and counted. So is one that sends nothing for
-//! `transport.handshake-time`, or only a part of the preface that tells HTTP/2 from HTTP/1: it would hold
-//! its place forever. When the node stops, connections get some time to complete their requests.
+//! A connection that uses another protocol is closed and counted. So is a connection that sends
+//! nothing, or only part of the HTTP/2 preface, within `transport.handshake-time`, because it would
+//! otherwise hold its slot forever. When the node stops, connections get some time to complete
+//! their requests.
 //!
-//! Answers of one connection that are ready together are written together ([`BufferedSocket`]).
+//! Responses on one connection that are ready at the same time are written together
+//! ([`BufferedSocket`]).
 //!
-//! Elsewhere: which connection gives way when there are too many (`slots`), and each request (`routing`).
+//! `slots` decides which connection to evict when there are too many, and `routing` dispatches each
+//! request.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -39,21 +42,21 @@ use crate::metrics::ServerMetrics;
 use crate::security::{Access, Admitted, admit};
 use crate::transport::PREFACE;
 
-/// Largest frame of HTTP/2 that is taken: a chunk of a snapshot travels in a few of them.
+/// Maximum size of an HTTP/2 frame. A snapshot chunk needs only a few such frames.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// What a connection of HTTP/2 begins with (RFC 9113, section 3.4).
+/// The bytes that start every HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Pause after the system refused a connection, for want of file descriptors.
+/// Pause after `accept` fails, typically for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Largest header block of a request.
+/// Maximum size of a request's headers.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
-/// Most concurrent requests on a connection without a client certificate.
+/// Maximum number of concurrent requests on a connection without a client certificate.
 const UNVERIFIED_STREAMS_MAX: u32 = 8;
 
-/// Takes the port.
+/// Binds the node's port.
 ///
 /// # Errors
-/// One line that names the port and what to do.
+/// The address cannot be bound. The message names the address and says what to do.
 pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
     TcpListener::bind(address).await.map_err(|error| {
         NodeError::Refused(match error.kind() {
@@ -66,9 +69,8 @@ pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
     })
 }
 
-/// Serves `tikv` and `routes` on a port exactly as a node serves its own, until `shutdown`
-/// completes: the same limits, windows and keep-alives. For servers that are measured against a
-/// node.
+/// Serves `tikv` and `routes` with the same limits, windows and keep-alives as a node, until
+/// `shutdown` completes. Used for baseline servers that a node is benchmarked against.
 pub async fn serve_port<T: Tikv>(
     config: &Config,
     listener: TcpListener,
@@ -116,12 +118,14 @@ pub(crate) struct PortServer<T> {
 }
 
 impl<T: Tikv> PortServer<T> {
-    /// Serves until the node stops, then waits for connections as long as it may.
+    /// Serves until the node stops, then waits up to `server.shutdown-time` for connections to
+    /// close.
     pub(crate) async fn run(self, listener: TcpListener) {
         let connections = u32::try_from(self.server.max_connections).unwrap_or(u32::MAX);
         let slots = Slots::new(connections, self.security.is_some());
         let log = Arc::new(ConnectionLog::default());
-        // Anyone can make the node sign a handshake, many times at once.
+        // TLS handshakes get their own pool, because anyone can make the node sign many of them at
+        // once.
         let threads = Handle::current().metrics().num_workers();
         let handshakes = (self.security.as_ref()).map(|_| Pool::start("offload-tls", threads));
         let mut stopping = self.stopping.clone();
@@ -145,7 +149,7 @@ impl<T: Tikv> PortServer<T> {
             }
         }
         drop(listener);
-        // Those still open when the time is up are cut when the process ends.
+        // Connections that are still open after the timeout are aborted when the process exits.
         let _ = timeout(self.server.shutdown_time, slots.all_free()).await;
     }
 
@@ -166,8 +170,8 @@ impl<T: Tikv> PortServer<T> {
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.server.max_connection_streams as u32)
-            // Calls that were given up before they were looked at, as they are while a node stands
-            // still. A few are taken for an attack by default, and cost the connection.
+            // While a node is stalled, clients cancel many calls before it reads them. By default,
+            // even a few such calls are treated as an attack and close the connection.
             .max_pending_accept_reset_streams(self.server.max_connection_streams as usize)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window)
@@ -186,15 +190,15 @@ impl<T: Tikv> PortServer<T> {
             }
         };
         let mut stopping = self.stopping.clone();
-        let patience = self.transport.handshake_time;
-        // The slot goes with the socket, which a busy pool may close late.
+        let time = self.transport.handshake_time;
+        // The slot moves with the socket, because a busy pool may close the socket late.
         let admitting = async move { (admit(stream, security.as_deref()).await, slot) };
         let admitting = match handshakes {
             Some(pool) => pool.offload().run(admitting).boxed(),
             None => admitting.boxed(),
         };
         let serving = async move {
-            let (admitted, slot) = match timeout(patience, admitting).await {
+            let (admitted, slot) = match timeout(time, admitting).await {
                 Ok((Ok(Some(admitted)), slot)) => (admitted, slot),
                 ended => {
                     metrics.connections_failed.inc();
@@ -228,7 +232,7 @@ impl<T: Tikv> PortServer<T> {
             tokio::pin!(connection);
             let ended = tokio::select! {
                 ended = socket.drive(connection.as_mut()) => ended,
-                () = unfinished_preface(&socket, first, patience) => {
+                () = unfinished_preface(&socket, first, time) => {
                     metrics.connections_failed.inc();
                     return;
                 }
@@ -257,10 +261,10 @@ impl<T: Tikv> PortServer<T> {
     }
 }
 
-/// Returns where somebody has begun to say what HTTP/2 begins with, and has not gone on in time. From
-/// then on hyper has time limits of its own.
-async fn unfinished_preface(socket: &BufferedSocket, first: u8, patience: Duration) {
-    sleep(patience).await;
+/// Completes only if the client has started the HTTP/2 preface but not finished it within `time`.
+/// After the preface, hyper applies its own timeouts.
+async fn unfinished_preface(socket: &BufferedSocket, first: u8, time: Duration) {
+    sleep(time).await;
     let is_whole = socket.received() >= HTTP2_PREFACE.len() as u64;
     if first != HTTP2_PREFACE[0] || is_whole {
         std::future::pending().await
@@ -273,14 +277,14 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     #[tokio::test]
-    async fn bad_input_silent_stranger_is_let_go() {
+    async fn bad_input_silent_or_closed_connection_is_not_admitted() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let mut admitted = std::pin::pin!(admit(stream, None));
-        let patience = Duration::from_millis(20);
-        assert!(timeout(patience, admitted.as_mut()).await.is_err());
+        let time = Duration::from_millis(20);
+        assert!(timeout(time, admitted.as_mut()).await.is_err());
         client.write_all(b"P").await.unwrap();
         let admitted = admitted.await.unwrap().unwrap();
         assert_eq!((admitted.first, admitted.access), (b'P', Access::All));

@@ -1,4 +1,5 @@
-//! What all services share: the node's port, deadlines, request and response memory, forwarding and calls of the store.
+//! Infrastructure shared by all services: the node's port, deadlines, memory budgets, forwarding,
+//! and calls to the store.
 
 mod connection_log;
 pub(crate) mod deadline;

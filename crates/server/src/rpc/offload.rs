@@ -1,12 +1,14 @@
 //! Keeps expensive work for clients off the network threads, which also run Raft.
 //!
-//! One poll can compress or decode a message of many megabytes, and Raft would send no heartbeat meanwhile. Such a
-//! future is polled by the threads of a [`Pool`] instead. Each kind of work has its own pool, so that a large response
-//! delays neither a probe nor a handshake.
+//! One poll can compress or decode a message of many megabytes, and Raft would send no heartbeat
+//! meanwhile. Such a future is polled by the threads of a [`Pool`] instead. Each kind of work has
+//! its own pool, so that a large response delays neither a probe nor a handshake.
 //!
 //! Invariants
-//! * Only the polling moves. The future's timers, sockets and spawned tasks belong to the caller's runtime.
-//! * Dropping the caller cancels the future. A pool thus queues at most one for each call or connection.
+//! * Only polling is offloaded. The future's timers, sockets and spawned tasks belong to the
+//!   caller's runtime.
+//! * Dropping the caller cancels the future, so a pool queues at most one future per call or
+//!   connection.
 
 use std::future::pending;
 use std::panic::resume_unwind;
@@ -20,19 +22,21 @@ use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::Body as _;
 
-/// Size from which an uncompressed message is decoded or encoded in a pool. It is above that of a value of 1 MiB,
-/// which costs little more than a copy.
+/// Size at which an uncompressed message is decoded or encoded in a pool. A message with a 1 MiB
+/// value stays below it, because that costs little more than a copy.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 2 << 20;
 
-/// Threads that run until this is dropped. Their own futures must not own it.
+/// A thread pool that runs until it is dropped. The futures that it polls must not own it.
 pub(crate) struct Pool {
     runtime: Option<Runtime>,
     offload: Offload,
 }
 
 impl Pool {
+    /// Starts a pool of `threads` threads.
+    ///
     /// # Panics
-    /// The system refuses a thread, as for the network threads.
+    /// If a thread cannot be spawned, as with the network threads.
     pub(crate) fn start(name: &str, threads: usize) -> Self {
         let runtime = Builder::new_multi_thread()
             .thread_name(name)
@@ -51,8 +55,8 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// Waits for the polls in progress, which would panic if their timers' runtime stopped first. tokio
-    /// forbids that wait on a runtime's thread.
+    /// Waits for the polls in progress, which would panic if their timers' runtime stopped first.
+    /// tokio forbids that wait on a runtime's thread.
     fn drop(&mut self) {
         let runtime = self.runtime.take();
         let _ = std::thread::spawn(move || drop(runtime)).join();
@@ -74,7 +78,7 @@ impl Offload {
             runtime: Handle::current(),
             work: Some(Box::pin(work)),
         };
-        // The set aborts its task when it is dropped.
+        // A `JoinSet` aborts its task when it is dropped.
         let mut task = JoinSet::new();
         task.spawn_on(work, &self.0);
         async move {
@@ -86,8 +90,8 @@ impl Offload {
         }
     }
 
-    /// Produces each frame of a response in the pool, when the connection asks for it. That is when tonic
-    /// encodes and compresses a message.
+    /// Wraps a response body so that each frame is produced in the pool when the connection polls
+    /// for it. That is when tonic encodes and compresses a message.
     pub(crate) fn body(&self, body: Body) -> Body {
         // A status without messages must end the stream with its headers.
         if body.is_end_stream() {
@@ -104,7 +108,7 @@ impl Offload {
 /// A future that is polled and dropped in the context of a runtime, on any thread.
 struct InRuntime<F> {
     runtime: Handle,
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     work: Option<Pin<Box<F>>>,
 }
 
@@ -146,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_callers_only_thread_runs_tasks_while_the_work_blocks() {
+    async fn blocking_work_does_not_stall_the_calling_runtime() {
         let pool = Pool::start("pool", 1);
         let work = pool.offload().run(async {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -158,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_ends_with_its_caller() {
+    async fn work_is_cancelled_when_its_caller_is_dropped() {
         let pool = Pool::start("pool", 1);
         let (held, released) = oneshot::channel::<()>();
         drop(pool.offload().run(async move {

@@ -1,8 +1,8 @@
-//! Tells gRPC calls from page requests, and rejects calls that do not follow gRPC's protocol.
+//! Distinguishes gRPC calls from page requests, and rejects calls that violate the gRPC protocol.
 //!
-//! tonic executes any request for the path of a method, so a web page could call a node on its visitor's loopback
-//! address. A browser sends `text/plain` to any origin, and any content type to a name that its owner points at the
-//! node (DNS rebinding). It never uses HTTP/2 without TLS.
+//! tonic executes any request for the path of a method, so a web page could call a node on its
+//! visitor's loopback address. A browser sends `text/plain` to any origin, and any content type to
+//! a name that its owner points at the node (DNS rebinding). It never uses HTTP/2 without TLS.
 
 use http_body_util::Full;
 use tonic::body::Body;
@@ -10,13 +10,13 @@ use tonic::codegen::http::{Request, Response, StatusCode, Version, header};
 
 const GRPC: &[u8] = b"application/grpc";
 
-/// Whether the path has the form `/package.Service/Method`. No page has such a path.
+/// Returns whether the path has the form `/package.Service/Method`. No page has such a path.
 pub(crate) fn is_call(path: &str) -> bool {
     let service = path.trim_start_matches('/').split_once('/');
     service.is_some_and(|(service, _)| service.trim_matches('.').contains('.'))
 }
 
-/// Whether the content type is gRPC's, with or without a message format and parameters.
+/// Returns whether the content type is `application/grpc`, with an optional format and parameters.
 pub(crate) fn has_grpc_type<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(header::CONTENT_TYPE);
     let parts = kind.and_then(|kind| kind.as_bytes().split_at_checked(GRPC.len()));
@@ -25,7 +25,7 @@ pub(crate) fn has_grpc_type<B>(request: &Request<B>) -> bool {
     })
 }
 
-/// The response to a request for a method's path that must not be executed.
+/// Returns an error response if a request to a method's path is not a valid gRPC call.
 pub(crate) fn refuse<B>(request: &Request<B>) -> Option<Response<Body>> {
     if !has_grpc_type(request) {
         let reason = "a gRPC call requires the content type application/grpc";
@@ -37,7 +37,7 @@ pub(crate) fn refuse<B>(request: &Request<B>) -> Option<Response<Body>> {
     })
 }
 
-/// A plain HTTP error with one line of text.
+/// Builds a plain HTTP error response with one line of text.
 pub(crate) fn refusal(status: StatusCode, reason: &str) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::from(format!("{reason}\n"))));
     *response.status_mut() = status;
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_need_grpcs_content_type_and_http2() {
+    fn calls_require_the_grpc_content_type_and_http2() {
         for kind in [
             "application/grpc",
             "application/grpc+proto",
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_not_calls() {
+    fn page_paths_are_not_treated_as_grpc_calls() {
         for path in ["/pdpb.PD/Tso", "/grpc.health.v1.Health/Check", "/a.B/"] {
             assert!(is_call(path), "{path}");
         }

@@ -1,4 +1,4 @@
-//! The body of a gRPC request, in which the length of a message can be seen before the message is read.
+//! A gRPC request body that exposes the length of a message before the message is read.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -11,28 +11,30 @@ use tonic::codegen::{Body, StdError};
 
 use super::offload::LARGE_MESSAGE_BYTES;
 
-/// Bytes in front of each message: a compression flag and the length.
+/// Size of the prefix before each message: a compression flag and the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// What precedes a message.
+/// The prefix of a gRPC message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Prefix {
-    /// 0: plain. 1: compressed.
+    /// 0 for an uncompressed message, 1 for a compressed one.
     pub(crate) flag: u8,
     pub(crate) length: usize,
 }
 
 impl Prefix {
-    /// Whether reading the message may take too long for a network thread. A compressed one can grow a thousandfold.
+    /// Returns whether decoding the message may take too long for a network thread. A compressed
+    /// message can grow a thousandfold.
     pub(crate) fn is_expensive(self) -> bool {
         self.flag != 0 || self.length >= LARGE_MESSAGE_BYTES
     }
 }
 
-/// A body that can be read by the byte. The client may send more only as it is read.
+/// A body that can be read in pieces of any size. Flow control lets the client send more only as it
+/// is read.
 pub(crate) struct RequestBody<B> {
     body: B,
-    /// Received and not read yet.
+    /// Bytes that were received but not read yet.
     received: Bytes,
 }
 
@@ -48,14 +50,15 @@ where
         }
     }
 
-    /// The prefix of the next message, if it has arrived.
+    /// Returns the prefix of the next message, if it has arrived.
     pub(crate) fn prefix(&self) -> Option<Prefix> {
         let [flag, length @ ..] = *self.received.first_chunk::<PREFIX_BYTES>()?;
         let length = u32::from_be_bytes(length) as usize;
         Some(Prefix { flag, length })
     }
 
-    /// The prefix of the next message, which remains to be read; `None` at the end of the body.
+    /// Waits for the prefix of the next message without consuming it. Returns `None` at the end of
+    /// the body.
     pub(crate) async fn peek(&mut self) -> Result<Option<Prefix>, Status> {
         loop {
             if let Some(prefix) = self.prefix() {
@@ -70,12 +73,12 @@ where
         }
     }
 
-    /// Reads the prefix that [`RequestBody::peek`] has returned.
+    /// Consumes the prefix that [`RequestBody::peek`] has returned.
     pub(crate) fn skip_prefix(&mut self) {
         self.received.advance(PREFIX_BYTES);
     }
 
-    /// The next bytes of a message, of which `missing` remain. Some, unless none remain.
+    /// Reads up to `missing` bytes of a message. Returns at least one byte unless `missing` is 0.
     pub(crate) async fn read(&mut self, missing: usize) -> Result<Bytes, Status> {
         while self.received.is_empty() && missing > 0 {
             self.received = self.receive().await?.ok_or_else(truncated)?;

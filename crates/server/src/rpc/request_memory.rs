@@ -1,10 +1,13 @@
-//! Limits the memory of clients' requests, by HTTP/2 flow control.
+//! Limits the memory used by client requests, through HTTP/2 flow control.
 //!
-//! Reserve  A large message is read only after its whole length is reserved, so that partly read messages cannot
-//!          block each other. Messages take their turns in order. One that exceeds the budget takes all of it.
-//! Wait     Meanwhile its client can send no more than a stream window. `BatchCommands` waits for as long as it
-//!          takes. A unary call is refused as busy if it waits too long, or if too many others wait.
-//! Release  When the commands of the message are complete, and after [`RESERVATION_TIME_MAX`] in any case.
+//! 1. A large message is read only after its full length is reserved, so that partly read messages
+//!    cannot block each other. Reservations are granted in order. A message larger than the budget
+//!    reserves all of it.
+//! 2. While a message waits, its client can send at most one stream window. `BatchCommands` waits
+//!    indefinitely. A unary call is rejected as busy if it waits too long, or if too many others
+//!    are waiting.
+//! 3. The reservation is released when the message's commands complete, and at the latest after
+//!    [`RESERVATION_TIME_MAX`].
 //!
 //! Small messages never wait, nor do Raft, snapshot, PD and health traffic.
 
@@ -25,25 +28,26 @@ use super::request_body::RequestBody;
 use crate::config::Config;
 use crate::config::sizing::Budgets;
 
-/// Smallest message that counts. The number of calls in flight bounds the memory of smaller ones.
+/// Minimum size of a message that needs a reservation. The number of calls in flight bounds the
+/// memory of smaller ones.
 const COUNTED_BYTES_MIN: usize = 32 << 10;
-/// A reservation lapses after this time. Otherwise a client that stops sending or reading, or a region that has
-/// lost its quorum, would block the large requests of all clients.
+/// A reservation expires after this time. Otherwise a client that stops sending or reading, or a
+/// region that has lost its quorum, would block the large requests of all clients.
 const RESERVATION_TIME_MAX: Duration = Duration::from_secs(5);
-/// Bytes of one permit.
+/// Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1 << 10;
-/// What a connection's window has beyond the unary calls that may wait. Those must never fill it: calls that
-/// hold a reservation, and PD calls, need it too.
+/// The part of a connection's window beyond the budget for waiting unary calls. They must never
+/// fill the window, because PD calls and calls that hold a reservation need it too.
 const CONNECTION_SLACK_BYTES: u64 = 16 << 20;
 
-/// The budget that the requests of a node share.
+/// The memory budget shared by all requests on a node.
 #[derive(Debug)]
 pub(crate) struct RequestMemory {
     free: Arc<Semaphore>,
-    /// For what the clients of waiting unary calls may have sent.
+    /// The budget for data that clients have already sent for waiting unary calls.
     waiting: Semaphore,
     budgets: Budgets,
-    /// Longer unary messages are refused unread.
+    /// Larger unary messages are rejected without being read.
     message_bytes_max: usize,
     wait_max: Duration,
     waits: IntCounter,
@@ -56,7 +60,7 @@ pub(crate) enum NotAdmitted {
     Failed(tonic::Status),
 }
 
-/// Memory for one message, until this is dropped.
+/// Memory reserved for one message. Dropping it releases the memory.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     state: Arc<Mutex<State>>,
@@ -67,7 +71,7 @@ pub(crate) struct Reservation {
 struct State {
     /// Bytes of the message that are still in use.
     bytes: usize,
-    /// `None` before the message's turn, and after the reservation has lapsed.
+    /// `None` until the reservation is granted, and after it has expired.
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -84,18 +88,19 @@ impl RequestMemory {
         }
     }
 
-    /// The whole budget, in bytes.
+    /// Returns the total budget, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.budgets.requests as usize
     }
 
-    /// The HTTP/2 receive windows of a stream and of a connection, in bytes.
+    /// Returns the HTTP/2 receive windows of a stream and of a connection, in bytes.
     pub(crate) fn windows(&self) -> (u32, u32) {
         let connection = self.budgets.waiting_requests + CONNECTION_SLACK_BYTES;
         (self.budgets.stream_window as u32, connection as u32)
     }
 
-    /// Waits until a message of this length may be read; `None`: it does not count.
+    /// Waits until a message of this length may be read. Returns `None` if it is too small to need
+    /// a reservation.
     pub(crate) async fn reserve(&self, bytes: usize) -> Option<Reservation> {
         if bytes < COUNTED_BYTES_MIN {
             return None;
@@ -108,7 +113,8 @@ impl RequestMemory {
         Some(reservation)
     }
 
-    /// Waits until the message of a unary call may be read, and takes that time off the call's timeout.
+    /// Waits until the message of a unary call may be read, and subtracts the wait from the call's
+    /// timeout.
     pub(crate) async fn admit<B>(
         &self,
         request: &mut http::Request<RequestBody<B>>,
@@ -144,19 +150,20 @@ impl RequestMemory {
             .map_err(|_| NotAdmitted::Busy)?;
         let mut call = tonic::Request::new(());
         *call.metadata_mut() = MetadataMap::from_headers(std::mem::take(headers));
-        let (asked, started) = (grpc_timeout(call.metadata()), Instant::now());
-        let wait_max = asked.map_or(self.wait_max, |asked| self.wait_max.min(asked / 2));
+        let (requested, started) = (grpc_timeout(call.metadata()), Instant::now());
+        let wait_max =
+            requested.map_or(self.wait_max, |requested| self.wait_max.min(requested / 2));
         let _ = timeout(wait_max, turn)
             .await
             .map_err(|_| NotAdmitted::Busy)?;
-        if let Some(asked) = asked {
-            call.set_timeout(asked.saturating_sub(started.elapsed()));
+        if let Some(requested) = requested {
+            call.set_timeout(requested.saturating_sub(started.elapsed()));
         }
         *headers = call.into_parts().0.into_headers();
         Ok(())
     }
 
-    /// Starts a reservation. If it has to wait, the receiver signals its turn.
+    /// Starts a reservation. If it has to wait, the returned receiver fires when it is granted.
     fn enqueue(&self, bytes: usize) -> (Reservation, Option<oneshot::Receiver<()>>) {
         let (free, units) = (self.free.clone(), units(bytes.min(self.bytes())));
         let permit = free.clone().try_acquire_many_owned(units).ok();
@@ -164,7 +171,8 @@ impl RequestMemory {
         self.waits.inc_by(permit.is_none().into());
         let state = Arc::new(Mutex::new(State { bytes, permit }));
         let shared = state.clone();
-        // The caller is not polled while its client reads no responses, so a task waits and keeps the time.
+        // The caller is not polled while its client reads no responses, so a separate task waits
+        // for the permit and expires it.
         let task = tokio::spawn(async move {
             if let Some(granted) = granted {
                 let permit = free.acquire_many_owned(units).await.ok();
@@ -180,7 +188,7 @@ impl RequestMemory {
 }
 
 impl Reservation {
-    /// Releases a part of the message.
+    /// Releases `bytes` of the reservation.
     pub(crate) fn release(&self, bytes: usize) {
         let state = &mut *self.state.lock();
         state.bytes = state.bytes.saturating_sub(bytes);
@@ -213,14 +221,14 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// A budget of 16 MiB, for which 128 unary calls may wait.
+    /// Returns a budget of 16 MiB, for which 128 unary calls may wait.
     fn memory() -> RequestMemory {
         let mut config = Config::default();
         config.set("server.memory-limit", "256MiB").unwrap();
         RequestMemory::new(&config, IntCounter::new("waits", "waits").unwrap())
     }
 
-    /// Whether the future is still pending after the other tasks have run.
+    /// Returns whether the future is still pending after the other tasks have run.
     async fn waits(future: &mut (impl Future + Unpin)) -> bool {
         timeout(Duration::from_millis(1), future).await.is_err()
     }
@@ -232,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_oversized_message_gets_its_turn_and_is_alone_until_it_fits() {
+    async fn oversized_message_waits_its_turn_and_takes_the_whole_budget() {
         let memory = memory();
         let first = memory.reserve(MIB).await;
         let mut oversized = memory.reserve(40 * MIB).boxed();

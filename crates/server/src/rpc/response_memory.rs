@@ -1,12 +1,15 @@
 //! Limits the memory of responses that clients have not read yet.
 //!
-//! Hold     A read's result takes memory for its bytes. If there is not enough, the result is dropped: the read waits
-//!          for that much memory, until its deadline, and is then executed again. A waiting read thus holds
-//!          nothing, and no result is shortened. A very large one counts as three quarters of the budget: only one
-//!          such result is held at a time, and a client that leaves a little unread does not block it.
-//! Release  When the last byte is written to the socket, or the client disconnects.
+//! A read reserves memory for its result. If not enough is free, the result is dropped, and the
+//! read waits for that much memory until its deadline and is then executed again. A waiting read
+//! therefore holds no memory, and no result is truncated. The memory is released when the last byte
+//! is written to the socket, or the client disconnects.
 //!
-//! Responses below [`COUNTED_BYTES_MIN`] are not counted: the number of calls in flight bounds them.
+//! A very large result counts as three quarters of the budget. Only one such result is held at a
+//! time, and a client that leaves a small response unread does not block it.
+//!
+//! Responses below [`COUNTED_BYTES_MIN`] are not counted: the number of calls in flight bounds
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,28 +25,28 @@ use tonic::codegen::http::Response;
 
 use super::wire::BUSY_MS;
 
-/// Smallest response that counts.
+/// Minimum size of a response that counts against the budget.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
-/// Bytes of one permit.
+/// Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1 << 10;
 
-/// The budget that the responses of a node share.
+/// The memory budget shared by all responses on a node.
 #[derive(Clone, Debug)]
 pub(crate) struct ResponseMemory {
     free: Arc<Semaphore>,
-    /// Most permits that one response takes.
+    /// Maximum number of permits for one response.
     units_max: u32,
     waits: IntCounter,
 }
 
-/// Memory that is taken until this is dropped.
+/// Memory reserved for a response. It is released when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl Held {
-    /// The size of the response, as far as it counts.
+    /// Returns the number of bytes reserved.
     pub(crate) fn bytes(&self) -> usize {
         self.permit.num_permits() * UNIT_BYTES
     }
@@ -67,7 +70,8 @@ impl ResponseMemory {
         }
     }
 
-    /// Takes the memory for a response if it is free; `None`: the response does not count.
+    /// Reserves memory for a response without waiting. Returns `None` if the response is too small
+    /// to count.
     pub(crate) fn try_hold(&self, bytes: usize) -> Result<Option<Held>, TryAcquireError> {
         if bytes < COUNTED_BYTES_MIN {
             return Ok(None);
@@ -79,7 +83,7 @@ impl ResponseMemory {
         Ok(Some(permit.into()))
     }
 
-    /// Waits for the memory for a response.
+    /// Waits until memory for a response is reserved.
     ///
     /// # Errors
     /// `ServerIsBusy` after `time`.
@@ -104,7 +108,7 @@ impl ResponseMemory {
     }
 }
 
-/// Bytes of a response on their way to the client.
+/// Response bytes that keep their reservation until they are sent.
 struct HeldBytes {
     bytes: Bytes,
     _held: Vec<Held>,
@@ -125,7 +129,8 @@ pub(crate) fn holding(bytes: impl Into<Bytes>, held: Vec<Held>) -> Bytes {
     }
 }
 
-/// Keeps the memory in the response's extensions until the connection has dropped the last byte of the body.
+/// Moves the reservation from the response's extensions into its body, so that it lasts until the
+/// connection has dropped the last byte.
 pub(crate) fn keep_until_sent(response: Response<Body>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     let body = match parts.extensions.remove::<Held>() {
@@ -146,10 +151,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_is_free_again_when_the_last_byte_is_gone() {
+    async fn memory_is_released_when_the_last_byte_is_dropped() {
         let memory = two_mebibytes();
         let all = memory.free.available_permits();
-        let held = memory.try_hold(1 << 20).unwrap().expect("it counts");
+        let held = memory
+            .try_hold(1 << 20)
+            .unwrap()
+            .expect("the response counts against the budget");
         let mut response = Response::new(Body::new(http_body_util::Full::new(Bytes::from("body"))));
         response.extensions_mut().insert(held);
         let mut body = keep_until_sent(response).into_body();
@@ -168,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn responses_beyond_the_budget_are_refused_and_small_ones_never() {
+    async fn only_large_responses_are_refused_when_the_budget_is_used_up() {
         let memory = two_mebibytes();
         let held = [0; 2].map(|_| memory.try_hold(1 << 20).unwrap());
         assert!(memory.try_hold(COUNTED_BYTES_MIN).is_err());

@@ -1,12 +1,13 @@
-//! Passes each request of a connection to its service or page, and chooses the threads that work on it.
+//! Dispatches each request of a connection to its service or page, and chooses the threads that
+//! process it.
 //!
-//! Calls of TiKV's service, nearly all calls of a node, go to it directly. All others go through the
-//! router, whose matching costs as much as a small call itself.
+//! TiKV calls, which are nearly all of a node's calls, go directly to their service. All others go
+//! through the router, whose path matching costs as much as a small call.
 //!
 //! Pages, compressed and large messages, and lists of all regions are [offloaded](super::offload).
 //!
-//! A response is compressed only if its request was: most clients announce that they accept compression,
-//! whether they need it or not.
+//! A response is compressed only if its request was: most clients announce that they accept
+//! compression, whether they need it or not.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use tokio::runtime::Handle;
 use tonic::body::Body as CallBody;
 use tonic::codegen::{Body, Service, StdError, http};
 
-use super::forwarded_host::{ForwardedHosts, Place, pass_on};
+use super::forwarded_host::{Destination, ForwardedHosts, forward};
 use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
 use super::request_body::{Prefix, RequestBody};
 use super::request_memory::{NotAdmitted, RequestMemory};
@@ -31,11 +32,11 @@ use super::{protocol, wire};
 use crate::security::Access;
 use crate::transport::ExchangeServer;
 
-/// Path of TiKV's service.
+/// Path prefix of TiKV's service.
 const TIKV_PATH: &str = "/tikvpb.Tikv/";
-/// The one of its calls whose messages hold many others.
+/// Path of the TiKV call that multiplexes many commands.
 const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
-/// The other calls that carry values.
+/// Calls outside TiKV's service that carry values.
 const VALUE_PATHS: [&str; 3] = [
     "/stratapb.Clerk/Execute",
     "/stratapb.Bulk/Dump",
@@ -47,7 +48,7 @@ const LIST_PATHS: [&str; 3] = [
     "/pdpb.PD/BatchScanRegions",
     "/stratapb.Strata/Status",
 ];
-/// How a request is compressed, and how its answer may be.
+/// The headers that say how a request is compressed, and how its response may be compressed.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
 
@@ -62,7 +63,7 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
-    /// Calls get as many threads as the network has.
+    /// Starts the pools. The pool for calls gets as many threads as the network runtime.
     pub(crate) fn start() -> Arc<Self> {
         let threads = Handle::current().metrics().num_workers();
         Arc::new(Pools {
@@ -72,17 +73,17 @@ impl Pools {
     }
 }
 
-/// All that a port serves.
+/// The services and routes of a port.
 pub(crate) struct PortServices<T> {
     pub(crate) tikv: TikvServer<T>,
-    /// Serves `BatchCommands` instead of `tikv`.
+    /// If set, serves `BatchCommands` in place of `tikv`.
     pub(crate) batch: Option<BatchService>,
     pub(crate) memory: Arc<RequestMemory>,
     pub(crate) pools: Arc<Pools>,
     pub(crate) router: Router,
-    /// Finds the store that a call of TiKV's service is for, where there are others.
+    /// If set, resolves TiKV calls that are addressed to another store.
     pub(crate) forwarded_hosts: Option<ForwardedHosts>,
-    /// Takes connections of other stores that carry raft messages, where there are any.
+    /// If set, serves Raft message streams from other stores.
     pub(crate) exchange: Option<ExchangeServer>,
     /// What the connection may access.
     pub(crate) access: Access,
@@ -103,7 +104,7 @@ impl<T> Clone for PortServices<T> {
     }
 }
 
-/// The body of an answer.
+/// The body of a response.
 type PortBody = EitherBody<CallBody, RouterBody>;
 type Responding = BoxFuture<'static, Result<http::Response<PortBody>, Infallible>>;
 
@@ -117,7 +118,7 @@ where
     type Error = Infallible;
     type Future = Responding;
 
-    // Both are always ready.
+    // Both the TiKV service and the router are always ready.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
@@ -159,21 +160,21 @@ where
             let response = self.router.call(request);
             return async move { response.await.map(of_router) }.boxed();
         }
-        let place = match &self.forwarded_hosts {
-            Some(hosts) => hosts.place(request.headers_mut()),
-            None => Place::Here,
+        let destination = match &self.forwarded_hosts {
+            Some(hosts) => hosts.destination(request.headers_mut()),
+            None => Destination::Here,
         };
-        match (place, &self.batch) {
-            (Place::Here, Some(batch)) if request.uri().path() == BATCH_PATH => {
+        match (destination, &self.batch) {
+            (Destination::Here, Some(batch)) if request.uri().path() == BATCH_PATH => {
                 let offload = self.pools.calls.offload().clone();
                 ready(batch(offload, request.map(CallBody::new)))
             }
-            (Place::Here, _) => self.unary(self.tikv.clone(), request, |response| response),
-            (Place::At(channel), _) => {
-                let response = pass_on(channel, request.map(CallBody::new));
+            (Destination::Here, _) => self.unary(self.tikv.clone(), request, |response| response),
+            (Destination::At(channel), _) => {
+                let response = forward(channel, request.map(CallBody::new));
                 async move { Ok(of_call(response.await)) }.boxed()
             }
-            (Place::Nowhere(refusal), _) => ready(refusal.into_http()),
+            (Destination::Unknown(refusal), _) => ready(refusal.into_http()),
         }
     }
 }
@@ -215,7 +216,8 @@ impl<T> PortServices<T> {
     }
 }
 
-/// Keeps a unary response's memory until it is sent, and offloads its encoding if that is expensive.
+/// Keeps a unary response's memory until it is sent, and offloads its encoding if that is
+/// expensive.
 fn prepare_body(response: http::Response<CallBody>, offload: &Offload) -> http::Response<CallBody> {
     let bytes = response.extensions().get().map_or(0, Held::bytes);
     let response = keep_until_sent(response);

@@ -1,11 +1,14 @@
-//! Shares `server.max-connections` so that connections without a certificate cannot keep others out.
+//! Shares `server.max-connections` so that connections without a certificate cannot keep others
+//! out.
 //!
-//! Under TLS, nothing tells a peer or a probe from a stranger before the handshake. A limit that rejected unverified
-//! connections would reject them too. So a new connection is accepted, and the oldest unverified one is evicted.
+//! With TLS, a peer or a probe cannot be distinguished from an attacker before the handshake. A
+//! limit that rejected unverified connections would reject them too. Instead, a new connection is
+//! accepted, and the oldest unverified one is evicted.
 //!
 //! Invariants
 //! * A verified connection is never evicted. Without TLS, all count as verified.
-//! * A slot is free only after its socket is closed, so evictions cannot exhaust the file descriptors.
+//! * A slot is free only after its socket is closed, so evictions cannot exhaust the file
+//!   descriptors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -16,7 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::security::Access;
 
-/// Most connections that read pages without a certificate. Each can make the node render and hold `/metrics`.
+/// Maximum number of connections that read pages without a certificate. Each can make the node
+/// render and buffer `/metrics`.
 const PAGE_READERS_MAX: usize = 64;
 
 /// The connection slots of a port.
@@ -27,12 +31,12 @@ pub(crate) struct Slots {
     unverified: Arc<Mutex<Unverified>>,
 }
 
-/// Connections that may be evicted, by their number, which rises with the time of arrival.
+/// Connections that may be evicted, numbered in order of arrival.
 #[derive(Default)]
 struct Unverified {
     next_number: u64,
     evictions: BTreeMap<u64, oneshot::Sender<()>>,
-    /// Those of `evictions` that have [`Access::Pages`].
+    /// The connections in `evictions` that have [`Access::Pages`].
     page_readers: BTreeSet<u64>,
 }
 
@@ -56,11 +60,11 @@ pub(crate) struct Slot {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Tells a connection to close.
+/// Signals an evicted connection to close.
 pub(crate) struct Eviction(oneshot::Receiver<()>);
 
 impl Slots {
-    /// `verifies`: the port has TLS.
+    /// Creates `count` slots. `verifies` means that the port uses TLS.
     pub(crate) fn new(count: u32, verifies: bool) -> Self {
         Slots {
             free: Arc::new(Semaphore::new(count as usize)),
@@ -70,7 +74,8 @@ impl Slots {
         }
     }
 
-    /// A slot for a new connection; `None` if verified ones hold all. It may wait for an evicted one to close.
+    /// Returns a slot for a new connection, or `None` if verified connections hold all slots. May
+    /// wait for an evicted connection to close.
     pub(crate) async fn take(&self) -> Option<(Slot, Eviction)> {
         let permit = match self.free.clone().try_acquire_owned() {
             Ok(permit) => permit,
@@ -165,12 +170,12 @@ mod tests {
     fn unverified_connections_yield_their_slots_oldest_first() {
         let slots = Slots::new(4, true);
         let mut verified = vec![take(&slots, Some(Access::All))];
-        let strangers = [Some(Access::Pages), None, Some(Access::Nothing)];
-        for mut stranger in strangers.map(|access| take(&slots, access)) {
+        let accesses = [Some(Access::Pages), None, Some(Access::Nothing)];
+        for mut unverified in accesses.map(|access| take(&slots, access)) {
             let mut taking = pin!(slots.take());
             assert!(taking.as_mut().now_or_never().is_none(), "not closed yet");
-            assert!(is_evicted(&mut stranger));
-            drop(stranger);
+            assert!(is_evicted(&mut unverified));
+            drop(unverified);
             let taken = taking.now_or_never().flatten().unwrap();
             taken.0.set_access(Access::All);
             verified.push(taken);
@@ -183,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn without_tls_the_new_connection_is_rejected() {
+    fn without_tls_connections_beyond_the_limit_are_rejected() {
         let slots = Slots::new(1, false);
         let (_slot, eviction) = take(&slots, None);
         assert!(matches!(slots.take().now_or_never(), Some(None)));

@@ -1,7 +1,7 @@
-//! Calls of the store as futures.
+//! Wraps calls to the store in futures.
 //!
-//! The store answers through a callback, exactly once. Dropping the future, as when a client disconnects
-//! and its handler is cancelled, cancels the request unless it is proposed already.
+//! The store responds through a callback, exactly once. Dropping the future, for example when a
+//! client disconnects, cancels the request unless it has already been proposed.
 
 use bytes::Bytes;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<Region
     let token = store.execute(
         request,
         Box::new(move |result| {
-            // Fails if the handler was cancelled, and then no answer is needed.
+            // Fails if the handler was cancelled, in which case no response is needed.
             let _ = reply.send(result);
         }),
     );
@@ -29,7 +29,7 @@ pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<Region
     result
 }
 
-/// A request to region 1 with a deadline after `time`.
+/// Builds a request to region 1 that times out after `time`.
 pub(crate) fn system_request(store: &StoreHandle, body: RequestBody, time: Duration) -> Request {
     Request {
         header: RequestHeader {
@@ -41,7 +41,8 @@ pub(crate) fn system_request(store: &StoreHandle, body: RequestBody, time: Durat
     }
 }
 
-/// Reads the system region, linearizably: this store led it at some instant of the call.
+/// Reads the system region linearizably, which proves that this store led it at some point during
+/// the call.
 pub(crate) async fn read_system(
     store: &StoreHandle,
     time: Duration,
@@ -65,7 +66,7 @@ pub(crate) async fn write_system(
     }
 }
 
-/// The error for an answer of the wrong kind, which the store never gives.
+/// Returns the error for a response of the wrong kind, which the store should never produce.
 pub(crate) fn unexpected(response: &RegionResponse) -> Error {
     Error::Stopping(format!("unexpected response type: {response:?}"))
 }

@@ -14,10 +14,10 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Response, header};
 
 use super::request_body::PREFIX_BYTES;
 
-/// Backoff for a client whose request or response finds no memory.
+/// Backoff suggested to a client when there is no memory for its request or response.
 pub(crate) const BUSY_MS: u64 = 500;
 
-/// A message with its prefix.
+/// Encodes a message with its gRPC prefix.
 pub(crate) fn encode(message: &impl Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + message.encoded_len());
     bytes.resize(PREFIX_BYTES, 0);
@@ -36,7 +36,7 @@ pub(crate) fn set_prefix(bytes: &mut [u8], is_compressed: bool) {
     bytes[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
 }
 
-/// A response with these encoded messages. The first error is its status.
+/// Builds a response from encoded messages. The first error ends it and becomes its status.
 pub(crate) fn response(
     messages: impl Stream<Item = Result<Bytes, Status>> + Unpin + Send + 'static,
 ) -> Response<Body> {
@@ -48,7 +48,7 @@ pub(crate) fn response(
             None => Status::ok(""),
         };
         let mut trailers = HeaderMap::new();
-        // The code is added first, and cannot fail.
+        // The status code is added first, and that step cannot fail.
         let _ = status.add_header(&mut trailers);
         Some((Frame::trailers(trailers), None))
     });
@@ -58,8 +58,8 @@ pub(crate) fn response(
     response
 }
 
-/// `ServerIsBusy` for a unary call that was not read. The region error is field 1 of the response of every call
-/// that carries keys or values.
+/// Returns `ServerIsBusy` for a unary call that was not read. One message type suffices, because
+/// the region error is field 1 in the response of every call that carries keys or values.
 pub(crate) fn busy(reason: &str) -> Response<Body> {
     let message = kvrpcpb::RawPutResponse {
         region_error: Some(errorpb::Error {

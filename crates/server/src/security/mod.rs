@@ -1,11 +1,9 @@
-//! Who may do what on a connection.
+//! Access control for connections.
 //!
-//! ```text
-//! TLS with a certificate   everything
-//! TLS without              the pages for probes and metrics
-//! no TLS                   everything where the node has no certificates, or while a cluster
-//!                          changes to them; else one line that says so
-//! ```
+//! * TLS with a client certificate has full access.
+//! * TLS without a client certificate can read only the probe and metrics pages.
+//! * Plaintext has full access if the node has no certificates, or while the cluster is migrating
+//!   to TLS. Otherwise it gets an error that says to use TLS.
 
 mod monitor;
 
@@ -25,13 +23,13 @@ use crate::rpc::protocol;
 
 pub(crate) use monitor::CertificateMonitor;
 
-/// What is served to clients without a certificate.
+/// The pages served to clients without a certificate.
 const PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
-/// The node's certificates, if it has any.
+/// Loads the node's certificates, if any are configured.
 ///
 /// # Errors
-/// One line that names the file and what is wrong with it.
+/// A file cannot be used. The message names the file and the problem.
 pub(crate) fn open(
     config: &SecurityConfig,
     advertised: &str,
@@ -61,18 +59,19 @@ pub(crate) fn open(
     })))
 }
 
-/// A connection whose first byte has come.
+/// A connection whose first byte has arrived.
 pub(crate) struct Admitted {
     pub(crate) socket: Socket,
-    /// It was not consumed: `socket` yields it again.
+    /// The first byte. It is not consumed, so `socket` still yields it.
     pub(crate) first: u8,
     pub(crate) access: Access,
 }
 
-/// Waits for the first byte, under TLS if that is what it begins. `None`: the other side closed.
+/// Waits for the first application byte, after a TLS handshake if the client starts one. Returns
+/// `None` if the client closed the connection.
 ///
 /// # Errors
-/// The connection failed, or its certificate is not in order.
+/// The connection failed, or the client's certificate is invalid.
 pub(crate) async fn admit(
     socket: TcpStream,
     security: Option<&Security>,
@@ -111,13 +110,13 @@ pub(crate) async fn admit(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     All,
-    /// [`PAGES`].
+    /// Only the [`PAGES`].
     Pages,
     Nothing,
 }
 
 impl Access {
-    /// Why the connection may not do all; `None` where it may.
+    /// Returns why the connection's access is restricted, or `None` if it has full access.
     pub(crate) fn limit(self) -> Option<&'static str> {
         match self {
             Access::All => None,
@@ -131,7 +130,7 @@ impl Access {
         }
     }
 
-    /// The refusal of a request that the connection may not make.
+    /// Returns an error response if the connection may not make this request.
     pub(crate) fn refuse<B>(self, request: &http::Request<B>) -> Option<http::Response<CallBody>> {
         let limit = self.limit()?;
         if self == Access::Pages && PAGES.contains(&request.uri().path()) {
@@ -141,7 +140,7 @@ impl Access {
             return Some(Status::unauthenticated(limit).into_http());
         }
         let mut page = protocol::refusal(http::StatusCode::FORBIDDEN, limit);
-        // HTTP/2 forbids this header. Its connections stay until their slot is needed.
+        // HTTP/2 forbids this header, so such connections stay open until their slot is needed.
         if request.version() < http::Version::HTTP_2 {
             let close = http::HeaderValue::from_static("close");
             page.headers_mut().insert(http::header::CONNECTION, close);
@@ -155,8 +154,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pages_are_served_without_a_certificate() {
-        let ask = |access: Access, path: &str, kind: Option<&str>| {
+    fn only_probes_and_metrics_are_served_without_a_certificate() {
+        let status = |access: Access, path: &str, kind: Option<&str>| {
             let mut request = http::Request::new(());
             *request.uri_mut() = path.parse().unwrap();
             if let Some(kind) = kind {
@@ -165,21 +164,18 @@ mod tests {
             }
             access.refuse(&request).map(|refusal| refusal.status())
         };
-        let (forbidden, answered) = (http::StatusCode::FORBIDDEN, http::StatusCode::OK);
+        let (forbidden, ok) = (http::StatusCode::FORBIDDEN, http::StatusCode::OK);
         for page in PAGES {
-            assert_eq!(ask(Access::Pages, page, None), None);
-            assert_eq!(ask(Access::Nothing, page, None), Some(forbidden));
+            assert_eq!(status(Access::Pages, page, None), None);
+            assert_eq!(status(Access::Nothing, page, None), Some(forbidden));
         }
         for path in ["/", "/status", "/healthz/", "/pd/api/v1/regions"] {
-            assert_eq!(ask(Access::All, path, None), None);
-            assert_eq!(ask(Access::Pages, path, None), Some(forbidden), "{path}");
+            assert_eq!(status(Access::All, path, None), None);
+            assert_eq!(status(Access::Pages, path, None), Some(forbidden), "{path}");
         }
-        // A call has its refusal in the trailers.
+        // A gRPC call gets HTTP status 200, with the error in its gRPC status.
         let call = Some("application/grpc+proto");
-        assert_eq!(
-            ask(Access::Pages, "/tikvpb.Tikv/RawGet", call),
-            Some(answered)
-        );
-        assert_eq!(ask(Access::All, "/tikvpb.Tikv/RawGet", call), None);
+        assert_eq!(status(Access::Pages, "/tikvpb.Tikv/RawGet", call), Some(ok));
+        assert_eq!(status(Access::All, "/tikvpb.Tikv/RawGet", call), None);
     }
 }

@@ -27,8 +27,8 @@ impl CertificateMonitor {
         }
     }
 
-    /// Reloads and verifies the certificates, and logs each new problem. `now` is the time since the
-    /// Unix epoch.
+    /// Reloads and verifies the certificates, and logs each new problem. `now` is the time since
+    /// the Unix epoch.
     pub(crate) fn check(&self, now: Duration) {
         let status = self.security.credentials.check(now);
         match status.expires_at {

@@ -1,4 +1,4 @@
-//! An operator's decision whether API v1 keys are raw or transactional.
+//! Lets an operator decide whether API v1 keys are raw or transactional.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use tonic::Status;
 
 use crate::cluster::decisions::Decisions;
 
-/// Pause between two checks whether region 1 has decided.
+/// How often to check whether region 1 has decided.
 const DECISION_POLL: Duration = Duration::from_millis(10);
 
-/// Asks region 1 for the decision, and waits until this store knows it.
+/// Requests the mode from region 1, and waits until this store learns the decision.
 pub(super) async fn set(
     decisions: &Decisions,
     wanted: Version1Use,

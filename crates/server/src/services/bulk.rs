@@ -1,5 +1,5 @@
-//! StrataKV's `Bulk` service, through which backups read and write raw pairs. Its calls are served like TiKV's raw
-//! calls, with the same region errors, memory limits and metrics.
+//! StrataKV's `Bulk` service, through which backups read and write raw pairs. Its calls are served
+//! like TiKV's raw calls, with the same region errors, memory limits and metrics.
 
 use strata_proto::kvrpcpb::Context;
 use strata_proto::stratapb::bulk_server::Bulk;
@@ -10,7 +10,7 @@ use strata_raftstore::{ReadCommand, RegionResponse, RequestBody};
 use tonic::{Request, Response, Status};
 
 use crate::tikv::TikvService;
-use crate::tikv::raw_calls::{RawCall, common, done, wrong};
+use crate::tikv::raw_calls::{RawCall, common, done, wrong_response};
 use crate::tikv::refusal::Refusal;
 
 #[tonic::async_trait]
@@ -46,7 +46,7 @@ impl RawCall for DumpRequest {
                 page: Some(page),
                 ..Default::default()
             }),
-            other => Err(wrong(&other)),
+            other => Err(wrong_response(&other)),
         }
     }
 }

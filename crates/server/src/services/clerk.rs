@@ -1,8 +1,8 @@
 //! Exactly-once writes: StrataKV's `Clerk` service.
 //!
-//! A thin adapter: a request becomes one command of the region's log, and its whole outcome is returned.
-//! Whether a command is executed or answered from the session table is decided when it is applied
-//! (`strata_raftstore`).
+//! Each request becomes one command in the region's log, and its full outcome is returned.
+//! `strata_raftstore` decides at apply time whether to execute the command or to return the
+//! response retained in its session.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(crate) struct ClerkService {
 }
 
 impl ClerkService {
-    /// Puts a command into the region's log and waits for its outcome.
+    /// Proposes a command to the region and waits for its outcome.
     async fn execute_command(
         &self,
         metadata: &MetadataMap,
@@ -139,14 +139,15 @@ impl Clerk for ClerkService {
     }
 }
 
-/// The refusal for an outcome that answers nothing.
+/// Returns the error for an outcome that is not a valid result of the call.
 fn refuse_in(context: Option<&Context>, outcome: CommandOutcome) -> Refusal {
     let region_id = context.map_or(0, |context| context.region_id);
     let text = format!("unexpected result type: {outcome:?}");
     refuse_outcome(outcome, region_id).unwrap_or_else(|| Refusal::text(text))
 }
 
-/// An outcome as the wire has it; `Err`: it is none of an operation in a session.
+/// Converts an outcome to its wire form. Returns `Err` if it is not the outcome of a session
+/// operation.
 fn outcome_message(outcome: CommandOutcome) -> Result<execute_response::Outcome, CommandOutcome> {
     use execute_response::Outcome;
     let response = |outcome| {

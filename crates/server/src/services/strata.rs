@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::ServerConfig;
-use crate::membership::{admit, name_old_store};
+use crate::membership::{admit, explain_unimplemented};
 use crate::overview::{self, Overview};
 use crate::pd::splitter::Splitter;
 use crate::pd::{Locator, ReportQueue, SchedulerLeader, forwarding, is_forwarded, marked};
@@ -31,9 +31,9 @@ use crate::rpc::deadline::request_time;
 use crate::rpc::store_call::call;
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
 
-/// Batches of reports that wait for a slow watcher in its stream.
+/// Number of report batches buffered for a slow watcher.
 const BATCHES_IN_STREAM: usize = 4;
-/// Reports in one message to a watcher.
+/// Maximum number of reports in one message to a watcher.
 const REPORTS_IN_MESSAGE: usize = 1000;
 
 /// Serves `StoreTransport`.
@@ -64,9 +64,9 @@ impl StoreTransport for TransportService {
         let deadline = self.locator.deadline(request.metadata());
         let reports = request.into_inner();
         let cluster = &self.locator.cluster;
-        let is_stranger = !cluster.is_member(reports.store_id)
-            && !cluster.decisions().is_left_out(reports.store_id);
-        if reports.cluster_id != cluster.cluster_id || is_stranger {
+        let is_foreign = !cluster.is_member(reports.store_id)
+            && !cluster.decisions().is_removed(reports.store_id);
+        if reports.cluster_id != cluster.cluster_id || is_foreign {
             return Err(Status::invalid_argument(format!(
                 "store {} of cluster {:016x} does not belong to this cluster",
                 reports.store_id, reports.cluster_id
@@ -75,21 +75,21 @@ impl StoreTransport for TransportService {
         let level = reports.store.as_ref().map_or(0, level_of);
         // A drained store keeps reporting, to learn of its removal and of the remaining members.
         let is_drained =
-            level >= MEMBERSHIP_LEVEL && cluster.decisions().is_left_out(reports.store_id);
+            level >= MEMBERSHIP_LEVEL && cluster.decisions().is_removed(reports.store_id);
         if let Some(refusal) = cluster
             .refusal(reports.store_id, level)
             .filter(|_| !is_drained)
         {
             return Err(Status::invalid_argument(refusal));
         }
-        // Reports are for the leader that was asked; they are never passed on.
+        // Reports are never forwarded: the store that receives them must be the leader.
         let reply = self
             .locator
             .with_leader(
                 deadline,
                 true,
-                |leadership| {
-                    let taken = leadership.on_reports(reports.clone());
+                |scheduler| {
+                    let taken = scheduler.on_reports(reports.clone());
                     async { Ok(taken) }
                 },
                 |_, _, _| async { Err(Status::internal("forwarded a report")) },
@@ -105,9 +105,9 @@ impl StoreTransport for TransportService {
         let deadline = Instant::now() + request_time(request.metadata(), &self.config);
         let CoordinateRequest { cluster_id, body } = request.into_inner();
         let cluster = &self.locator.cluster;
-        let is_stranger =
+        let is_foreign =
             matches!(&body, Some(Body::GcReport(report)) if !cluster.is_member(report.store_id));
-        let Some(body) = body.filter(|_| cluster_id == cluster.cluster_id && !is_stranger) else {
+        let Some(body) = body.filter(|_| cluster_id == cluster.cluster_id && !is_foreign) else {
             return Err(Status::invalid_argument(
                 "the request is empty, or its sender does not belong to this cluster",
             ));
@@ -127,7 +127,7 @@ impl StoreTransport for TransportService {
     async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
         let summary = request.into_inner();
         overview::check(&self.locator.cluster, &summary).map_err(Status::invalid_argument)?;
-        self.overview.hear(summary);
+        self.overview.on_summary(summary);
         Ok(Response::new(ShareReply {}))
     }
 }
@@ -142,7 +142,7 @@ pub(crate) struct ToolService {
 }
 
 impl ToolService {
-    /// The status of the cluster, asked from the leader of region 1.
+    /// Gets the cluster's status from the leader of region 1.
     pub(crate) async fn status_of_cluster(
         &self,
         deadline: Instant,
@@ -155,15 +155,15 @@ impl ToolService {
             .with_leader(
                 deadline,
                 forwarded,
-                |leadership| async move {
-                    let decisions = leadership.decisions();
+                |scheduler| async move {
+                    let decisions = scheduler.decisions();
                     Ok(StatusResponse {
                         cluster_id,
-                        stores: leadership.store_statuses(),
+                        stores: scheduler.store_statuses(),
                         level: decisions.in_use,
                         api_v1: Some(decisions.v1),
                         scheduler_store_id: own_id,
-                        restore: leadership.restore_marker(),
+                        restore: scheduler.restore_marker(),
                     })
                 },
                 |_, channel, time| async move {
@@ -175,7 +175,8 @@ impl ToolService {
             .await
     }
 
-    /// Runs a call that older versions do not know at the leader of region 1: `local` here, `remote` there.
+    /// Runs a call that older versions do not support on the leader of region 1, using `local` if
+    /// this store is the leader and `remote` otherwise.
     async fn at_scheduler<Q, A, LF, RF>(
         &self,
         request: Request<Q>,
@@ -197,7 +198,7 @@ impl ToolService {
                 response
                     .await
                     .map(Response::into_inner)
-                    .map_err(|status| name_old_store(leader, status))
+                    .map_err(|status| explain_unimplemented(leader, status))
             }
         };
         let forwarded = is_forwarded(request.metadata());
@@ -207,7 +208,7 @@ impl ToolService {
             .map(Response::new)
     }
 
-    /// The store that leads a region.
+    /// Returns the store that leads a region.
     async fn leader_of(&self, region_id: u64, deadline: Instant) -> Result<u64, Status> {
         let own = self.locator.store.leader_of(region_id);
         if let Some(leader) = own {
@@ -218,8 +219,8 @@ impl ToolService {
             .with_leader(
                 deadline,
                 false,
-                |leadership| async move {
-                    let found = leadership
+                |scheduler| async move {
+                    let found = scheduler
                         .look_up(deadline, |directory| {
                             directory.by_id(region_id).into_iter().cloned().collect()
                         })
@@ -251,7 +252,8 @@ impl ToolService {
         time: Duration,
     ) -> Result<(), Status> {
         let store = &self.locator.store;
-        // Before the transfer, so that the scheduler knows before the new leader reports.
+        // Pin the region before the transfer, so that the scheduler knows of it before the new
+        // leader reports.
         let peers = store
             .region_state(message.region_id)
             .map(|state| state.region.peers);
@@ -276,7 +278,7 @@ impl ToolService {
     }
 }
 
-/// Why a tool's call was not served.
+/// Converts a store error to the status of a tool's call.
 fn refuse(error: Error) -> Status {
     let text = error.to_string();
     match error {
@@ -299,8 +301,8 @@ impl Strata for ToolService {
             .with_leader(
                 deadline,
                 forwarded,
-                |leadership| {
-                    let stream: Boxed<WatchRegionsResponse> = watch(locator.clone(), &leadership);
+                |scheduler| {
+                    let stream: Boxed<WatchRegionsResponse> = watch(locator.clone(), &scheduler);
                     async { Ok(stream) }
                 },
                 |_, channel: Channel, _| async move {
@@ -356,7 +358,8 @@ impl Strata for ToolService {
         let deadline = Instant::now() + time;
         let own_id = self.locator.cluster.store_id;
         let leader = match forwarded || message.region_id == SYSTEM_REGION_ID {
-            // The store says why region 1 is not split, wherever that is led.
+            // Any store rejects a split of region 1 with the reason, so there is no need to find
+            // its leader.
             true => own_id,
             false => self.leader_of(message.region_id, deadline).await?,
         };
@@ -392,7 +395,7 @@ impl Strata for ToolService {
             .with_leader(
                 deadline,
                 forwarded,
-                |leadership| async move { leadership.forget(message.store_id, deadline).await },
+                |scheduler| async move { scheduler.forget(message.store_id, deadline).await },
                 |_, channel, time| async move {
                     let mut client = StrataClient::new(channel);
                     let response = client.forget_store(forwarding(message, time)).await;
@@ -415,8 +418,8 @@ impl Strata for ToolService {
         self.at_scheduler(
             request,
             deadline,
-            |leadership| async move {
-                leadership.change_cluster(change, deadline).await?;
+            |scheduler| async move {
+                scheduler.change_cluster(change, deadline).await?;
                 Ok(ChangeClusterResponse {})
             },
             |mut client, request| async move { client.change_cluster(request).await },
@@ -432,7 +435,7 @@ impl Strata for ToolService {
         self.at_scheduler(
             request,
             deadline,
-            |leadership| async move { leadership.scheduling(&self.locator.settings()) },
+            |scheduler| async move { scheduler.scheduling(&self.locator.settings()) },
             |mut client, request| async move { client.scheduling(request).await },
         )
         .await
@@ -447,7 +450,7 @@ impl Strata for ToolService {
         self.at_scheduler(
             request,
             deadline,
-            |leadership| async move { leadership.move_peer(message, &settings, deadline).await },
+            |scheduler| async move { scheduler.move_peer(message, &settings, deadline).await },
             |mut client, request| async move { client.move_peer(request).await },
         )
         .await
@@ -478,7 +481,7 @@ impl Strata for ToolService {
         self.at_scheduler(
             request,
             deadline,
-            |leadership| async move { leadership.update_restore(update).await },
+            |scheduler| async move { scheduler.update_restore(update).await },
             |mut client, request| async move { client.restore(request).await },
         )
         .await
@@ -495,14 +498,14 @@ impl Strata for ToolService {
     }
 }
 
-/// Reports known now, then those that come in, until the lead is lost.
-fn watch(locator: Arc<Locator>, leadership: &Arc<SchedulerLeader>) -> Boxed<WatchRegionsResponse> {
+/// Streams the current reports and then new ones, until this store loses the leadership.
+fn watch(locator: Arc<Locator>, scheduler: &Arc<SchedulerLeader>) -> Boxed<WatchRegionsResponse> {
     let (messages, stream) = mpsc::channel(BATCHES_IN_STREAM);
-    let (known, news) = leadership.watch();
-    let term = leadership.term;
+    let (known, updates) = scheduler.watch();
+    let term = scheduler.term;
     tokio::spawn(async move {
         let end = tokio::select! {
-            status = feed(&messages, known, news) => status,
+            status = feed(&messages, known, updates) => status,
             () = term_over(&locator, term) => Status::unavailable("the scheduler's leader changed"),
             () = messages.closed() => return,
         };
@@ -514,7 +517,7 @@ fn watch(locator: Arc<Locator>, leadership: &Arc<SchedulerLeader>) -> Boxed<Watc
 async fn feed(
     messages: &mpsc::Sender<Result<WatchRegionsResponse, Status>>,
     known: Vec<RegionHeartbeatRequest>,
-    mut news: broadcast::Receiver<Arc<Vec<RegionHeartbeatRequest>>>,
+    mut updates: broadcast::Receiver<Arc<Vec<RegionHeartbeatRequest>>>,
 ) -> Status {
     let closed = || Status::cancelled("the watcher disconnected");
     for batch in known.chunks(REPORTS_IN_MESSAGE) {
@@ -523,7 +526,7 @@ async fn feed(
         }
     }
     loop {
-        let batch = match news.recv().await {
+        let batch = match updates.recv().await {
             Ok(batch) => batch,
             Err(broadcast::error::RecvError::Closed) => {
                 return Status::unavailable("the scheduler's leader changed");

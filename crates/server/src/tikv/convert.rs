@@ -1,7 +1,7 @@
 //! Converts the fields of raw calls into requests to the store.
 //!
-//! Pure functions. They refuse messages that are invalid by themselves; the store checks keys, epochs and
-//! sizes.
+//! These pure functions reject messages that are invalid in themselves. The store checks keys,
+//! epochs and sizes.
 
 use bytes::Bytes;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use strata_raftstore::{Error, RequestHeader};
 
 use super::refusal::{Refusal, refuse};
 
-/// Length of mode and keyspace before each key of API v2.
+/// Length of the mode and keyspace prefix of each API v2 key.
 const V2_PREFIX_BYTES: usize = 4;
 /// First byte of raw keys in API v2.
 const V2_RAW_MODE: u8 = b'r';
 
-/// Region, peer, epoch and term that a call addresses; `deadline` on the store's clock.
+/// Builds the request header from a call's context. `deadline` is on the store's clock.
 pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHeader {
     let Some(context) = context else {
-        // Region 0 is on no store: the answer is RegionNotFound.
+        // No store has region 0, so the response is RegionNotFound.
         return RequestHeader {
             deadline,
             ..Default::default()
@@ -38,23 +38,23 @@ pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHe
     }
 }
 
-/// Refuses a call that names another cluster. A call may leave the cluster's id out. `cluster_id` is 0 while
-/// a node of a new cluster cannot tell, and the client has to retry.
+/// Refuses a call for another cluster. A call may omit the cluster ID. `cluster_id` is 0 while a
+/// node of a new cluster does not know its ID yet, and the client must then retry.
 ///
-/// The text differs from PD's on purpose: a Go client that reads "mismatch cluster id" from a store ends its
-/// process.
+/// The message deliberately differs from PD's, because a Go client exits if it reads "mismatch
+/// cluster id" from a store.
 pub(crate) fn check_cluster(context: Option<&Context>, cluster_id: u64) -> Result<(), Refusal> {
     match context.map_or(0, |context| context.cluster_id) {
         0 => Ok(()),
-        asked if asked == cluster_id => Ok(()),
+        requested if requested == cluster_id => Ok(()),
         _ if cluster_id == 0 => Err(refuse(not_serving(context), 0)),
-        asked => Err(Refusal::TextAlone(format!(
-            "the request is for cluster {asked}, but this store belongs to cluster {cluster_id}"
+        requested => Err(Refusal::TextAlone(format!(
+            "the request is for cluster {requested}, but this store belongs to cluster {cluster_id}"
         ))),
     }
 }
 
-/// The error after which every client pauses and retries.
+/// Returns an error that makes every client back off and retry.
 pub(crate) fn not_serving(context: Option<&Context>) -> Error {
     Error::NotLeader {
         region_id: context.map_or(0, |context| context.region_id),
@@ -62,12 +62,12 @@ pub(crate) fn not_serving(context: Option<&Context>) -> Error {
     }
 }
 
-/// True if the sender speaks API v2.
+/// Returns whether the caller uses API v2.
 pub(crate) fn is_api_v2(context: Option<&Context>) -> bool {
     context.is_some_and(|context| context.api_version() == ApiVersion::V2)
 }
 
-/// The key space of a call.
+/// Returns the key space that a call addresses.
 pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Refusal> {
     // `lock` and `write` would reach transactional data.
     if !matches!(cf, "" | "default") {
@@ -85,7 +85,7 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
     }
 }
 
-/// False for a key that cannot be stored. Calls without an error field report it as absent.
+/// Returns whether `key` could be stored. Calls without an error field report other keys as absent.
 pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bool {
     if key.len() > max_key_bytes {
         return false;
@@ -96,14 +96,14 @@ pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bo
     }
 }
 
-/// True if the end of a range lies before its start, so that it can hold no key. In a reverse scan `start`
-/// is the upper bound.
+/// Returns whether a range ends before it starts, and so contains no key. In a reverse scan,
+/// `start` is the upper bound.
 pub(crate) fn is_inverted(start: &[u8], end: &[u8], reverse: bool) -> bool {
     let (lower, upper) = if reverse { (end, start) } else { (start, end) };
     !upper.is_empty() && lower > upper
 }
 
-/// The ranges of a batch scan without the inverted ones, which hold no pairs.
+/// Returns the ranges of a batch scan, omitting inverted ones, which contain no pairs.
 pub(crate) fn scan_ranges(ranges: Vec<KeyRange>, reverse: bool) -> Vec<(Bytes, Bytes)> {
     ranges
         .into_iter()
@@ -112,7 +112,7 @@ pub(crate) fn scan_ranges(ranges: Vec<KeyRange>, reverse: bool) -> Vec<(Bytes, B
         .collect()
 }
 
-/// Puts and deletes as one command.
+/// Combines puts and deletes into one command.
 pub(crate) fn write(space: RawSpace, mutations: Vec<Mutation>) -> DataCommand {
     command(Body::Write(WriteCommand {
         space: space.into(),
@@ -120,7 +120,7 @@ pub(crate) fn write(space: RawSpace, mutations: Vec<Mutation>) -> DataCommand {
     }))
 }
 
-/// A key with its new value.
+/// Builds a mutation that puts a value.
 pub(crate) fn put(key: Bytes, value: Bytes, ttl_seconds: u64) -> Mutation {
     Mutation {
         key,
@@ -129,7 +129,7 @@ pub(crate) fn put(key: Bytes, value: Bytes, ttl_seconds: u64) -> Mutation {
     }
 }
 
-/// A key to delete.
+/// Builds a mutation that deletes a key.
 pub(crate) fn delete(key: Bytes) -> Mutation {
     Mutation {
         key,
@@ -138,8 +138,8 @@ pub(crate) fn delete(key: Bytes) -> Mutation {
     }
 }
 
-/// The puts of a batch; `ttls` has no entry, one for all, or one for each pair. `ttl` is
-/// the older form of one for all.
+/// Builds the mutations for a batch put. `ttls` is empty, has one TTL for all pairs, or has one per
+/// pair. If it is empty, the older `ttl` field applies to all pairs.
 pub(crate) fn batch_put(
     pairs: Vec<KvPair>,
     ttls: &[u64],
@@ -164,7 +164,7 @@ pub(crate) fn batch_put(
         .collect())
 }
 
-/// A delete of a range, clipped to the region when it is applied.
+/// Builds a range deletion, which is clipped to the region when it is applied.
 pub(crate) fn delete_range(
     space: RawSpace,
     start_key: Bytes,
@@ -180,7 +180,7 @@ pub(crate) fn delete_range(
     })))
 }
 
-/// A compare-and-swap.
+/// Builds a compare-and-swap command.
 pub(crate) fn compare_and_swap(
     space: RawSpace,
     request: kvrpcpb::RawCompareAndSwapRequest,
@@ -201,7 +201,7 @@ fn command(body: Body) -> DataCommand {
     }
 }
 
-/// Pairs as the wire has them.
+/// Converts pairs to their wire form.
 pub(crate) fn pairs(pairs: Vec<(Bytes, Bytes)>) -> Vec<KvPair> {
     pairs
         .into_iter()
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn column_family_and_api_version_choose_the_space() {
+    fn column_family_and_api_version_select_the_key_space() {
         assert_eq!(space(None, ""), Ok(RawSpace::RawV1));
         assert_eq!(space(Some(&context(0)), "default"), Ok(RawSpace::RawV1));
         assert_eq!(space(Some(&context(1)), ""), Ok(RawSpace::RawV1));
@@ -249,21 +249,21 @@ mod tests {
     }
 
     #[test]
-    fn a_call_may_leave_its_cluster_out_and_may_not_name_another() {
-        let asked = |cluster_id| Context {
+    fn cluster_id_is_optional_but_must_match() {
+        let requested = |cluster_id| Context {
             cluster_id,
             ..Default::default()
         };
         assert_eq!(check_cluster(None, 9), Ok(()));
-        assert_eq!(check_cluster(Some(&asked(0)), 9), Ok(()));
-        assert_eq!(check_cluster(Some(&asked(9)), 9), Ok(()));
-        assert!(check_cluster(Some(&asked(8)), 9).is_err());
-        let early = check_cluster(Some(&asked(8)), 0).unwrap_err();
+        assert_eq!(check_cluster(Some(&requested(0)), 9), Ok(()));
+        assert_eq!(check_cluster(Some(&requested(9)), 9), Ok(()));
+        assert!(check_cluster(Some(&requested(8)), 9).is_err());
+        let early = check_cluster(Some(&requested(8)), 0).unwrap_err();
         assert!(early.into_fields().0.unwrap().not_leader.is_some());
     }
 
     #[test]
-    fn keys_that_cannot_exist_are_known() {
+    fn oversized_and_unprefixed_v2_keys_cannot_exist() {
         assert!(can_exist(RawSpace::RawV1, b"k", 8));
         assert!(can_exist(RawSpace::RawV1, b"", 8));
         assert!(!can_exist(RawSpace::RawV2, b"", 8));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn inverted_ranges_are_known_in_both_directions() {
+    fn inverted_ranges_are_detected_in_both_directions() {
         assert!(is_inverted(b"b", b"a", false));
         assert!(!is_inverted(b"a", b"b", false));
         assert!(!is_inverted(b"b", b"", false), "unbounded");
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn ttls_are_none_one_or_one_for_each() {
+    fn batch_put_accepts_no_ttl_one_ttl_or_one_per_pair() {
         let pair = |key| KvPair {
             key: text(key),
             ..Default::default()

@@ -1,11 +1,12 @@
 //! TiKV's storage service, `tikvpb.Tikv`.
 //!
-//! A raw call becomes one request to the store, and a transactional call one to the transaction service. Its result or
-//! error goes into the response field in which published clients look for it. A unary call takes its deadline from
-//! the headers. A client that disconnects cancels the handler, and with it a raw request that is not proposed yet.
+//! A raw call becomes one request to the store, and a transactional call becomes one request to the
+//! transaction service. The result or error goes into the response field that published clients
+//! check. A unary call takes its deadline from the headers. If a client disconnects, its handler is
+//! cancelled, along with any raw request that has not been proposed yet.
 //!
-//! Elsewhere: raw calls (`raw_calls`, `convert`), transactional calls (`txn_calls`, `txn_host`), errors as responses
-//! (`refusal`), many calls in one stream (`batch`), calls that are not implemented (`unserved`).
+//! See `raw_calls` and `convert` for raw calls, `txn_calls` and `txn_host` for transactional calls,
+//! `refusal` for errors, `batch` for multiplexed calls, and `unserved` for unimplemented calls.
 
 pub(crate) mod batch;
 pub(crate) mod convert;
@@ -55,14 +56,14 @@ pub(crate) struct TikvService {
     pub(crate) txn: Arc<TxnService>,
     /// Memory for requests.
     pub(crate) memory: Arc<RequestMemory>,
-    /// Memory for answers that their clients have not read yet.
+    /// Memory for responses that their clients have not read yet.
     pub(crate) responses: ResponseMemory,
-    /// True when streams have to end.
+    /// Becomes true when the node closes its streams.
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
 impl TikvService {
-    /// The request to the store for a call; `None`: there is nothing to execute.
+    /// Builds the store request for a call. Returns `None` if there is nothing to execute.
     fn request<C: RawCall>(
         &self,
         call: C,
@@ -100,7 +101,8 @@ impl TikvService {
         Ok(response)
     }
 
-    /// Executes a request. `held` is the memory of a large answer, to be kept until the client has read it.
+    /// Executes a request. For a large response, sets `held` to a memory reservation that must be
+    /// kept until the client has read it.
     async fn execute(
         &self,
         request: StoreRequest,
@@ -135,7 +137,7 @@ impl TikvService {
     }
 }
 
-/// The response for the store's result. A write that was applied without effect is an error.
+/// Converts the store's result to a response. A write that was applied without effect is an error.
 fn to_response<C: RawCall>(
     result: Result<RegionResponse, Error>,
     region_id: u64,
@@ -154,86 +156,86 @@ fn to_response<C: RawCall>(
     C::response(response)
 }
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Tikv for TikvService {
-    async fn raw_get(&self, request: Request<RawGetRequest>) -> Answered<RawGetResponse> {
+    async fn raw_get(&self, request: Request<RawGetRequest>) -> RpcResult<RawGetResponse> {
         self.unary(request).await
     }
 
     async fn raw_batch_get(
         &self,
         request: Request<RawBatchGetRequest>,
-    ) -> Answered<RawBatchGetResponse> {
+    ) -> RpcResult<RawBatchGetResponse> {
         self.unary(request).await
     }
 
     async fn raw_get_key_ttl(
         &self,
         request: Request<RawGetKeyTtlRequest>,
-    ) -> Answered<RawGetKeyTtlResponse> {
+    ) -> RpcResult<RawGetKeyTtlResponse> {
         self.unary(request).await
     }
 
-    async fn raw_put(&self, request: Request<RawPutRequest>) -> Answered<RawPutResponse> {
+    async fn raw_put(&self, request: Request<RawPutRequest>) -> RpcResult<RawPutResponse> {
         self.unary(request).await
     }
 
     async fn raw_batch_put(
         &self,
         request: Request<RawBatchPutRequest>,
-    ) -> Answered<RawBatchPutResponse> {
+    ) -> RpcResult<RawBatchPutResponse> {
         self.unary(request).await
     }
 
-    async fn raw_delete(&self, request: Request<RawDeleteRequest>) -> Answered<RawDeleteResponse> {
+    async fn raw_delete(&self, request: Request<RawDeleteRequest>) -> RpcResult<RawDeleteResponse> {
         self.unary(request).await
     }
 
     async fn raw_batch_delete(
         &self,
         request: Request<RawBatchDeleteRequest>,
-    ) -> Answered<RawBatchDeleteResponse> {
+    ) -> RpcResult<RawBatchDeleteResponse> {
         self.unary(request).await
     }
 
     async fn raw_delete_range(
         &self,
         request: Request<RawDeleteRangeRequest>,
-    ) -> Answered<RawDeleteRangeResponse> {
+    ) -> RpcResult<RawDeleteRangeResponse> {
         self.unary(request).await
     }
 
-    async fn raw_scan(&self, request: Request<RawScanRequest>) -> Answered<RawScanResponse> {
+    async fn raw_scan(&self, request: Request<RawScanRequest>) -> RpcResult<RawScanResponse> {
         self.unary(request).await
     }
 
     async fn raw_batch_scan(
         &self,
         request: Request<RawBatchScanRequest>,
-    ) -> Answered<RawBatchScanResponse> {
+    ) -> RpcResult<RawBatchScanResponse> {
         self.unary(request).await
     }
 
     async fn raw_compare_and_swap(
         &self,
         request: Request<RawCompareAndSwapRequest>,
-    ) -> Answered<RawCompareAndSwapResponse> {
+    ) -> RpcResult<RawCompareAndSwapResponse> {
         self.unary(request).await
     }
 
     async fn raw_checksum(
         &self,
         request: Request<RawChecksumRequest>,
-    ) -> Answered<RawChecksumResponse> {
+    ) -> RpcResult<RawChecksumResponse> {
         self.unary(request).await
     }
 
     async fn split_region(
         &self,
         request: Request<SplitRegionRequest>,
-    ) -> Answered<SplitRegionResponse> {
+    ) -> RpcResult<SplitRegionResponse> {
         let (metadata, _, message) = request.into_parts();
         let context = message.context.as_ref();
         let region_id = context.map_or(0, |context| context.region_id);
@@ -280,14 +282,14 @@ impl Tikv for TikvService {
         kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse as DeleteRange;
     }
 
-    async fn kv_gc(&self, _: Request<GcRequest>) -> Answered<GcResponse> {
+    async fn kv_gc(&self, _: Request<GcRequest>) -> RpcResult<GcResponse> {
         Ok(Response::new(unserved::gc()))
     }
 
     async fn unsafe_destroy_range(
         &self,
         request: Request<UnsafeDestroyRangeRequest>,
-    ) -> Answered<UnsafeDestroyRangeResponse> {
+    ) -> RpcResult<UnsafeDestroyRangeResponse> {
         let (metadata, _, message) = request.into_parts();
         let call = |deadline| self.txn.destroy_range(message.clone(), deadline);
         let ((), region_error, error) = self
@@ -298,7 +300,7 @@ impl Tikv for TikvService {
                 call,
             )
             .await;
-        // Go clients look only at the text.
+        // Go clients check only the error string.
         let error = region_error.map_or(error, |region_error| region_error.message);
         Ok(Response::new(UnsafeDestroyRangeResponse {
             region_error: None,
@@ -309,7 +311,7 @@ impl Tikv for TikvService {
     async fn mvcc_get_by_key(
         &self,
         request: Request<MvccGetByKeyRequest>,
-    ) -> Answered<MvccGetByKeyResponse> {
+    ) -> RpcResult<MvccGetByKeyResponse> {
         let (metadata, _, message) = request.into_parts();
         let call = |deadline| self.txn.mvcc_by_key(message.clone(), deadline);
         let (info, region_error, error) = self
@@ -325,7 +327,7 @@ impl Tikv for TikvService {
     async fn mvcc_get_by_start_ts(
         &self,
         request: Request<MvccGetByStartTsRequest>,
-    ) -> Answered<MvccGetByStartTsResponse> {
+    ) -> RpcResult<MvccGetByStartTsResponse> {
         let (metadata, _, message) = request.into_parts();
         let call = |deadline| self.txn.mvcc_by_start_ts(message.clone(), deadline);
         let (found, region_error, error) = self
@@ -348,7 +350,7 @@ impl Tikv for TikvService {
     async fn get_lock_wait_info(
         &self,
         _: Request<GetLockWaitInfoRequest>,
-    ) -> Answered<GetLockWaitInfoResponse> {
+    ) -> RpcResult<GetLockWaitInfoResponse> {
         Ok(Response::new(GetLockWaitInfoResponse {
             entries: self.txn.lock_waiters(),
             ..GetLockWaitInfoResponse::default()
@@ -358,14 +360,14 @@ impl Tikv for TikvService {
     async fn get_store_safe_ts(
         &self,
         _: Request<StoreSafeTsRequest>,
-    ) -> Answered<StoreSafeTsResponse> {
+    ) -> RpcResult<StoreSafeTsResponse> {
         Ok(Response::new(StoreSafeTsResponse::default()))
     }
 
     async fn batch_commands(
         &self,
         _: Request<Streaming<BatchCommandsRequest>>,
-    ) -> Answered<BoxStream<BatchCommandsResponse>> {
+    ) -> RpcResult<BoxStream<BatchCommandsResponse>> {
         Err(Status::internal(
             "the port passes this call to `serve_batch`",
         ))

@@ -1,5 +1,4 @@
-//! Request and response of each raw call: what the store executes for it, and how the store's answer becomes
-//! a message on the wire.
+//! Converts each raw call to a store request, and the store's result to a wire response.
 //!
 //! Unary calls and `BatchCommands` share this. The functions are pure; they do not call the store.
 
@@ -13,38 +12,41 @@ use crate::rpc::store_call::unexpected;
 
 /// A kind of raw call.
 pub(crate) trait RawCall: Send + 'static {
-    /// Its name in the metrics.
+    /// The call's name in the metrics.
     const NAME: &'static str;
-    /// Its response on the wire. The default value means success without a result.
+    /// The call's wire response. The default value means success without a result.
     type Response: Default + Send + 'static;
 
-    /// Region, peer and epoch that it addresses.
+    /// Returns the context, which names the target region, peer and epoch.
     fn context(&self) -> Option<&Context>;
 
-    /// What the store executes for it; `None`: nothing, and the response is the default.
+    /// Converts the call to a store request. `None` means that there is nothing to execute, and the
+    /// default response is returned.
     ///
     /// # Errors
-    /// The call is invalid: repeating it does not help.
+    /// The call is invalid, so retrying it would not help.
     fn into_request_body(self, max_key_bytes: usize) -> Result<Option<RequestBody>, Refusal>;
 
-    /// The response for the store's answer. A write was executed.
+    /// Converts the store's response to the wire response. Any write has taken effect by this
+    /// point.
     ///
     /// # Errors
-    /// The answer belongs to another kind of call.
+    /// The store's response belongs to another kind of call.
     fn response(response: RegionResponse) -> Result<Self::Response, Refusal>;
 
-    /// The response that carries an error.
+    /// Builds a response that carries an error.
     fn error_response(refusal: Refusal) -> Self::Response;
 }
 
-/// Name, context and refusal of a call whose response has a text for errors, or only pairs.
+/// Implements the name, context and error response of a call. The second form is for responses that
+/// have pairs but no error string.
 macro_rules! common {
     ($name:literal, $response:ident) => {
         common!(@both $name, $response);
 
         fn error_response(refusal: Refusal) -> $response {
             let (region_error, error) = refusal.into_fields();
-            // Answers of writes have no further field.
+            // Write responses have no other fields.
             #[allow(clippy::needless_update)]
             $response {
                 region_error,
@@ -84,24 +86,24 @@ fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
     Ok(Some(RequestBody::Write(vec![command])))
 }
 
-/// The refusal for an answer of the wrong kind, which the store never gives.
-pub(crate) fn wrong(response: &RegionResponse) -> Refusal {
-    // The store's id matters to writes whose outcome is not known.
+/// Returns the error for a response of the wrong kind, which the store should never produce.
+pub(crate) fn wrong_response(response: &RegionResponse) -> Refusal {
+    // The store ID matters only for writes with an unknown outcome.
     refuse(unexpected(response), 0)
 }
 
-/// The default response for an executed command.
+/// Returns the default response for a write that was executed.
 pub(crate) fn done<R: Default>(response: RegionResponse) -> Result<R, Refusal> {
     match response {
         RegionResponse::Written(_) => Ok(R::default()),
-        other => Err(wrong(&other)),
+        other => Err(wrong_response(&other)),
     }
 }
 
 fn pairs(response: RegionResponse) -> Result<Vec<KvPair>, Refusal> {
     match response {
         RegionResponse::Pairs(pairs) => Ok(convert::pairs(pairs)),
-        other => Err(wrong(&other)),
+        other => Err(wrong_response(&other)),
     }
 }
 
@@ -123,7 +125,7 @@ impl RawCall for RawGetRequest {
                 value: value.unwrap_or_default(),
                 ..Default::default()
             }),
-            other => Err(wrong(&other)),
+            other => Err(wrong_response(&other)),
         }
     }
 }
@@ -146,7 +148,7 @@ impl RawCall for RawGetKeyTtlRequest {
                 ttl: seconds.unwrap_or(0),
                 ..Default::default()
             }),
-            other => Err(wrong(&other)),
+            other => Err(wrong_response(&other)),
         }
     }
 }
@@ -174,7 +176,8 @@ impl RawCall for RawScanRequest {
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         let space = convert::space(self.context.as_ref(), &self.cf).map_err(|refusal| {
-            // Each pair must begin with a keyspace there: one without ends a Rust client's process.
+            // In API v2, each pair must start with a keyspace prefix. An error pair has none, and
+            // would crash a Rust client.
             match convert::is_api_v2(self.context.as_ref()) {
                 true => refusal.without_pairs(),
                 false => refusal,
@@ -306,7 +309,7 @@ impl RawCall for RawCompareAndSwapRequest {
 
     fn response(response: RegionResponse) -> Result<RawCompareAndSwapResponse, Refusal> {
         let RegionResponse::Written(mut outcomes) = response else {
-            return Err(wrong(&response));
+            return Err(wrong_response(&response));
         };
         match outcomes.pop() {
             Some(CommandOutcome::CompareAndSwap {
@@ -318,7 +321,9 @@ impl RawCall for RawCompareAndSwapRequest {
                 previous_value: previous.unwrap_or_default(),
                 ..Default::default()
             }),
-            other => Err(wrong(&RegionResponse::Written(other.into_iter().collect()))),
+            other => Err(wrong_response(&RegionResponse::Written(
+                other.into_iter().collect(),
+            ))),
         }
     }
 }
@@ -350,7 +355,7 @@ impl RawCall for RawChecksumRequest {
                 total_bytes: bytes,
                 ..Default::default()
             }),
-            other => Err(wrong(&other)),
+            other => Err(wrong_response(&other)),
         }
     }
 }

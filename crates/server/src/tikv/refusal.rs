@@ -1,8 +1,8 @@
 //! Errors of raw calls in the form that published clients expect.
 //!
-//! A region error makes a client repair its region cache and retry. Which field of it is set decides
-//! whether the client sleeps first, and whether it retries at all. Other errors go into the response's
-//! string `error`, or into a pair where the response has no such field.
+//! A region error makes a client update its region cache and retry. The field that is set
+//! determines whether the client backs off first, and whether it retries at all. Other errors go
+//! into the response's `error` string, or into a pair if the response has no such field.
 
 use strata_proto::kvrpcpb::{KeyError, KvPair};
 use strata_proto::{errorpb, metapb};
@@ -13,15 +13,15 @@ use crate::metrics::Outcome;
 /// An error that a response carries.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Refusal {
-    /// The client looks the region up again, or asks another replica.
+    /// A region error. The client looks up the region again, or tries another replica.
     Region(Box<errorpb::Error>),
-    /// The call can never succeed as it is.
+    /// The call is invalid, and retrying it cannot succeed.
     Text(String),
-    /// As `Text`, but never put into a pair.
+    /// Like `Text`, but never reported in a pair.
     TextAlone(String),
 }
 
-/// The outcome under which a call with this result is counted.
+/// Returns the outcome under which a call with this result is counted in the metrics.
 pub(crate) fn outcome_of<T>(result: &Result<T, Refusal>) -> Outcome {
     let Err(Refusal::Region(error)) = result else {
         return match result {
@@ -29,7 +29,8 @@ pub(crate) fn outcome_of<T>(result: &Result<T, Refusal>) -> Outcome {
             Err(_) => Outcome::Failed,
         };
     };
-    // Without a leader no other store can serve it either.
+    // `NotLeader` without a leader counts as busy, because no other store can serve the call
+    // either.
     let leader = error.not_leader.as_ref().map(|refusal| refusal.leader);
     let is_elsewhere = matches!(leader, Some(Some(_)))
         || error.region_not_found.is_some()
@@ -50,12 +51,12 @@ pub(crate) fn outcome_of<T>(result: &Result<T, Refusal>) -> Outcome {
 }
 
 impl Refusal {
-    /// A refusal with a text for people.
+    /// Creates a refusal with a human-readable message.
     pub(crate) fn text(text: impl Into<String>) -> Self {
         Refusal::Text(text.into())
     }
 
-    /// `region_error` and `error` of a response that has both.
+    /// Returns the `region_error` and `error` fields for a response that has both.
     pub(crate) fn into_fields(self) -> (Option<errorpb::Error>, String) {
         match self {
             Refusal::Region(error) => (Some(*error), String::new()),
@@ -63,8 +64,8 @@ impl Refusal {
         }
     }
 
-    /// `region_error` and the pairs of a response without an `error`. With neither set, the error would
-    /// look like an empty result.
+    /// Returns the `region_error` and the pairs for a response without an `error` field. If neither
+    /// were set, the error would look like an empty result.
     pub(crate) fn into_pairs(self) -> (Option<errorpb::Error>, Vec<KvPair>) {
         match self {
             Refusal::Region(error) => (Some(*error), Vec::new()),
@@ -89,7 +90,7 @@ impl Refusal {
         }
     }
 
-    /// The same error, but never put into a pair.
+    /// Converts the error to one that is never reported in a pair.
     pub(crate) fn without_pairs(self) -> Self {
         match self {
             Refusal::Text(text) => Refusal::TextAlone(text),
@@ -98,7 +99,7 @@ impl Refusal {
     }
 }
 
-/// A region error with one sub-message.
+/// Builds a region error, in which `fill` sets the specific field.
 fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Refusal {
     let mut error = errorpb::Error {
         message,
@@ -108,7 +109,7 @@ fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Refusal {
     Refusal::Region(Box::new(error))
 }
 
-/// The refusal for an error of the store.
+/// Converts a store error to a refusal.
 pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
     let message = error.to_string();
     match error {
@@ -153,14 +154,15 @@ pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
     }
 }
 
-/// Errors that do not come from asking the wrong replica: limits, load, unknown outcomes.
+/// Converts errors that are not caused by addressing the wrong replica: limits, load and unknown
+/// outcomes.
 fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refusal {
     match error {
         Error::ServerIsBusy { reason, backoff_ms } => region(message, |e| {
             e.server_is_busy = Some(errorpb::ServerIsBusy {
                 reason: reason.to_owned(),
                 backoff_ms,
-                // Published clients look at this one, and take a server without it for a slow one.
+                // Published clients check this field, and treat a server that omits it as slow.
                 estimated_wait_ms: u32::try_from(backoff_ms).unwrap_or(u32::MAX).max(1),
                 ..Default::default()
             });
@@ -196,9 +198,9 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 reason: message,
             });
         }),
-        // Published clients do not know `undetermined_result`; they retry at the leader, if another
-        // store is named. Our own client reads the field, so that it never takes a write that may
-        // have been executed for a refused one.
+        // Published clients do not know `undetermined_result`, and retry at the leader if another
+        // store is named. StrataKV's client reads the field, so it never mistakes a write that may
+        // have been executed for a rejected one.
         Error::Undetermined { region_id, leader } => region(message.clone(), |e| {
             e.not_leader = leader
                 .filter(|leader| leader.store_id != own_store_id)
@@ -209,14 +211,15 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
             e.undetermined_result = Some(errorpb::UndeterminedResult { message });
         }),
         Error::Invalid(_) => Refusal::Text(message),
-        // An error with a text alone makes clients drop the region, sleep and try again.
+        // An error with only a message makes clients evict the region from their cache, back off
+        // and retry.
         _ => region(message, |_| {}),
     }
 }
 
-/// Turns the error of a command of `BatchCommands` that was not proposed in time into `ServerIsBusy` with
-/// TiKV's text, for which Go clients look. With any other text alone they would try one replica after the
-/// other without a pause.
+/// Converts the error of a batched command that was not proposed in time to `ServerIsBusy`, with
+/// the TiKV message that Go clients match on. With any other message, they would try each replica
+/// in turn without backing off.
 pub(crate) fn deadline_as_busy(error: Error) -> Error {
     match error {
         Error::DeadlineExceeded | Error::Cancelled => Error::ServerIsBusy {
@@ -233,7 +236,7 @@ fn not_leader(message: String, region_id: u64, leader: Option<metapb::Peer>) -> 
     })
 }
 
-/// The error of a command that was applied without effect; `None`: it took effect.
+/// Returns the error for a command that was applied without effect, or `None` if it took effect.
 pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<Refusal> {
     match outcome {
         CommandOutcome::KeyNotInRegion {
@@ -349,7 +352,7 @@ mod tests {
         ];
         for error in errors {
             let Refusal::Region(wire) = refuse(error.clone(), 1) else {
-                panic!("{error} is no region error");
+                panic!("{error} is not a region error");
             };
             assert_eq!(fields_set(&wire), 1, "{error}");
             assert!(!wire.message.is_empty(), "{error}");
@@ -357,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_tell_what_the_client_does_next() {
+    fn errors_are_counted_as_redirected_busy_or_failed() {
         let of = |error| outcome_of::<()>(&Err(refuse(error, 1)));
         assert_eq!(outcome_of(&Ok(())), Outcome::Served);
         for (leader, outcome) in [(Some(peer(3)), Outcome::Redirected), (None, Outcome::Busy)] {
@@ -381,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_deadline_is_retried_and_an_invalid_request_is_not() {
+    fn timeout_is_retryable_and_invalid_request_is_not() {
         for error in [
             Error::DeadlineExceeded,
             Error::Cancelled,
@@ -397,12 +400,12 @@ mod tests {
         assert_eq!(invalid, Refusal::text(InvalidRequest::EmptyKey.to_string()));
         let (region_error, pairs) = invalid.into_pairs();
         assert_eq!(region_error, None);
-        let error = pairs[0].error.as_ref().expect("no data, no error");
+        let error = pairs[0].error.as_ref().expect("the pair carries the error");
         assert_eq!(error.abort, InvalidRequest::EmptyKey.to_string());
     }
 
     #[test]
-    fn a_command_whose_time_was_over_is_told_that_the_server_is_busy() {
+    fn timed_out_command_is_reported_as_server_busy() {
         for error in [Error::DeadlineExceeded, Error::Cancelled] {
             let wire = refuse(deadline_as_busy(error), 1).into_fields().0.unwrap();
             assert_eq!(wire.server_is_busy.unwrap().reason, "deadline is exceeded");
@@ -414,12 +417,12 @@ mod tests {
         assert_eq!(
             deadline_as_busy(unknown.clone()),
             unknown,
-            "it may still happen"
+            "the write may still be applied"
         );
     }
 
     #[test]
-    fn a_refusal_that_stands_in_no_pair_is_a_region_error() {
+    fn error_that_may_not_use_a_pair_becomes_a_region_error() {
         let alone = Refusal::text("not here").without_pairs();
         assert_eq!(alone.clone().into_fields(), (None, "not here".to_owned()));
         let (region_error, pairs) = alone.into_pairs();

@@ -8,8 +8,8 @@ use strata_storage::memcomparable;
 use super::convert;
 use super::refusal::Refusal;
 
-/// The split keys in the form of region boundaries. Raw keys of API v1 are boundaries as they are, all
-/// others are encoded.
+/// Converts the split keys to region boundaries. Raw API v1 keys are used unchanged, and all others
+/// are encoded.
 pub(crate) fn boundaries(request: SplitRegionRequest) -> Vec<Bytes> {
     let plain = request.is_raw_kv && !convert::is_api_v2(request.context.as_ref());
     let one = Some(request.split_key).filter(|key| !key.is_empty());
@@ -21,9 +21,9 @@ pub(crate) fn boundaries(request: SplitRegionRequest) -> Vec<Bytes> {
     keys.map(boundary).collect()
 }
 
-/// The response with the regions that a split made.
+/// Builds the response from the regions that a split produced.
 pub(crate) fn response(regions: Vec<Region>) -> SplitRegionResponse {
-    // Old clients know the two parts of a single cut.
+    // Old clients read only `left` and `right`, which describe a split at a single key.
     let [left, right] = match &regions[..] {
         [left, right] => [Some(left.clone()), Some(right.clone())],
         _ => [None, None],
@@ -36,7 +36,7 @@ pub(crate) fn response(regions: Vec<Region>) -> SplitRegionResponse {
     }
 }
 
-/// The response that carries an error. It has no field for a text, which becomes a region error.
+/// Builds an error response. It has no error string, so a message becomes a region error.
 pub(crate) fn error_response(refusal: Refusal) -> SplitRegionResponse {
     let (region_error, _) = refusal.without_pairs().into_pairs();
     SplitRegionResponse {
@@ -51,7 +51,7 @@ mod tests {
     use strata_proto::kvrpcpb::{ApiVersion, Context};
 
     #[test]
-    fn boundaries_are_encoded_but_for_raw_keys_of_version_1() {
+    fn boundaries_are_encoded_except_for_raw_v1_keys() {
         let request = |is_raw_kv, version: ApiVersion| SplitRegionRequest {
             context: Some(Context {
                 api_version: version.into(),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn answer_names_both_sides_of_a_single_cut() {
+    fn response_sets_left_and_right_only_for_a_single_split_key() {
         let region = |id| Region {
             id,
             ..Region::default()

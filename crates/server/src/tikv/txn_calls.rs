@@ -1,4 +1,5 @@
-//! Passes transactional calls to the [`TxnService`](strata_txn::TxnService), and puts its refusals on the wire.
+//! Passes transactional calls to the [`TxnService`](strata_txn::TxnService), and converts its
+//! errors to their wire form.
 
 use std::time::Duration;
 
@@ -20,11 +21,12 @@ use crate::rpc::response_memory::Held;
 
 /// A command's response, its outcome in the metrics, and the memory that it holds until it is sent.
 ///
-/// No response: the command may have committed its transaction. TiKV's clients report that to the application only
-/// after a transport error. After a region error they may give up, report a failure, and roll back.
+/// The response is `None` if the command may have committed its transaction. TiKV's clients report
+/// an unknown outcome to the application only after a transport error. After a region error, they
+/// may report a failure and roll back.
 pub(super) type Executed = (Option<Output>, Outcome, Option<Held>);
 
-/// Whether a command may have a large response, and can be repeated without effect.
+/// Returns whether the command is a read, which may have a large response and is safe to repeat.
 fn is_read(command: &Command) -> bool {
     matches!(
         command,
@@ -32,14 +34,15 @@ fn is_read(command: &Command) -> bool {
     )
 }
 
-/// The unary form of each command.
+/// Implements the unary RPC for each command.
 macro_rules! unary_commands {
     ($($call:ident($request:ident) -> $response:ident as $command:ident;)*) => {$(
-        // The signature that `async_trait` would write: it does not expand macros.
+        // This is the signature that `async_trait` would generate. It is written out because
+        // `async_trait` does not expand macros.
         fn $call<'life0, 'async_trait>(
             &'life0 self,
             request: tonic::Request<$request>,
-        ) -> futures::future::BoxFuture<'async_trait, Answered<$response>>
+        ) -> futures::future::BoxFuture<'async_trait, RpcResult<$response>>
         where
             'life0: 'async_trait,
             Self: 'async_trait,
@@ -81,7 +84,8 @@ impl TikvService {
         Ok(response)
     }
 
-    /// `in_stream`: the command came in `BatchCommands`, whose clients still wait after the deadline.
+    /// Executes a command. `in_stream` means that it arrived through `BatchCommands`, whose clients
+    /// keep waiting after the deadline.
     pub(super) async fn execute_command(
         &self,
         command: Command,
@@ -135,7 +139,8 @@ impl TikvService {
         (Some(output), outcome, None)
     }
 
-    /// Executes a read within the memory for responses. The outer error: there was none until the deadline.
+    /// Executes a read within the response budget. The outer error means that no memory became
+    /// available before the deadline.
     async fn read(
         &self,
         command: Command,
@@ -154,8 +159,8 @@ impl TikvService {
         Ok(result.map(|output| (output, Some(held))))
     }
 
-    /// Serves a call that is not a command of `BatchCommands`, and whose response has a text for errors. Returns its
-    /// result, or else the default with the response's `region_error` and `error`.
+    /// Serves a unary-only call whose response has an error string. Returns the result, or on
+    /// failure the default value, along with the response's `region_error` and `error`.
     pub(super) async fn unary_other<T: Default, F>(
         &self,
         name: &'static str,

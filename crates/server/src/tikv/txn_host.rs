@@ -32,11 +32,11 @@ struct NodeHost {
     locator: Arc<Locator>,
     pd: PdService,
     overview: Weak<Overview>,
-    /// Largest response that is taken from another store, in bytes.
+    /// Maximum size of a response from another store, in bytes.
     message_bytes_max: usize,
 }
 
-/// A node's transaction service.
+/// Creates the node's transaction service.
 pub(crate) fn txn_service(
     locator: Arc<Locator>,
     pd: PdService,
@@ -103,7 +103,8 @@ impl NodeHost {
         }
     }
 
-    /// Not through the port: a node may be unable to reach its own advertised address.
+    /// Executes a request without using the port, because a node may be unable to reach its own
+    /// advertised address.
     async fn send_local(&self, request: Request, deadline: Duration) -> Option<Response> {
         match self.service.upgrade()?.execute(request, deadline).await {
             Ok(response) => Some(response),
@@ -180,7 +181,8 @@ impl Host for NodeHost {
         self.cluster.decisions().known().v1()
     }
 
-    /// All stores count, because this one may have just joined. Its own data is a lower bound.
+    /// Estimates the size from all stores, because this one may have just joined. Its own data is a
+    /// lower bound.
     fn raw_v1_bytes(&self) -> u64 {
         let stores = self.cluster.addresses().len() as u64;
         let listed = self

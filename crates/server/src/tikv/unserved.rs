@@ -1,7 +1,7 @@
 //! Commands of `BatchCommands` that the protocol declares and StrataKV does not implement.
 //!
-//! Each gets a response of its own type, with the error in that type's field. Clients take anything else
-//! for a protocol error; some then retry for long, or end their process.
+//! Each gets a response of the matching type, with an error in that type's error field. Clients
+//! treat anything else as a protocol error, and some then retry for a long time or exit.
 
 use strata_proto::coprocessor;
 use strata_proto::kvrpcpb::*;
@@ -13,7 +13,7 @@ fn unsupported(feature: &str) -> String {
     format!("{feature} is not supported")
 }
 
-/// Final for the client, unlike `retryable`.
+/// Builds an `abort` error, which clients do not retry, unlike `retryable`.
 fn abort(feature: &str) -> KeyError {
     KeyError {
         abort: unsupported(feature),
@@ -29,7 +29,7 @@ pub(super) fn gc() -> GcResponse {
     }
 }
 
-/// The response in the request's own type; `None` for a command that is served.
+/// Returns the response of the matching type, or `None` if the command is supported.
 pub(super) fn response(request: &Request) -> Option<Response> {
     const COPROCESSOR: &str = "the coprocessor";
     const FLASHBACK: &str = "flashback";
@@ -74,10 +74,10 @@ mod tests {
     use prost::Message;
     use strata_proto::tikvpb::{batch_commands_request, batch_commands_response};
 
-    /// Where the field number of the largest command ends, and more.
+    /// Covers the field numbers of all commands, with a margin.
     const NUMBERS: std::ops::Range<u32> = 1..300;
 
-    /// A message whose only field has this number and is empty.
+    /// Encodes a message with a single, empty field of this number.
     fn message(number: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         prost::encoding::encode_key(
@@ -90,12 +90,12 @@ mod tests {
     }
 
     #[test]
-    fn each_command_is_answered_in_its_own_type_with_an_error() {
-        let mut answered = 0;
+    fn unsupported_commands_get_a_response_of_the_matching_type() {
+        let mut responded = 0;
         for number in NUMBERS {
             let request = batch_commands_request::Request::decode(&message(number)[..]).unwrap();
             let Some(response) = request.cmd.as_ref().and_then(response) else {
-                // Served, or none.
+                // The command is supported, or no command has this number.
                 continue;
             };
             let cmd = Some(response);
@@ -103,10 +103,10 @@ mod tests {
             let (field, _) = prost::encoding::decode_key(&mut &bytes[..]).unwrap();
             assert_eq!(field, number);
             let says_why = String::from_utf8_lossy(&bytes).contains("is not supported");
-            // Health, hints and the empty command have no errors.
+            // Health feedback, status broadcasts and the empty command have no error field.
             assert_eq!(says_why, !matches!(number, 39 | 40 | 255), "{number}");
-            answered += 1;
+            responded += 1;
         }
-        assert_eq!(answered, 10);
+        assert_eq!(responded, 10);
     }
 }

@@ -1,8 +1,8 @@
-//! Admission of a store with a new folder.
+//! Admits a store with a new data directory to its cluster.
 //!
-//! Until every other store of the initial list has recorded its incarnation, a new store
-//! may be an old one that lost its folder: it votes, campaigns and acknowledges nothing.
-//! When the last of them has answered, the admission is synced, and holds for ever.
+//! Until every other initial store has recorded its incarnation, a new store could be an old one
+//! that lost its data. It therefore does not vote, campaign or acknowledge entries. Once the last
+//! of those stores has responded, the admission is synced and is permanent.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use slog::{Logger, info};
 use strata_raftstore::StoreHandle;
 
-/// Writes to both engines, synced, that the store is admitted.
+/// Durably records in both engines that the store is admitted.
 pub(crate) type PersistAdmission = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// Whether this store takes part in its cluster yet.
+/// Tracks whether this store may participate in its cluster yet.
 pub(crate) struct Admission {
     state: Mutex<State>,
     persist: PersistAdmission,
@@ -24,12 +24,12 @@ pub(crate) struct Admission {
 
 struct State {
     admitted: bool,
-    /// Initial stores that have not answered.
+    /// Initial stores that have not responded yet.
     missing: BTreeSet<u64>,
 }
 
 impl Admission {
-    /// `others` are the other stores of the initial list.
+    /// Creates the admission state. `others` are the other initial stores.
     pub(crate) fn new(
         admitted: bool,
         others: impl IntoIterator<Item = u64>,
@@ -47,7 +47,7 @@ impl Admission {
         }
     }
 
-    /// Names the store that is told when it is admitted.
+    /// Sets the store to notify on admission.
     pub(crate) fn attach(&self, store: StoreHandle) {
         let admitted = {
             let state = self.state.lock();
@@ -55,15 +55,15 @@ impl Admission {
             state.admitted
         };
         if admitted {
-            self.tell();
+            self.notify_store();
         }
     }
 
-    /// A store answered the greeting, so it has synced this store's incarnation. Blocks
-    /// while the admission is synced.
+    /// Records that a store has responded to the handshake, and so has synced this store's
+    /// incarnation. Blocks while the admission is synced.
     ///
     /// # Errors
-    /// The admission could not be written; the next answer tries again.
+    /// The admission could not be persisted. The next response triggers a retry.
     pub(crate) fn on_recorded_by(&self, store_id: u64) -> Result<(), String> {
         {
             let mut state = self.state.lock();
@@ -78,11 +78,11 @@ impl Admission {
             self.logger,
             "admitted: every initial store has recorded this data directory"
         );
-        self.tell();
+        self.notify_store();
         Ok(())
     }
 
-    /// Stores whose answer is missing; empty once the store is admitted.
+    /// Returns the stores that have not responded yet, or nothing once this store is admitted.
     pub(crate) fn missing(&self) -> Vec<u64> {
         let state = self.state.lock();
         if state.admitted {
@@ -91,12 +91,12 @@ impl Admission {
         state.missing.iter().copied().collect()
     }
 
-    /// True if the store takes part in its cluster.
+    /// Returns whether the store may participate in its cluster.
     pub(crate) fn is_admitted(&self) -> bool {
         self.state.lock().admitted
     }
 
-    fn tell(&self) {
+    fn notify_store(&self) {
         if let Some(store) = self.store.get() {
             store.set_admitted(true);
         }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn every_other_store_must_have_answered() {
+    fn admission_needs_a_response_from_every_other_store() {
         let (admission, writes) = admission(&[2, 3], 0);
         admission.on_recorded_by(3).unwrap();
         admission.on_recorded_by(3).unwrap();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_does_not_admit() {
+    fn store_is_not_admitted_if_persisting_fails() {
         let (admission, _) = admission(&[2], 1);
         assert!(admission.on_recorded_by(2).is_err());
         assert!(!admission.is_admitted());

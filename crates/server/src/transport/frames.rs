@@ -1,26 +1,27 @@
-//! What travels on a stream of raft messages: a preface, then frames behind their lengths.
+//! The wire format of a Raft message stream: a preface, followed by length-prefixed frames.
 //!
 //! ```text
 //! sender   d7 "strata" 01 | length, StoreHello | length, messages | ping | ...
 //! receiver                  length, StoreReply                      pong | ...
 //! ```
 //!
-//! The receiver answers each ping with a pong, an empty frame. It also sends pongs while bytes come:
-//! on a slow link a large frame takes longer than the sender waits for a pong, and holds up the ping
-//! behind it.
+//! The receiver responds to each ping with a pong, which is an empty frame. It also sends pongs
+//! while bytes are arriving, because on a slow link a large frame can delay the next ping for
+//! longer than the sender waits for a pong.
 //!
-//! A ping is an empty frame or, to a store whose reply told its wall clock, the sender's: a zero
-//! byte, which is a message without contents and in no frame of messages the first, and the
-//! milliseconds since 1970 in 8 bytes, little-endian.
+//! A ping is an empty frame, unless the receiver's handshake reply included a wall clock. In that
+//! case it is a zero byte followed by the sender's wall clock, as milliseconds since 1970 in 8
+//! little-endian bytes. The zero byte would encode an empty message, which never starts a frame of
+//! messages.
 //!
-//! Messages are `RaftMessage`s, each behind its length as Protobuf writes it. Lengths of frames
-//! are 4 bytes, little-endian; one above what the reader allows ends the stream.
+//! Messages are length-delimited Protobuf `RaftMessage`s. Frame lengths are 4 bytes, little-endian.
+//! A length above the reader's limit ends the stream.
 //!
-//! Why no HTTP/2, which everything else here speaks: a frame of raft messages is a few hundred
-//! bytes, there are several for each write, and each passed three tasks and two buffers on either
-//! side. What HTTP/2 gives in return is of no use here: there is one stream on a connection, its
-//! reader never holds it up, and pings find a dead peer. A byte that no method
-//! of HTTP and no TLS record begins with tells the port apart ([`PREFACE`]).
+//! This stream does not use HTTP/2, unlike everything else on the port. A frame of Raft messages is
+//! a few hundred bytes, each write needs several, and HTTP/2 would pass each through three tasks
+//! and two buffers on either side. Its features are not needed: a connection has one stream, the
+//! reader never applies backpressure, and pings detect a dead peer. The port recognises the stream
+//! by its first byte, which starts no HTTP method or TLS record ([`PREFACE`]).
 
 use std::io;
 use std::time::Duration;
@@ -31,18 +32,18 @@ use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// What a stream begins with. The last byte is the version.
+/// The bytes that start every stream. The last byte is the version.
 pub(crate) const PREFACE: [u8; 8] = *b"\xd7strata\x01";
 /// An empty frame: a ping from the sender, a pong from the receiver.
 pub(crate) const EMPTY_FRAME: [u8; LENGTH_BYTES] = [0; LENGTH_BYTES];
 const LENGTH_BYTES: usize = size_of::<u32>();
-/// Room for reading; what one read brings is at most this much.
+/// Typical buffer size for one read from the socket.
 const READ_BYTES: usize = 64 << 10;
-/// A frame that is smaller is copied out of what was read: entries that stay in memory shall not
-/// keep all that arrived beside them.
+/// Frames up to this size are copied out of the read buffer, so that entries that stay in memory do
+/// not keep the whole buffer alive.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
-/// Why no frame came.
+/// Why a frame could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("the connection was closed")]
@@ -61,7 +62,7 @@ pub(crate) enum FrameError {
     Malformed(#[from] prost::DecodeError),
 }
 
-/// Appends a frame with one message, for greetings and their answers.
+/// Appends a frame with a single message, for a handshake or its response.
 pub(crate) fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
     let bytes = message.encoded_len();
     put_length(into, bytes);
@@ -71,7 +72,7 @@ pub(crate) fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
         .expect("a growable buffer has space for any message");
 }
 
-/// Appends a frame with raft messages, each with its encoded length.
+/// Appends a frame of Raft messages, each of which is paired with its encoded length.
 pub(crate) fn put_messages(into: &mut Vec<u8>, messages: &[(RaftMessage, usize)]) {
     let bytes = messages.iter().map(|(_, bytes)| framed_bytes(*bytes)).sum();
     put_length(into, bytes);
@@ -89,10 +90,10 @@ pub(crate) fn put_messages(into: &mut Vec<u8>, messages: &[(RaftMessage, usize)]
     );
 }
 
-/// A keepalive, perhaps with the sender's wall clock.
+/// A keepalive, optionally with the sender's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ping {
-    /// In milliseconds since 1970.
+    /// The sender's wall clock, in milliseconds since 1970.
     pub(crate) wall_ms: Option<u64>,
 }
 
@@ -110,7 +111,7 @@ impl Ping {
         into.extend_from_slice(&wall_ms.to_le_bytes());
     }
 
-    /// The ping that a frame is, if it is one.
+    /// Parses a frame as a ping. Returns `None` for any other frame.
     pub(crate) fn of_frame(frame: &[u8]) -> Option<Self> {
         if frame.is_empty() {
             return Some(Ping { wall_ms: None });
@@ -123,8 +124,9 @@ impl Ping {
     }
 }
 
-/// The messages of a frame that go from store `from` to store `to`, and the number of others. The
-/// others are dropped one by one: an empty message takes one byte of a frame, and much more memory.
+/// Returns a frame's messages from store `from` to store `to`, and the number of other messages.
+/// Those are dropped as they are decoded, because an empty message takes one byte in a frame but
+/// much more in memory.
 pub(crate) fn messages_between(
     mut frame: Bytes,
     from: u64,
@@ -143,7 +145,7 @@ pub(crate) fn messages_between(
     Ok((fitting, refused))
 }
 
-/// Bytes that a message of `bytes` takes within a frame.
+/// Returns the size of a message of `bytes` bytes, including its length prefix.
 pub(super) fn framed_bytes(bytes: usize) -> usize {
     prost::length_delimiter_len(bytes) + bytes
 }
@@ -153,11 +155,11 @@ fn put_length(into: &mut Vec<u8>, bytes: usize) {
     into.extend_from_slice(&length.to_le_bytes());
 }
 
-/// Takes frames out of a connection. Every call may be given up and made again.
+/// Reads frames from a connection. All methods are cancellation-safe.
 pub(crate) struct FrameReader<R> {
     from: R,
     buffer: BytesMut,
-    /// Counts reads that brought something.
+    /// Number of reads that returned data.
     reads: u64,
 }
 
@@ -170,12 +172,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Goes up when bytes come.
+    /// Returns a counter that increases whenever bytes arrive.
     pub(super) fn reads(&self) -> u64 {
         self.reads
     }
 
-    /// Takes the preface.
+    /// Reads and checks the preface.
     pub(crate) async fn preface(&mut self) -> Result<(), FrameError> {
         while self.buffer.len() < PREFACE.len() {
             self.read(PREFACE.len()).await?;
@@ -187,7 +189,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(())
     }
 
-    /// The next frame, which is at most `bytes_max` long.
+    /// Reads the next frame, which may be at most `bytes_max` long.
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
         loop {
             let mut missing = LENGTH_BYTES;
@@ -209,7 +211,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     fn take(&mut self, bytes: usize) -> Bytes {
         if bytes > COPIED_BYTES_MAX {
             let frame = self.buffer.split_to(bytes).freeze();
-            // What is left would keep the memory of the frame.
+            // Copy the remainder, which would otherwise keep the frame's memory alive.
             self.buffer = BytesMut::from(&self.buffer[..]);
             return frame;
         }
@@ -218,8 +220,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         frame
     }
 
-    /// Reads once. For a long frame it reserves no more than has come so far and a piece: the length
-    /// may be false.
+    /// Reads from the socket once. The buffer grows at most in proportion to what has already
+    /// arrived, because a frame's declared length may be false.
     async fn read(&mut self, missing: usize) -> Result<(), FrameError> {
         let known = self.buffer.len().max(READ_BYTES);
         self.buffer.reserve(missing.clamp(READ_BYTES / 4, known));
@@ -232,5 +234,4 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 }
 
 #[cfg(test)]
-#[path = "frames_tests.rs"]
 mod tests;

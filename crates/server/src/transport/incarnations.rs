@@ -1,24 +1,24 @@
-//! Which folder each other store had when it was first met.
+//! Records the incarnation that each other store had at first contact.
 //!
-//! A store that lost its folder comes back with another incarnation under its old id. It
-//! may have voted and acknowledged what it has forgotten, so it is refused for good; it
-//! has to start on its own folder.
+//! A store that lost its data directory returns with a new incarnation under its old ID. It may
+//! have forgotten votes and acknowledged entries, so it is refused until it starts with its
+//! original directory.
 //!
-//! A record that cannot be written refuses the greeting. The engine then refuses every write, so the
-//! next batch that is applied ends the process.
+//! If a record cannot be written, the handshake is refused. The engine then rejects every write, so
+//! the next applied batch terminates the process.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use strata_proto::stratapb::StoreIncarnation;
 
-/// Writes a record so that it survives a power cut.
+/// Writes a record durably, so that it survives a power failure.
 pub(crate) type Persist = Box<dyn Fn(&StoreIncarnation) -> Result<(), String> + Send + Sync>;
 
-/// Why a store is not believed to be the one that was met before.
+/// Why a store's incarnation was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IncarnationError {
-    /// Another folder is known under this id.
+    /// A different incarnation is recorded for this store ID.
     #[error(
         "store {store_id} lost its data directory: found incarnation {found:016x}, expected \
          {known:016x}; start it on its original directory, or empty this one and start it with \
@@ -52,11 +52,11 @@ impl Incarnations {
         }
     }
 
-    /// Records a store that was never met, and checks one that was. Blocks while the
-    /// record is synced; when it returns without an error, the record is on disk.
+    /// Records the incarnation of a new store, or checks that of a known one. Blocks while the
+    /// record is synced, so the record is durable on success.
     pub(crate) fn meet(&self, store_id: u64, incarnation: u64) -> Result<(), IncarnationError> {
-        // The lock is held over the write, so that two greetings under one id cannot both
-        // be the first.
+        // The lock is held during the write, so that two handshakes with the same ID cannot both be
+        // recorded as the first.
         let mut known = self.known.lock();
         match known.get(&store_id) {
             Some(known) if *known == incarnation => Ok(()),
@@ -85,7 +85,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn the_first_meeting_is_written_and_another_folder_refused() {
+    fn first_incarnation_is_recorded_and_a_different_one_is_refused() {
         let written = Arc::new(Mutex::new(Vec::new()));
         let log = written.clone();
         let persist: Persist = Box::new(move |record| {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_was_not_written_is_not_known() {
+    fn incarnation_is_not_remembered_if_persisting_fails() {
         let persist: Persist = Box::new(|_| Err("disk full".to_owned()));
         let incarnations = Incarnations::new(Vec::new(), persist);
         for _ in 0..2 {

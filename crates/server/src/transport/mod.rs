@@ -1,24 +1,25 @@
-//! Raft messages and snapshots between stores.
+//! Carries Raft messages and snapshots between stores.
 //!
-//! Raft messages of a pair of stores and direction share one stream:
+//! All Raft messages from one store to another share one stream:
 //!
-//! Send      The store hands messages to [`RaftTransport`]. Each other store has a bounded queue.
-//!           The thread that adds messages also writes them to the socket (`queue`, `frames`). A
-//!           task keeps the stream and writes what the socket did not take (`sender`).
-//! Greet     Each stream opens with cluster id, store id and incarnation; the receiver
-//!           syncs the sender's incarnation before it answers (`greet`, `incarnations`).
-//! Admit     A store with a new folder votes nothing until every other initial store has
-//!           answered its greeting once (`admission`).
+//! * The store passes messages to [`RaftTransport`], which has a bounded queue for each other
+//!   store. The thread that adds messages also writes them to the socket (`queue`, `frames`). A
+//!   sender task maintains the stream and writes whatever the socket did not accept (`sender`).
+//! * Each stream opens with a handshake that carries the cluster ID, store ID and incarnation. The
+//!   receiver syncs the sender's incarnation before it responds (`handshake`, `incarnations`).
+//! * A store with a new data directory does not vote until every other initial store has responded
+//!   to its handshake (`admission`).
 //!
-//! What is lost is lost: Raft repeats what it needs, and learns from
-//! [`report_unreachable`](strata_raftstore::StoreApi::report_unreachable) that a store cannot be reached.
+//! Lost messages are not resent. Raft retries what it needs, and learns through
+//! [`report_unreachable`](strata_raftstore::StoreApi::report_unreachable) that a store is
+//! unreachable.
 //!
-//! Each snapshot has a connection of its own (`snapshot`), so that its chunks hold up no
-//! raft message.
+//! Each snapshot uses its own connection (`snapshot`), so that its chunks do not delay Raft
+//! messages.
 
 mod admission;
 mod frames;
-mod greet;
+mod handshake;
 mod incarnations;
 mod queue;
 mod receiver;
@@ -45,7 +46,7 @@ pub(crate) use frames::PREFACE;
 pub(crate) use frames::{
     EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame, put_messages,
 };
-pub(crate) use greet::{Greeter, check_election_timeout};
+pub(crate) use handshake::{HandshakeAcceptor, check_election_timeout};
 pub(crate) use incarnations::Incarnations;
 pub(crate) use receiver::ExchangeServer;
 pub(crate) use snapshot::{
@@ -55,11 +56,12 @@ pub(crate) use snapshot::{
 
 use queue::{MessageQueue, QueueLimits};
 
-/// Told when stores come and go.
+/// Notified when stores become reachable or unreachable.
 pub(crate) trait Liveness: Send + Sync + 'static {
-    /// A stream to the store stands.
+    /// Called when a stream to the store has been established.
     fn connected(&self, store_id: u64);
-    /// The store's machine refuses connections: no process listens there.
+    /// Called when the store's machine refuses connections, which means that no process is
+    /// listening.
     fn refused(&self, store_id: u64);
 }
 
@@ -67,7 +69,7 @@ pub(crate) trait Liveness: Send + Sync + 'static {
 pub(crate) struct RaftTransport {
     cluster: Arc<Cluster>,
     config: TransportConfig,
-    /// Largest message in either direction, in bytes.
+    /// Maximum size of a message in either direction, in bytes.
     message_bytes_max: usize,
     metrics: Arc<ServerMetrics>,
     logger: Logger,
@@ -76,7 +78,7 @@ pub(crate) struct RaftTransport {
     running: OnceLock<Running>,
 }
 
-/// What exists only once the store runs.
+/// The dependencies that exist only once the store is running.
 struct Running {
     store: StoreHandle,
     admission: Arc<Admission>,
@@ -86,7 +88,7 @@ struct Running {
 }
 
 impl RaftTransport {
-    /// A transport that queues messages and sends none until [`RaftTransport::start`].
+    /// Creates a transport that only queues messages until [`RaftTransport::start`] is called.
     pub(crate) fn new(
         cluster: Arc<Cluster>,
         config: TransportConfig,
@@ -107,8 +109,8 @@ impl RaftTransport {
         })
     }
 
-    /// Starts a sender for every other store, whether there is something to send or not:
-    /// greetings carry incarnations and show who lives.
+    /// Starts a sender for every other store, even if there is nothing to send, because handshakes
+    /// carry incarnations and show which stores are alive.
     pub(crate) fn start(
         self: &Arc<Self>,
         store: StoreHandle,
@@ -132,7 +134,8 @@ impl RaftTransport {
         self.runtime.spawn(self.clone().start_senders(stopping));
     }
 
-    /// Starts a sender for each store that is or becomes a member. It ends when its store is removed.
+    /// Starts a sender for each store that is or becomes a member. A sender ends when its store is
+    /// removed.
     async fn start_senders(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
         let (mut changes, mut started) = (self.cluster.member_changes(), BTreeSet::new());
         loop {
@@ -152,7 +155,7 @@ impl RaftTransport {
         }
     }
 
-    /// Tries a connection at once that waits for its next attempt.
+    /// Makes the sender for a store reconnect immediately if it is backing off.
     pub(crate) fn poke(&self, store_id: u64) {
         self.queue(store_id).poke();
     }
@@ -176,7 +179,7 @@ impl RaftTransport {
 }
 
 impl RaftTransport {
-    /// Hands messages over for a store, in order. Never blocks.
+    /// Queues messages for a store, in order. Never blocks.
     fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>) {
         if !self.cluster.is_member(to_store_id) {
             self.metrics.transport_refused.inc_by(messages.len() as u64);

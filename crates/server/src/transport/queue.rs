@@ -1,16 +1,17 @@
-//! Messages for one other store, and the socket that they leave by.
+//! The queue of messages for one other store, and the socket that they are written to.
 //!
 //! ```text
-//! push -> waiting -> frame -> socket      by the thread that pushes, while the socket takes it
-//!                         \-> the task    writes the rest when the socket takes more
+//! push -> queue -> frame -> socket      written by the pushing thread while the socket accepts it
+//!                       \-> sender task writes the rest when the socket is writable again
 //! ```
 //!
-//! The thread that takes the [`Writer`] writes; others only add to the queue meanwhile. So a message
-//! leaves without another thread: waking the network's thread costs more than the write. Large and
-//! long writes are left to the store's task, so that a shard or log writer does one small write at most.
+//! The thread that holds the [`Writer`] writes, while others only add to the queue. A message is
+//! therefore usually sent by the thread that pushes it, because waking a network thread costs more
+//! than the write. Large or repeated writes are left to the sender task, so that a shard or log
+//! writer does at most one small write.
 //!
-//! The queue is bounded by count and by bytes. A new message that finds no room is dropped. Waiting ones
-//! stay, as they are useful only in order.
+//! The queue is bounded by count and by size. If it is full, the new message is dropped. Queued
+//! messages are kept, because they are useful only in order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,25 +26,25 @@ use tokio::sync::Notify;
 
 use super::frames::{Ping, framed_bytes, put_messages};
 
-/// Most frames that a pushing thread writes itself; the task writes the rest.
+/// Maximum number of frames that a pushing thread writes itself. The sender task writes the rest.
 const PUSHED_FRAMES_MAX: usize = 2;
-/// Bytes of waiting messages from which on they are left to the task.
+/// If more bytes than this are queued, writing is left to the sender task.
 const PUSHED_BYTES_MAX: usize = 64 << 10;
-/// Frames that the task writes before others run.
+/// Number of frames that the sender task writes before it yields.
 const TASK_FRAMES_MAX: usize = 8;
-/// Room that is kept for the next frame.
+/// Maximum capacity of a write buffer that is reused for the next frame.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 /// Limits of a queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct QueueLimits {
-    /// Messages that wait.
+    /// Maximum number of queued messages.
     pub(super) messages: usize,
-    /// Bytes of messages that wait.
+    /// Maximum total size of the queued messages.
     pub(super) bytes: usize,
-    /// Bytes from which on no further message joins a frame.
+    /// Size at which a frame stops accepting messages.
     pub(super) frame_bytes: usize,
-    /// Bytes of one message; the receiver refuses larger frames.
+    /// Maximum size of one message. The receiver rejects larger frames.
     pub(super) message_bytes: usize,
 }
 
@@ -61,51 +62,51 @@ struct State {
     messages: VecDeque<(RaftMessage, usize)>,
     bytes: usize,
     ping: Option<Ping>,
-    /// Counts the streams: a writer of an earlier one is not put back.
+    /// Generation number of the stream. The writer of an earlier stream is not put back.
     stream: u64,
     role: Role,
 }
 
-/// Where the writer is.
+/// Who holds the writer.
 #[derive(Default)]
 enum Role {
     /// There is no stream.
     #[default]
     Detached,
-    /// Here, for the next thread that pushes.
+    /// The writer is available to the next thread that pushes.
     Idle(Writer),
-    /// With the thread that writes.
+    /// A thread is using the writer.
     Writing,
-    /// Here, for the task.
+    /// The writer is reserved for the sender task.
     Task(Writer),
     /// The stream has failed.
     Failed(io::Error),
 }
 
-/// A socket, and the frame that it has taken in part.
+/// A socket and the frame that is being written to it.
 struct Writer {
     stream: u64,
     socket: Arc<WriteHalf>,
     outgoing: Vec<u8>,
-    /// Bytes of it that the socket has taken.
+    /// Number of bytes of `outgoing` that have been written.
     taken: usize,
 }
 
-/// How writing ended.
+/// The result of writing.
 #[derive(Debug)]
 pub(super) enum Written {
-    /// The queue is empty, or another thread writes.
+    /// The queue is empty, or another thread is writing.
     All,
-    /// There is more, for which the socket has no room now.
+    /// Data remains, but the socket is full.
     Blocked,
-    /// There is more.
+    /// Data remains, and the caller has used up its turn.
     More,
     /// The stream has failed.
     Failed(io::Error),
 }
 
 impl MessageQueue {
-    /// `frames` counts frames with messages.
+    /// Creates an empty queue. `frames` counts the frames sent, excluding pings.
     pub(super) fn new(limits: QueueLimits, frames: IntCounter) -> Self {
         MessageQueue {
             limits,
@@ -116,8 +117,8 @@ impl MessageQueue {
         }
     }
 
-    /// Adds messages in order and returns how many found no room. One message always
-    /// finds room in an empty queue, so that no entry is too large to be sent.
+    /// Adds messages in order, and returns how many were dropped. An empty queue always accepts one
+    /// message, so that its size limit never blocks a large entry.
     pub(super) fn push(&self, messages: Vec<RaftMessage>) -> u64 {
         let mut state = self.state.lock();
         let dropped = state.add(messages, &self.limits);
@@ -139,7 +140,7 @@ impl MessageQueue {
         dropped
     }
 
-    /// From now on what is pushed leaves by `socket`, until [`MessageQueue::detach`].
+    /// Sends pushed messages over `socket` until [`MessageQueue::detach`] is called.
     pub(super) fn attach(&self, socket: Arc<WriteHalf>) {
         let mut state = self.state.lock();
         state.stream += 1;
@@ -154,20 +155,20 @@ impl MessageQueue {
         self.ready.notify_one();
     }
 
-    /// The stream is gone: what is pushed waits.
+    /// Detaches the stream. Messages pushed afterwards stay queued.
     pub(super) fn detach(&self) {
         let mut state = self.state.lock();
         state.stream += 1;
         state.role = Role::Detached;
     }
 
-    /// Has a ping leave before what waits. The task writes it.
+    /// Schedules a ping ahead of the queued messages. The sender task writes it.
     pub(super) fn ping(&self, ping: Ping) {
         self.state.lock().ping = Some(ping);
     }
 
-    /// For the task: writes what waits unless another thread does.
-    pub(super) fn write_on(&self) -> Written {
+    /// Writes queued messages unless another thread is doing so. Called by the sender task.
+    pub(super) fn write_pending(&self) -> Written {
         let mut state = self.state.lock();
         let writer = match std::mem::replace(&mut state.role, Role::Writing) {
             Role::Idle(writer) | Role::Task(writer) => writer,
@@ -184,14 +185,14 @@ impl MessageQueue {
         self.write(writer, TASK_FRAMES_MAX, usize::MAX)
     }
 
-    /// Writes up to `frames` frames; ends before that where the queue is empty, where it holds more than
-    /// `waiting_bytes_max`, or where the socket is full.
+    /// Writes up to `frames` frames. Stops early if the queue is empty or holds more than
+    /// `waiting_bytes_max`, or if the socket is full.
     fn write(&self, mut writer: Writer, frames: usize, waiting_bytes_max: usize) -> Written {
         for _ in 0..frames {
             if writer.outgoing.is_empty() {
                 let mut state = self.state.lock();
                 if state.stream != writer.stream {
-                    // What waits is another stream's.
+                    // The queued messages belong to a newer stream.
                     return Written::All;
                 }
                 if state.bytes > waiting_bytes_max {
@@ -223,7 +224,7 @@ impl MessageQueue {
         Written::More
     }
 
-    /// Drops all that waits and returns how many messages those were.
+    /// Drops all queued messages, and returns how many there were.
     pub(super) fn clear(&self) -> u64 {
         let mut state = self.state.lock();
         state.bytes = 0;
@@ -232,17 +233,17 @@ impl MessageQueue {
         dropped as u64
     }
 
-    /// Waits until the task has something to write.
+    /// Waits until the sender task has something to write.
     pub(super) async fn ready(&self) {
         self.ready.notified().await;
     }
 
-    /// Ends a pause between two attempts to connect.
+    /// Interrupts the sender task's reconnect backoff.
     pub(super) fn poke(&self) {
         self.poked.notify_one();
     }
 
-    /// Waits for a poke.
+    /// Waits until `poke` is called.
     pub(super) async fn poked(&self) {
         self.poked.notified().await;
     }
@@ -264,7 +265,8 @@ impl State {
         dropped
     }
 
-    /// Takes a ping that is due, and messages up to a size, at least one if there is one.
+    /// Takes the pending ping, if any, and messages up to `frame_bytes`. Takes at least one message
+    /// if any is queued.
     fn take_frame(&mut self, frame_bytes: usize) -> (Option<Ping>, Vec<(RaftMessage, usize)>) {
         let mut total = 0;
         let fitting = self.messages.iter().take_while(|(_, bytes)| {
@@ -303,7 +305,7 @@ impl Writer {
         }
     }
 
-    /// True if the socket took all, false if it has no more room.
+    /// Writes the pending frame. Returns false if the socket filled up first.
     fn write(&mut self) -> io::Result<bool> {
         while self.taken < self.outgoing.len() {
             match self.socket.try_write(&self.outgoing[self.taken..]) {
@@ -324,5 +326,4 @@ impl Writer {
 }
 
 #[cfg(test)]
-#[path = "queue_tests.rs"]
 mod tests;

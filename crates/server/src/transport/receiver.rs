@@ -1,15 +1,15 @@
-//! The receiving side of streams of raft messages between stores.
+//! The receiving side of Raft message streams.
 //!
-//! Greet     The preface and a greeting, which is checked and answered, or refused with one line.
-//! Deliver   Frame by frame, messages between the two stores go to the inboxes of their regions'
-//!           shards, which drop what they have no room for: the stream never waits for them.
-//! Pong      One for each ping, and one for each half of the sender's keepalive in which bytes came:
-//!           a large frame on its way must not pass for a dead receiver.
-//! End       With the connection, the node, a malformed frame, five keepalives without a byte, or a
-//!           decision of region 1 against the sender.
+//! 1. It reads the preface and the handshake, and either responds or refuses with a reason.
+//! 2. It delivers each frame's messages to the inboxes of their regions' shards. A full inbox drops
+//!    messages, so the stream never waits.
+//! 3. It sends a pong for each ping, and for each half keepalive interval in which bytes arrived,
+//!    so that the receiver does not appear dead while a large frame is in flight.
+//! 4. The stream ends when the connection closes, the node stops, a frame is malformed, no byte
+//!    arrives for five keepalive intervals, or region 1's decisions exclude the sender.
 //!
-//! Elsewhere: how the port tells such a stream apart (`listener`), the check of a greeting
-//! (`greet`), what follows it in the stream of a snapshot (`snapshot`).
+//! See `listener` for how the port recognises such a stream, `handshake` for the checks, and
+//! `snapshot` for snapshot streams.
 
 use std::io;
 use std::sync::Arc;
@@ -26,45 +26,47 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::Status;
 
 use super::frames::{EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame};
-use super::greet::{GREETING_BYTES_MAX, Greeter, one_line};
+use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeAcceptor, one_line};
 use crate::cluster::wall_clocks::WallClocks;
 use crate::metrics::ServerMetrics;
 use crate::security::Access;
 
-/// What `transport.keepalive` may be.
+/// The allowed range of `transport.keepalive`.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(100);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(600);
-/// A sender that has missed so many pings is gone. It sends one each `transport.keepalive`.
+/// Number of missed pings after which a sender counts as dead. It sends one every
+/// `transport.keepalive`.
 const SILENT_PINGS_MAX: u32 = 5;
 
-/// Takes streams of raft messages.
+/// Serves incoming Raft message streams.
 #[derive(Clone)]
 pub(crate) struct ExchangeServer {
-    pub(crate) greeter: Greeter,
+    pub(crate) acceptor: HandshakeAcceptor,
     pub(crate) store: StoreHandle,
     pub(crate) wall_clocks: Arc<WallClocks>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) logger: Logger,
     pub(crate) handshake_time: Duration,
-    /// Largest frame, in bytes.
+    /// Maximum size of a frame, in bytes.
     pub(crate) frame_bytes_max: usize,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
-/// A greeting that was accepted.
-struct Greeted {
+/// A stream whose handshake was accepted.
+struct AcceptedStream {
     store_id: u64,
-    /// The highest level that the sender's program knows.
+    /// The highest cluster level that the sender supports.
     level: u64,
-    /// The sender's pause between two pings.
+    /// The sender's ping interval.
     keepalive: Duration,
     frames: FrameReader<ReadHalf>,
     socket: WriteHalf,
 }
 
 impl ExchangeServer {
-    /// Takes a connection that begins with the preface: checks its greeting, answers it, and
-    /// delivers what follows until the stream or the node ends. One that may not do all is refused.
+    /// Serves a connection that starts with the preface: completes the handshake, then delivers
+    /// messages until the stream ends or the node stops. A connection without full access is
+    /// refused.
     pub(crate) async fn serve(self, socket: Socket, access: Access) {
         let mut stopping = self.stopping.clone();
         let ended = tokio::select! {
@@ -84,25 +86,29 @@ impl ExchangeServer {
     }
 
     async fn take(&self, socket: Socket, access: Access) -> Result<(), FrameError> {
-        let patience = self.handshake_time;
-        let greeted = timeout(patience, self.greet(socket, access))
+        let time_limit = self.handshake_time;
+        let stream = timeout(time_limit, self.handshake(socket, access))
             .await
-            .map_err(|_| FrameError::Silent(patience))??;
-        let Some(greeted) = greeted else {
+            .map_err(|_| FrameError::Silent(time_limit))??;
+        let Some(stream) = stream else {
             return Ok(());
         };
-        info!(self.logger, "inbound store stream established"; "peer_store" => greeted.store_id);
-        self.receive(greeted).await
+        info!(self.logger, "inbound store stream established"; "peer_store" => stream.store_id);
+        self.receive(stream).await
     }
 
-    /// `None`: the sender was refused.
-    async fn greet(&self, socket: Socket, access: Access) -> Result<Option<Greeted>, FrameError> {
+    /// Performs the handshake. Returns `None` if the sender was refused.
+    async fn handshake(
+        &self,
+        socket: Socket,
+        access: Access,
+    ) -> Result<Option<AcceptedStream>, FrameError> {
         let (from, mut socket) = socket.into_split();
         let mut frames = FrameReader::new(from);
         frames.preface().await?;
-        let hello = StoreHello::decode(frames.next(GREETING_BYTES_MAX).await?)?;
+        let hello = StoreHello::decode(frames.next(HANDSHAKE_BYTES_MAX).await?)?;
         let accepted = match access.limit() {
-            None => self.greeter.accept(&hello).await,
+            None => self.acceptor.accept(&hello).await,
             Some(limit) => Err(Status::unauthenticated(limit)),
         };
         let (reply, accepted) = match accepted {
@@ -112,7 +118,7 @@ impl ExchangeServer {
                 let reply = StoreReply {
                     refusal,
                     decisions: (access.limit().is_none())
-                        .then(|| self.greeter.removal_of(&hello))
+                        .then(|| self.acceptor.removal_of(&hello))
                         .flatten(),
                     ..StoreReply::default()
                 };
@@ -120,13 +126,13 @@ impl ExchangeServer {
             }
         };
         if accepted && hello.wall_ms > 0 {
-            self.wall_clocks.hear(hello.store_id, hello.wall_ms);
+            self.wall_clocks.on_clock(hello.store_id, hello.wall_ms);
         }
         let mut response = Vec::new();
         put_frame(&mut response, &reply);
         socket.write_all(&response).await?;
         socket.flush().await?;
-        Ok(accepted.then_some(Greeted {
+        Ok(accepted.then_some(AcceptedStream {
             store_id: hello.store_id,
             level: hello.level,
             keepalive: Duration::from_millis(hello.keepalive_ms)
@@ -137,9 +143,9 @@ impl ExchangeServer {
     }
 
     /// Delivers messages, and sends pongs.
-    async fn receive(&self, mut greeted: Greeted) -> Result<(), FrameError> {
-        let to_store_id = self.greeter.cluster.store_id;
-        let pause = greeted.keepalive / 2;
+    async fn receive(&self, mut stream: AcceptedStream) -> Result<(), FrameError> {
+        let to_store_id = self.acceptor.cluster.store_id;
+        let pause = stream.keepalive / 2;
         let mut pongs = interval_at(Instant::now() + pause, pause);
         pongs.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut reads, mut silent) = (0, 0);
@@ -147,34 +153,34 @@ impl ExchangeServer {
             let frame = tokio::select! {
                 biased;
                 _ = pongs.tick() => {
-                    let cluster = &self.greeter.cluster;
-                    if let Some(refusal) = cluster.refusal(greeted.store_id, greeted.level) {
+                    let cluster = &self.acceptor.cluster;
+                    if let Some(refusal) = cluster.refusal(stream.store_id, stream.level) {
                         return Err(FrameError::Refused(refusal));
                     }
-                    if reads != greeted.frames.reads() {
-                        (reads, silent) = (greeted.frames.reads(), 0);
-                        send_pong(&greeted.socket)?;
+                    if reads != stream.frames.reads() {
+                        (reads, silent) = (stream.frames.reads(), 0);
+                        send_pong(&stream.socket)?;
                         continue;
                     }
                     silent += 1;
                     if silent >= 2 * SILENT_PINGS_MAX {
-                        let patience = greeted.keepalive * SILENT_PINGS_MAX;
-                        return Err(FrameError::Silent(patience));
+                        let time_limit = stream.keepalive * SILENT_PINGS_MAX;
+                        return Err(FrameError::Silent(time_limit));
                     }
                     continue;
                 }
-                frame = greeted.frames.next(self.frame_bytes_max) => frame?,
+                frame = stream.frames.next(self.frame_bytes_max) => frame?,
             };
             if let Some(ping) = Ping::of_frame(&frame) {
                 if let Some(wall_ms) = ping.wall_ms {
-                    self.wall_clocks.hear(greeted.store_id, wall_ms);
+                    self.wall_clocks.on_clock(stream.store_id, wall_ms);
                 }
-                send_pong(&greeted.socket)?;
+                send_pong(&stream.socket)?;
                 continue;
             }
-            // Under TLS reading may go on for as long as there is something.
+            // With TLS, reads may never yield while data is available.
             tokio::task::coop::consume_budget().await;
-            let (fitting, refused) = messages_between(frame, greeted.store_id, to_store_id)?;
+            let (fitting, refused) = messages_between(frame, stream.store_id, to_store_id)?;
             self.metrics.transport_refused.inc_by(refused);
             if !fitting.is_empty() {
                 self.store.deliver(fitting);
@@ -183,11 +189,11 @@ impl ExchangeServer {
     }
 }
 
-/// Sends a pong. Where the socket is full the sender has unread ones, and needs no other.
+/// Sends a pong. If the socket is full, the sender has unread pongs and does not need another.
 fn send_pong(socket: &WriteHalf) -> Result<(), FrameError> {
     match socket.try_write(&EMPTY_FRAME) {
         Ok(written) if written == EMPTY_FRAME.len() => Ok(()),
-        // A part of a pong: the sender could not read what follows.
+        // After a partial pong, the sender could not parse what follows.
         Ok(_) => Err(FrameError::Closed),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
         Err(error) => Err(error.into()),

@@ -1,11 +1,11 @@
-//! The task that keeps one stream to one other store.
+//! The sender task, which maintains the stream to one other store.
 //!
-//! Open      It connects, says the preface and a greeting, and checks the answer.
-//! Write     The threads that push messages write them; the task writes what the socket did not
-//!           take at once, and what is large (`queue`).
-//! Ping      One each `transport.keepalive`. A pong must come before the next one is due.
-//! Break     What waited is dropped, Raft is told, and a new attempt follows after a pause that
-//!           doubles. A refusal is logged once, not at each attempt.
+//! 1. It connects, sends the preface and the handshake, and checks the response.
+//! 2. Threads that push messages write them directly. The task writes large messages, and whatever
+//!    the socket did not accept immediately (`queue`).
+//! 3. It sends a ping every `transport.keepalive`. A pong must arrive before the next ping is due.
+//! 4. When the stream breaks, it drops the queued messages, notifies Raft, and reconnects with
+//!    exponential backoff. A refusal is logged once, not on each attempt.
 
 use std::io;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use super::frames::{FrameError, FrameReader, PREFACE, Ping, put_frame};
-use super::greet::{GREETING_BYTES_MAX, Lost, accept_removal, accept_reply, hello, one_line};
+use super::handshake::{HANDSHAKE_BYTES_MAX, Lost, accept_removal, accept_reply, hello, one_line};
 use super::queue::{MessageQueue, Written};
 use super::{RaftTransport, Running};
 use crate::cluster::wall_clocks::wall_clock_ms;
 
-/// Runs until the node stops, or the store is left out of the cluster.
+/// Runs until the node stops, or the remote store is removed from the cluster.
 pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc<MessageQueue>) {
     let Some(running) = transport.running.get() else {
         return;
@@ -35,12 +35,12 @@ pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc
     let mut pause = config.reconnect_min;
     let mut logged = String::new();
     while !*stopping.borrow() && transport.cluster.is_member(store_id) {
-        let mut stood = false;
+        let mut was_connected = false;
         let lost = tokio::select! {
-            lost = stream(&transport, running, store_id, &queue, &mut stood) => lost,
+            lost = stream(&transport, running, store_id, &queue, &mut was_connected) => lost,
             _ = stopping.changed() => return,
         };
-        if stood {
+        if was_connected {
             pause = config.reconnect_min;
             logged.clear();
         }
@@ -49,7 +49,7 @@ pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc
             log_lost(&transport, store_id, &lost);
         }
         if let Lost::Rejected(refusal) = &lost {
-            transport.cluster.on_greeted(store_id, Some(refusal));
+            transport.cluster.on_handshake(store_id, Some(refusal));
         }
         if let Lost::Refused(_) = lost {
             running.liveness.refused(store_id);
@@ -89,13 +89,13 @@ fn log_lost(transport: &RaftTransport, store_id: u64, lost: &Lost) {
     }
 }
 
-/// Opens a stream and keeps it until it breaks.
+/// Opens a stream and maintains it until it breaks.
 async fn stream(
     transport: &RaftTransport,
     running: &Running,
     store_id: u64,
     queue: &MessageQueue,
-    stood: &mut bool,
+    was_connected: &mut bool,
 ) -> Lost {
     let Opened {
         mut replies,
@@ -106,8 +106,8 @@ async fn stream(
         Ok(opened) => opened,
         Err(lost) => return lost,
     };
-    *stood = true;
-    transport.cluster.on_greeted(store_id, None);
+    *was_connected = true;
+    transport.cluster.on_handshake(store_id, None);
     info!(transport.logger, "connected to a store"; "peer_store" => store_id);
     running.liveness.connected(store_id);
     let _attached = Attachment::new(queue, socket.clone());
@@ -116,11 +116,11 @@ async fn stream(
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut silent = false;
     loop {
-        let written = match queue.write_on() {
+        let written = match queue.write_pending() {
             Written::Failed(error) => return Lost::Broken(one_line(&error.to_string())),
             written => written,
         };
-        let go_on = async {
+        let writable = async {
             match written {
                 Written::Blocked => socket.writable().await?,
                 Written::More => yield_now().await,
@@ -129,7 +129,7 @@ async fn stream(
             Ok::<_, io::Error>(())
         };
         tokio::select! {
-            // A pong that has come counts, however late this task looks.
+            // Check for a pong first, so that it counts even if this task runs late.
             biased;
             pong = replies.next(0) => match pong {
                 Ok(_) => silent = false,
@@ -149,14 +149,14 @@ async fn stream(
                 let wall_ms = takes_wall_clock.then(wall_clock_ms);
                 queue.ping(Ping { wall_ms });
             }
-            ready = go_on => if let Err(error) = ready {
+            ready = writable => if let Err(error) = ready {
                 return Lost::Broken(one_line(&error.to_string()));
             },
         }
     }
 }
 
-/// A queue whose messages leave by a stream, as long as this lives.
+/// Keeps a queue attached to a stream until it is dropped.
 struct Attachment<'a>(&'a MessageQueue);
 
 impl<'a> Attachment<'a> {
@@ -172,47 +172,47 @@ impl Drop for Attachment<'_> {
     }
 }
 
-/// A stream whose greeting was answered.
+/// A stream whose handshake has completed.
 struct Opened {
     replies: FrameReader<ReadHalf>,
     socket: Arc<WriteHalf>,
-    /// Pings may carry the wall clock.
+    /// Whether pings may carry the wall clock.
     takes_wall_clock: bool,
-    /// The highest level that the store's program knows.
+    /// The highest cluster level that the remote store supports.
     level: u64,
 }
 
-/// Connects, greets, and checks the answer.
+/// Connects, sends the handshake, and checks the response.
 async fn open(transport: &RaftTransport, running: &Running, store_id: u64) -> Result<Opened, Lost> {
     let config = &transport.config;
-    let patience = config.handshake_time;
+    let time_limit = config.handshake_time;
     let address = transport.cluster.address(store_id).unwrap_or_default();
     let security = transport.cluster.security.as_deref();
-    let socket = dial(&address, patience, security).await;
+    let socket = dial(&address, time_limit, security).await;
     let socket = socket.map_err(|error| match error.kind() {
-        // No process listens there.
+        // No process is listening at the address.
         io::ErrorKind::ConnectionRefused => Lost::Refused(one_line(&error.to_string())),
         _ => Lost::Broken(format!("{address}: {}", one_line(&error.to_string()))),
     })?;
-    let mut greeting = PREFACE.to_vec();
+    let mut handshake = PREFACE.to_vec();
     let mut hello = hello(&transport.cluster, store_id);
     hello.keepalive_ms = config.keepalive.as_millis() as u64;
-    put_frame(&mut greeting, &hello);
-    let greet = async {
+    put_frame(&mut handshake, &hello);
+    let exchange = async {
         let (from, mut socket) = socket.into_split();
-        socket.write_all(&greeting).await?;
+        socket.write_all(&handshake).await?;
         socket.flush().await?;
         let mut replies = FrameReader::new(from);
-        let reply = StoreReply::decode(replies.next(GREETING_BYTES_MAX).await?)?;
+        let reply = StoreReply::decode(replies.next(HANDSHAKE_BYTES_MAX).await?)?;
         Ok::<_, FrameError>((reply, replies, socket))
     };
-    let (reply, replies, socket) = timeout(patience, greet)
+    let (reply, replies, socket) = timeout(time_limit, exchange)
         .await
         .map_err(|_| Lost::Broken("no handshake response".to_owned()))?
         .map_err(|error| Lost::Broken(format!("handshake: {}", one_line(&error.to_string()))))?;
     if !reply.refusal.is_empty() {
-        if let Some(told) = reply.decisions {
-            accept_removal(transport.cluster.clone(), told).await;
+        if let Some(remote) = reply.decisions {
+            accept_removal(transport.cluster.clone(), remote).await;
         }
         return Err(Lost::Rejected(one_line(&reply.refusal)));
     }

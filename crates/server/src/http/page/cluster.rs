@@ -1,4 +1,4 @@
-//! The page of the cluster in the order of need, and that of a node.
+//! The cluster page, with the most urgent information first, and the node page.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
-use crate::overview::{DAY_STEP, HOUR_STEP, Known, Moment, PLOTS, State, together};
+use crate::overview::{DAY_STEP, HOUR_STEP, KnownNode, Moment, PLOTS, State, combine};
 
-/// Nodes that the table shows: those with findings, then the first ones.
+/// Maximum number of nodes in the table. Nodes with findings come first.
 const NODES_SHOWN: usize = 100;
-/// Events that are shown.
+/// Maximum number of events shown.
 const EVENTS_SHOWN: usize = 20;
-/// Moments that a plot has at least: five minutes of the last hour.
+/// Minimum number of points in a plot, which is five minutes in the plot of the last hour.
 const MOMENTS_MIN: usize = 30;
 
-/// `GET /`
+/// Serves `GET /`.
 pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
     let page = state.overview.page();
     match page.is_empty() {
@@ -36,16 +36,16 @@ pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
     }
 }
 
-/// The page of the cluster.
-pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
+/// Renders the cluster page.
+pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
     let moves = scheduling::newest(state, now);
     let is_stuck = moves.is_some_and(|moves| !moves.stuck.is_empty());
-    let (mood, sentence) = match state.is_ready {
+    let (class, headline) = match state.is_ready {
         true if is_stuck && state.findings.is_empty() => (
             "look",
             "All keys are available; a repair or drain is stuck.".to_owned(),
         ),
-        true => sentence(&state.findings),
+        true => headline(&state.findings),
         false => {
             let unknown = "This node has just started; the cluster state is not known yet.";
             ("look", unknown.to_owned())
@@ -63,7 +63,7 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
         .collect();
     let events = state.events.iter().rev().take(EVENTS_SHOWN);
     let content = html! {
-        h1 class=(mood) role="status" { (sentence) }
+        h1 class=(class) role="status" { (headline) }
         (findings(&state.findings, at_ms))
         section aria-labelledby="nodes" {
             h2 #nodes { "Nodes" }
@@ -73,10 +73,10 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
         (transactions::section(state, now))
         section aria-labelledby="past" {
             h2 #past { "The last hour" }
-            (plots(&together(&hour), HOUR_STEP))
+            (plots(&combine(&hour), HOUR_STEP))
             details {
                 summary { "The last day" }
-                (plots(&together(&day), DAY_STEP))
+                (plots(&combine(&day), DAY_STEP))
             }
         }
         section aria-labelledby="keys" {
@@ -96,11 +96,11 @@ pub(crate) fn draw(state: &State, now: Duration, at_ms: u64) -> String {
         }
         footer { "As seen by this node at " (when(at_ms)) }
     };
-    frame(&sentence, content)
+    frame(&headline, content)
 }
 
-/// Whether everything is served.
-fn sentence(found: &[Finding]) -> (&'static str, String) {
+/// Returns the CSS class and the headline, which says whether all keys are available.
+fn headline(found: &[Finding]) -> (&'static str, String) {
     let Some(worst) = found.first() else {
         return ("good", "All keys are available.".to_owned());
     };
@@ -109,11 +109,11 @@ fn sentence(found: &[Finding]) -> (&'static str, String) {
         let first = notice.remove(0).to_uppercase();
         return ("bad", format!("{first}{notice}."));
     }
-    let sentence = match found.len() {
+    let headline = match found.len() {
         1 => "All keys are available; one problem needs attention.".to_owned(),
         many => format!("All keys are available; {many} problems need attention."),
     };
-    ("look", sentence)
+    ("look", headline)
 }
 
 fn findings(found: &[Finding], at_ms: u64) -> Markup {
@@ -140,7 +140,7 @@ fn findings(found: &[Finding], at_ms: u64) -> Markup {
     }
 }
 
-/// Plots of all figures, from where something is known on.
+/// Plots all measurements, starting at the first point that has data.
 fn plots(moments: &[Moment], step: Duration) -> Markup {
     let is_known = |moment: &Moment| moment.iter().any(|figure| !figure.is_nan());
     let unknown = moments.iter().position(is_known).unwrap_or(0);
@@ -169,12 +169,12 @@ fn nodes(state: &State, now: Duration) -> Markup {
     let mut shown: Vec<_> = state.nodes.iter().collect();
     shown.sort_by_key(|(id, _)| !is_wrong(id));
     shown.truncate(NODES_SHOWN);
-    let figure = |known: &Known, show: fn(&NodeFigures) -> String| {
-        let told = known
+    let figure = |known: &KnownNode, show: fn(&NodeFigures) -> String| {
+        let summary = known
             .summary
             .as_ref()
-            .and_then(|told| told.figures.as_ref());
-        told.map_or("unknown".to_owned(), show)
+            .and_then(|summary| summary.figures.as_ref());
+        summary.map_or("unknown".to_owned(), show)
     };
     html! {
         table {
@@ -192,7 +192,7 @@ fn nodes(state: &State, now: Duration) -> Markup {
                         td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) " " (known.address) } }
                         (state_of(known, now))
                         @for (name, show) in COLUMNS { td data-name=(name) { (figure(known, show)) } }
-                        td data-name="Last seen" { (heard(state, *id, known, now)) }
+                        td data-name="Last seen" { (last_seen(state, *id, known, now)) }
                     }
                 }
             }
@@ -203,10 +203,10 @@ fn nodes(state: &State, now: Duration) -> Markup {
     }
 }
 
-/// The name of a figure, and how it is shown.
+/// A column's heading and the function that formats its value.
 type Column = (&'static str, fn(&NodeFigures) -> String);
 
-/// Figures of the table.
+/// The measurement columns of the node table.
 const COLUMNS: [Column; 7] = [
     ("Regions", |f| f.regions.to_string()),
     ("Leaders", |f| f.leaders.to_string()),
@@ -219,12 +219,12 @@ const COLUMNS: [Column; 7] = [
     ("Disk free", |f| size(f.disk_free_bytes)),
 ];
 
-fn state_of(known: &Known, now: Duration) -> Markup {
+fn state_of(known: &KnownNode, now: Duration) -> Markup {
     let fault = known
         .summary
         .as_ref()
-        .is_some_and(|told| !told.fault.is_empty());
-    let (word, is_bad) = match (known.is_there(now), fault) {
+        .is_some_and(|summary| !summary.fault.is_empty());
+    let (word, is_bad) = match (known.is_responsive(now), fault) {
         (true, false) => ("serving", false),
         (true, true) => ("starting or stopping", true),
         (false, _) => ("not responding", true),
@@ -232,15 +232,15 @@ fn state_of(known: &Known, now: Duration) -> Markup {
     html! { td.text .state-bad[is_bad] data-name="State" { (word) } }
 }
 
-fn heard(state: &State, id: u64, known: &Known, now: Duration) -> String {
-    match known.heard {
+fn last_seen(state: &State, id: u64, known: &KnownNode, now: Duration) -> String {
+    match known.received_at {
         _ if state.is_own(id) => "this node".to_owned(),
         None => "never".to_owned(),
         Some(at) => format!("{} ago", lasting(now.saturating_sub(at).as_millis() as u64)),
     }
 }
 
-/// `GET /nodes/ID`
+/// Serves `GET /nodes/ID`.
 pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<String>) -> Response {
     let (known, now) = state.overview.state();
     let found = id
@@ -261,18 +261,18 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
         .filter(|finding| finding.store_id == Some(id));
     let own: Vec<Finding> = own.cloned().collect();
     let title = format!("Node {id}");
-    let told = node.summary.clone().unwrap_or_default();
+    let summary = node.summary.clone().unwrap_or_default();
     let content = html! {
         h1 { (title) }
         (findings(&own, at_ms))
         dl {
             dt { "Address" } dd { (node.address) }
-            dt { "Last seen" } dd { (heard(&known, id, node, now)) }
-            @if told.started_ms > 0 {
-                dt { "Started" } dd { (when(told.started_ms)) }
-                dt { "Build" } dd { (told.build) }
+            dt { "Last seen" } dd { (last_seen(&known, id, node, now)) }
+            @if summary.started_ms > 0 {
+                dt { "Started" } dd { (when(summary.started_ms)) }
+                dt { "Build" } dd { (summary.build) }
             }
-            @if let Some(figures) = &told.figures {
+            @if let Some(figures) = &summary.figures {
                 @for (name, show) in COLUMNS { dt { (name) } dd { (show(figures)) } }
                 dt { "Open files" } dd { (figures.open_files) " of " (figures.open_files_max) }
                 dt { "Raft log sync" } dd { (short(figures.sync_seconds as f32 * 1000.0)) " ms" }
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    /// A state of `count` nodes, `settled` seconds after the start.
+    /// Returns the state of a cluster of `count` nodes, 80 seconds after startup.
     fn state(count: u64, address: &str, change: impl Fn(u64, &mut NodeSummary)) -> State {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         let addresses: BTreeMap<u64, String> = (1..=count)
@@ -311,25 +311,25 @@ mod tests {
                     ..NodeSummary::default()
                 };
                 change(store_id, &mut summary);
-                state.hear(now, second * 1000, summary);
+                state.on_summary(now, second * 1000, summary);
             }
-            state.look(now, second * 1000, addresses.clone());
+            state.tick(now, second * 1000, addresses.clone());
         }
         state
     }
 
-    fn drawn(state: &State) -> String {
-        draw(state, Duration::from_secs(80), 80_000)
+    fn rendered(state: &State) -> String {
+        render(state, Duration::from_secs(80), 80_000)
     }
 
     #[test]
-    fn page_begins_with_whether_everything_is_served() {
+    fn headline_says_whether_all_keys_are_available() {
         let healthy = state(3, "host", |_, _| ());
-        let page = drawn(&healthy);
+        let page = rendered(&healthy);
         assert!(page.contains("All keys are available.</h1>"), "{page}");
         let young = State::new(1, Duration::ZERO, Vec::new());
-        assert!(drawn(&young).contains("not known yet"));
-        let page = drawn(&state(3, "host", |id, summary| {
+        assert!(rendered(&young).contains("not known yet"));
+        let page = rendered(&state(3, "host", |id, summary| {
             summary.figures.as_mut().unwrap().disk_bytes = 1 << 30;
             summary.figures.as_mut().unwrap().disk_reserve_bytes =
                 if id == 2 { 1 << 20 } else { 0 };
@@ -339,9 +339,9 @@ mod tests {
     }
 
     #[test]
-    fn page_shows_what_is_moving_and_what_is_stuck() {
+    fn page_shows_running_operators_and_stuck_repairs() {
         use strata_proto::stratapb::{OperatorStatus, SchedulingSummary};
-        let page = drawn(&state(3, "host", |id, summary| {
+        let page = rendered(&state(3, "host", |id, summary| {
             summary.scheduling = (id == 2).then(|| SchedulingSummary {
                 operators: vec![OperatorStatus {
                     region_id: 77,
@@ -367,7 +367,7 @@ mod tests {
     fn page_shows_transactions_only_when_they_are_in_use() {
         use strata_proto::stratapb::{GcSummary, TxnFigures};
         let page = |transactions| {
-            drawn(&state(3, "host", |id, summary| {
+            rendered(&state(3, "host", |id, summary| {
                 summary.transactions = Option::filter(transactions, |_| id == 2);
                 summary.gc = Some(GcSummary {
                     held_by: "service <b>".into(),
@@ -392,8 +392,8 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_of_themselves_is_text() {
-        let page = drawn(&state(2, "<script>alert(1)</script>", |id, summary| {
+    fn text_from_other_nodes_is_escaped() {
+        let page = rendered(&state(2, "<script>alert(1)</script>", |id, summary| {
             summary.fault = "<b>\"&".into();
             summary.build = format!("<img src=x{id}>");
         }));
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_shown_as_text_whatever_is_in_them() {
+    fn keys_are_escaped_and_truncated() {
         let edge =
             |key: &[u8]| html! { bdi { (crate::overview::key_text::shown(key)) } }.into_string();
         assert_eq!(
@@ -420,7 +420,7 @@ mod tests {
         assert!(edge(&[b'k'; 4096]).len() < 100);
     }
 
-    /// A hundred stores with a part of 50,000 regions each.
+    /// The cluster has 100 stores that share 50,000 regions.
     #[test]
     fn page_of_a_large_cluster_is_small() {
         let state = state(100, "host.example.org:2379", |id, summary| {
@@ -436,7 +436,7 @@ mod tests {
             figures.sync_seconds = 0.5;
             figures.clock_ahead_seconds = 100.0;
         });
-        let page = drawn(&state);
+        let page = rendered(&state);
         assert!(page.len() < 300_000, "{} bytes", page.len());
         assert!(state.findings.len() > 200, "{}", state.findings.len());
         assert!(page.contains("host.example.org:2379-100"));

@@ -1,5 +1,5 @@
-//! The map of busy keys: a small picture of reads and one of writes, the latest on the right, the first
-//! key at the top, with the busiest keys as text beside it.
+//! The key heat map: one small image for reads and one for writes. Time runs from left to right and
+//! keys from top to bottom. A caption names the busiest keys.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,7 @@ use crate::load::PERIOD;
 use crate::overview::key_text::shown;
 use crate::overview::{BusyKeys, KeyMap};
 
-/// Colours from nothing to the most, each evenly followed by the next.
+/// Colour stops from no traffic to the most traffic, evenly spaced.
 const COLOURS: [[u8; 3]; 6] = [
     [16, 20, 24],
     [66, 10, 104],
@@ -20,14 +20,14 @@ const COLOURS: [[u8; 3]; 6] = [
     [252, 165, 10],
     [252, 255, 164],
 ];
-/// Colours that the picture has between two of those.
+/// Number of shades from one colour stop to the next.
 const SHADES: usize = 8;
 const PALETTE: usize = (COLOURS.len() - 1) * SHADES + 1;
 
-/// Share of a range that stands out, in percent.
+/// Share of the traffic, in percent, at which a range is named in the caption.
 const BUSY_PERCENT: f32 = 10.0;
 
-/// Draws what clients have asked for.
+/// Renders the heat maps of client reads and writes.
 pub(super) fn busy_keys(keys: &BusyKeys) -> Markup {
     let counts = keys.map.cells.iter().flatten().flatten();
     html! {
@@ -48,21 +48,21 @@ fn picture(word: &str, map: &KeyMap, kind: usize) -> Markup {
     let highest = rows.iter().flatten().copied().max().unwrap_or(0);
     let at_once = (0..periods).map(|period| rows.iter().map(|row| row[period]).sum::<u64>());
     let most = at_once.max().unwrap_or(0) as f32 / PERIOD.as_secs_f32();
-    let words = words(map, rows);
+    let caption = caption(map, rows);
     let span = lasting((PERIOD * periods as u32).as_millis() as u64);
     html! {
         figure {
             figcaption { "keys " (word) " " b { "up to " (short(most)) "/s" } }
             @if let Some(png) = png(rows, periods, highest) {
-                img alt=(words) src=(format!("data:image/png;base64,{}", STANDARD.encode(png)));
+                img alt=(caption) src=(format!("data:image/png;base64,{}", STANDARD.encode(png)));
             }
-            p.range { "last " (span) ", " (words) }
+            p.range { "last " (span) ", " (caption) }
         }
     }
 }
 
-/// Which keys are shown, and which of them are the busiest.
-fn words(map: &KeyMap, rows: &[Vec<u64>]) -> String {
+/// Describes the key range shown and its busiest part.
+fn caption(map: &KeyMap, rows: &[Vec<u64>]) -> String {
     let sums: Vec<u64> = rows.iter().map(|row| row.iter().sum()).collect();
     let all: u64 = sums.iter().sum();
     let busiest = (0..sums.len()).max_by_key(|row| sums[*row]);
@@ -86,7 +86,7 @@ fn words(map: &KeyMap, rows: &[Vec<u64>]) -> String {
     format!("{range}; {percent:.0} % for keys from {from} {until}")
 }
 
-/// One pixel for each range and period. `None`: there is nothing to draw.
+/// Encodes a PNG with one pixel per range and period. Returns `None` if there is nothing to draw.
 fn png(rows: &[Vec<u64>], periods: usize, highest: u64) -> Option<Vec<u8>> {
     let mut file = Vec::new();
     let mut encoder = png::Encoder::new(&mut file, periods as u32, rows.len() as u32);
@@ -104,7 +104,7 @@ fn png(rows: &[Vec<u64>], periods: usize, highest: u64) -> Option<Vec<u8>> {
     Some(file)
 }
 
-/// Logarithmic: what is a hundred times less can be seen, too.
+/// Returns a palette index on a logarithmic scale, so that light traffic is still visible.
 fn shade(count: u64, highest: u64) -> u8 {
     if count == 0 {
         return 0;
@@ -132,7 +132,7 @@ mod tests {
     use strata_proto::stratapb::{KeyLoad, KeyRangeLoad};
 
     #[test]
-    fn picture_shows_what_the_words_say() {
+    fn heat_map_matches_its_caption() {
         let mut keys = BusyKeys::default();
         assert!(
             busy_keys(&keys)
@@ -151,13 +151,13 @@ mod tests {
         };
         keys.add(Duration::ZERO, 1, &load);
         keys.refresh();
-        let drawn = busy_keys(&keys).into_string();
-        assert_eq!(drawn.matches("<img").count(), 2, "{drawn}");
+        let rendered = busy_keys(&keys).into_string();
+        assert_eq!(rendered.matches("<img").count(), 2, "{rendered}");
         assert!(
-            drawn.contains("% for keys from &lt;b&gt;007 up to &lt;b&gt;"),
-            "{drawn}"
+            rendered.contains("% for keys from &lt;b&gt;007 up to &lt;b&gt;"),
+            "{rendered}"
         );
-        assert!(drawn.len() < 40_000, "{}", drawn.len());
+        assert!(rendered.len() < 40_000, "{}", rendered.len());
         let rows = &keys.map.cells[0];
         let file = png(rows, 1, 900).unwrap();
         let mut reader = png::Decoder::new(std::io::Cursor::new(file))

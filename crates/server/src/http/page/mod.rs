@@ -1,8 +1,8 @@
-//! The pages for people: the cluster, a node, a region. Nothing on them changes anything.
+//! Read-only web pages for the cluster, a node and a region.
 //!
-//! The [`overview`](crate::overview) draws the page of the cluster once a second; requests only get a
-//! copy. The others are drawn from memory. A region without a replica here is looked up at the scheduler,
-//! within a second.
+//! The [`overview`](crate::overview) renders the cluster page once a second, and requests get a
+//! copy. The other pages are rendered on request from in-memory state. A region with no local
+//! replica is looked up at the scheduler, with a timeout of one second.
 
 mod cluster;
 mod keys;
@@ -19,7 +19,7 @@ use maud::{DOCTYPE, Markup, html};
 use super::plot::short;
 use crate::findings::lasting;
 
-pub(crate) use cluster::draw;
+pub(crate) use cluster::render;
 pub(super) use cluster::{cluster, node};
 pub(super) use region::{find, region};
 
@@ -47,7 +47,7 @@ pub(super) async fn script() -> Response {
     (kind, include_str!("../page.js")).into_response()
 }
 
-/// Everything around what a page has to say.
+/// Wraps `content` in the layout that all pages share.
 fn frame(title: &str, content: Markup) -> String {
     let page = html! {
         (DOCTYPE)
@@ -94,9 +94,9 @@ fn ms(micros: u64) -> String {
     format!("{} ms", short(micros as f32 / 1000.0))
 }
 
-/// A moment for people and programs.
+/// Renders a time as a short label, with the full date as its tooltip.
 fn when(at_ms: u64) -> Markup {
-    // Another node may say anything; the library ends with the year 9999.
+    // Another node may send any value, and `httpdate` supports only years up to 9999.
     const LAST_MS: u64 = 253_402_300_799_000;
     let at: SystemTime = UNIX_EPOCH + Duration::from_millis(at_ms.min(LAST_MS));
     // Such as `Wed, 23 Dec 2026 20:57:42 GMT`.

@@ -1,4 +1,4 @@
-//! The page of a region, and the search for a region by key.
+//! The region page, and the search for a region by key.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -25,12 +25,12 @@ use crate::http::{HttpState, Shared};
 use crate::metrics::CallSample;
 use crate::overview::key_text;
 
-/// Time for the scheduler to find a region.
-const LOOK_UP_TIME: Duration = Duration::from_secs(1);
-/// Longest search word; keys may be 8 KiB.
+/// Timeout for a region lookup at the scheduler.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum length of a search term. Keys may be up to 8 KiB.
 const WORD_BYTES_MAX: usize = 32 << 10;
 
-/// The query of a search.
+/// The query parameters of a search.
 #[derive(Deserialize)]
 pub(in crate::http) struct Search {
     #[serde(default)]
@@ -39,7 +39,7 @@ pub(in crate::http) struct Search {
     word: String,
 }
 
-/// `GET /find`: sends the browser to the page of a region.
+/// Serves `GET /find` by redirecting to the page of the matching region.
 pub(in crate::http) async fn find(
     Extracted(state): Shared,
     Query(search): Query<Search>,
@@ -85,7 +85,7 @@ pub(in crate::http) async fn find(
         region_key: key.into(),
         ..Default::default()
     };
-    match asked(state.pd.get_region(Request::new(request))).await {
+    match with_timeout(state.pd.get_region(Request::new(request))).await {
         Ok(GetRegionResponse {
             region: Some(region),
             ..
@@ -107,18 +107,18 @@ fn holds(region: &Region, key: &[u8]) -> bool {
     region.start_key <= key && (region.end_key.is_empty() || key < &region.end_key[..])
 }
 
-/// An answer of the scheduler, or why there is none in time.
-async fn asked<T>(
+/// Waits for the scheduler's response. Returns an error message on failure or timeout.
+async fn with_timeout<T>(
     response: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, String> {
-    match tokio::time::timeout(LOOK_UP_TIME, response).await {
+    match tokio::time::timeout(LOOKUP_TIMEOUT, response).await {
         Ok(Ok(found)) => Ok(found.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("The scheduler is not responding.".to_owned()),
     }
 }
 
-/// `GET /regions/ID`
+/// Serves `GET /regions/ID`.
 pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<String>) -> Response {
     let Ok(id) = id.parse::<u64>() else {
         return note(
@@ -138,7 +138,7 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
             let mut request = Request::new(request);
             let set = MetadataValue::from_static("1");
             request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
-            match asked(state.pd.get_region_by_id(request)).await {
+            match with_timeout(state.pd.get_region_by_id(request)).await {
                 Ok(GetRegionResponse {
                     region: Some(region),
                     leader,
@@ -211,7 +211,7 @@ fn replica(found: &RegionState) -> Markup {
     }
 }
 
-/// Sampled calls by kind.
+/// Renders the latency of the sampled calls, grouped by method.
 fn calls(samples: &[CallSample]) -> Markup {
     let mut by_call: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for sample in samples {
@@ -226,14 +226,14 @@ fn calls(samples: &[CallSample]) -> Markup {
             dl {
                 @for (call, took) in by_call {
                     dt { (call.replace('_', " ")) }
-                    dd { (ms(middle(&took))) " median, " (ms(took.iter().copied().max().unwrap_or(0))) " maximum" }
+                    dd { (ms(median(&took))) " median, " (ms(took.iter().copied().max().unwrap_or(0))) " maximum" }
                 }
             }
         }
     }
 }
 
-fn middle(all: &[u64]) -> u64 {
+fn median(all: &[u64]) -> u64 {
     let mut all = all.to_vec();
     all.sort_unstable();
     all.get(all.len() / 2).copied().unwrap_or(0)
@@ -244,11 +244,11 @@ fn stages(samples: &[WriteSample]) -> Markup {
         @match samples.last() {
             None => p.quiet { "No recent writes were sampled on this node; see the leader's page." },
             Some(last) => {
-                p { (samples.len()) " sampled writes (1 in 64, and all slow ones): " (ms(middle(&samples.iter().map(WriteSample::total_us).collect::<Vec<_>>()))) " median, " (ms(samples.iter().map(WriteSample::total_us).max().unwrap_or(0))) " maximum." }
+                p { (samples.len()) " sampled writes (1 in 64, and all slow ones): " (ms(median(&samples.iter().map(WriteSample::total_us).collect::<Vec<_>>()))) " median, " (ms(samples.iter().map(WriteSample::total_us).max().unwrap_or(0))) " maximum." }
                 dl {
                     @for (place, (name, _)) in last.stages.iter().enumerate() {
                         dt { (name.replace('_', " ")) }
-                        dd { (ms(middle(&samples.iter().map(|sample| sample.stages[place].1).collect::<Vec<_>>()))) }
+                        dd { (ms(median(&samples.iter().map(|sample| sample.stages[place].1).collect::<Vec<_>>()))) }
                     }
                 }
             }

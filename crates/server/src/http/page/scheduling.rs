@@ -1,4 +1,4 @@
-//! What the scheduler is moving, for the page of the cluster.
+//! The section of the cluster page that shows the scheduler's operators.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use strata_proto::stratapb::SchedulingSummary;
 use super::lasting;
 use crate::overview::State;
 
-/// The newest summary of a scheduler. That of a former leader may still be around.
+/// Returns the newest scheduling summary. A former leader's summary may still be present.
 pub(super) fn newest(state: &State, now: Duration) -> Option<&SchedulingSummary> {
     let summaries = state
         .nodes
         .values()
-        .filter_map(|known| Some((known.heard, known.summary(now)?.scheduling.as_ref()?)));
+        .filter_map(|known| Some((known.received_at, known.summary(now)?.scheduling.as_ref()?)));
     summaries
-        .max_by_key(|(heard, _)| *heard)
+        .max_by_key(|(received_at, _)| *received_at)
         .map(|(_, summary)| summary)
 }
 

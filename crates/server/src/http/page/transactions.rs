@@ -1,4 +1,4 @@
-//! Conflicts, lock waits and garbage collection, for the page of the cluster.
+//! The section of the cluster page that shows conflicts, lock waits and garbage collection.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::findings::{newest_gc, uses_transactions};
 use crate::http::plot::short;
 use crate::overview::State;
 
-/// Nodes that the table shows: those with the most prewrites.
+/// Maximum number of nodes in the table. Those with the most prewrites are shown.
 const NODES_SHOWN: usize = 100;
 
-/// The name of a figure, and how it is shown.
+/// A column's heading and the function that formats its value.
 type Column = (&'static str, fn(&TxnFigures) -> String);
 
 const COLUMNS: [Column; 8] = [
@@ -30,7 +30,7 @@ const COLUMNS: [Column; 8] = [
     ("GC locks", |f| f.gc_resolved_locks.to_string()),
 ];
 
-/// Empty unless transactions are in use.
+/// Renders the section, which is empty unless transactions are in use.
 pub(super) fn section(state: &State, now: Duration) -> Markup {
     let summaries = || state.nodes.values().filter_map(|known| known.summary(now));
     if !summaries().any(uses_transactions) {

@@ -1,7 +1,6 @@
-//! A node that forwards to the scheduler's leader, and the nodes that it asks lie.
+//! Tests of a node that forwards calls to a scheduler leader that responds incorrectly.
 //!
-//! The node is store 4 of four, so that it holds no peer of region 1; the others are servers
-//! of this test.
+//! The node is store 4 of four, so it has no peer of region 1. The other stores are mock servers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,14 +15,14 @@ use tonic::{Code, Request, Response, Status};
 
 use super::*;
 
-/// Time after which a call hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A call that takes this long is considered hung.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const KNOWN: u64 = 77;
 
-/// What a server of this test does with the calls that it gets.
+/// Decides whether a mock server fails a call, and with which status.
 type Lie = Arc<dyn Fn() -> Option<Status> + Send + Sync>;
 
-/// Answers with a region and a store that it makes up, unless the lie is a refusal.
+/// A mock PD server that returns mutated responses, unless `lie` returns an error.
 #[derive(Clone)]
 struct Liar {
     lie: Lie,
@@ -126,8 +125,8 @@ impl Pd for Liar {
     }
 }
 
-/// Store 4, and a server in the place of each other store.
-async fn node_among(lie: Lie) -> (Served, Vec<JoinHandle<()>>) {
+/// Starts store 4, with a mock server in place of each other store.
+async fn node_among(lie: Lie) -> (TestNode, Vec<JoinHandle<()>>) {
     let liar = Liar {
         lie,
         mutator: Arc::new(Mutex::new(Mutator::new(1))),
@@ -153,34 +152,34 @@ async fn node_among(lie: Lie) -> (Served, Vec<JoinHandle<()>>) {
             .any(|region| region.id == 1 && has_peer(region))
     );
     (
-        Served::start_configured(4, listener, addresses, dir, long_timeouts()).await,
+        TestNode::start_configured(4, listener, addresses, dir, long_timeouts()).await,
         liars,
     )
 }
 
-/// A refusal that names a store as the leader.
-fn named(leader: &str) -> Status {
+/// Returns a "not the leader" error with `leader` as its hint.
+fn not_leader(leader: &str) -> Status {
     let mut status = Status::unavailable("not the leader");
     let leader = MetadataValue::try_from(leader).unwrap();
     status.metadata_mut().insert("strata-leader", leader);
     status
 }
 
-async fn look_up(served: &Served) -> Result<Option<Store>, Code> {
+async fn look_up(served: &TestNode) -> Result<Option<Store>, Code> {
     let mut pd = PdClient::new(served.channel().await);
     let request = GetStoreRequest {
         store_id: KNOWN,
         ..GetStoreRequest::default()
     };
-    let response = tokio::time::timeout(PATIENCE, pd.get_store(request)).await;
-    match response.expect("an answer in time") {
+    let response = tokio::time::timeout(TIMEOUT, pd.get_store(request)).await;
+    match response.expect("a response in time") {
         Ok(response) => Ok(response.into_inner().store),
         Err(status) => Err(status.code()),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_does_not_exist_is_not_asked_for_ever() {
+async fn forwarding_recovers_from_invalid_leader_hints() {
     for wrong in ["999", "4", "0", "none", "18446744073709551616"] {
         let left = Arc::new(AtomicU64::new(2));
         let count = left.clone();
@@ -188,10 +187,10 @@ async fn a_leader_that_does_not_exist_is_not_asked_for_ever() {
             let before = count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(1)
             });
-            before.is_ok().then(|| named(wrong))
+            before.is_ok().then(|| not_leader(wrong))
         });
         let (served, liars) = node_among(lie).await;
-        // The first call may end over the wrong words, but not those after it.
+        // The first call may fail because of the invalid hints, but later calls must succeed.
         let _ = look_up(&served).await;
         let found = look_up(&served).await;
         assert!(found.is_ok(), "{wrong}: {found:?}");
@@ -200,14 +199,14 @@ async fn a_leader_that_does_not_exist_is_not_asked_for_ever() {
     }
 }
 
-/// Each call is answered or refused within its time, whatever the leader says.
+/// Each call succeeds or fails in time, whatever the leader returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fuzz_answers_that_a_node_passes_on() {
+async fn fuzz_responses_to_forwarded_calls() {
     let draws = Arc::new(Mutex::new(Mutator::new(7)));
     let lie: Lie = Arc::new(move || {
         let mut mutator = draws.lock();
         match mutator.number() % 4 {
-            0 => Some(named(&mutator.number().to_string())),
+            0 => Some(not_leader(&mutator.number().to_string())),
             1 => {
                 let code = Code::from_i32((1 + mutator.number() % 16) as i32);
                 Some(Status::new(code, mutator.text(&["a\nb", "no"])))
@@ -230,10 +229,10 @@ async fn fuzz_answers_that_a_node_passes_on() {
             members.expect("every node knows the members");
             pd.get_region(request).await.is_ok()
         };
-        let ended = tokio::time::timeout(PATIENCE, calls).await;
-        passed += u64::from(ended.expect("answers in time"));
+        let ended = tokio::time::timeout(TIMEOUT, calls).await;
+        passed += u64::from(ended.expect("responses in time"));
     }
-    assert!(passed > 20, "{passed} of 60 were passed on");
+    assert!(passed > 20, "{passed} of 60 were forwarded");
     served.stop().await;
     liars.into_iter().for_each(|liar| liar.abort());
 }

@@ -1,8 +1,8 @@
-//! Bytes of any content at every call and page of a running node.
+//! Sends arbitrary bytes to every RPC and HTTP endpoint of a running node.
 //!
-//! One node in this process; the calls go over a real socket with a codec that sends bytes as
-//! they are. Whatever comes, each call is answered or refused in time, no handler panics, and
-//! in the end the node serves as before.
+//! The node runs in the test process, and the calls use a real socket and a pass-through codec.
+//! Each call must succeed or fail in time, no handler may panic, and the node must still serve at
+//! the end.
 
 use std::time::Duration;
 
@@ -24,14 +24,14 @@ use tonic::{Request, Status};
 use super::*;
 use crate::transport::PREFACE;
 
-/// Calls of a run; `FUZZ_CASES` gives another number.
+/// Number of calls per run, unless `FUZZ_CASES` overrides it.
 const CALLS: u64 = 1600;
-/// Time that each call gives itself.
+/// The gRPC timeout of each call.
 const CALL_TIME: Duration = Duration::from_millis(100);
-/// Time after which an answer is missing.
+/// Time after which a response counts as missing.
 const RESPONSE_TIME: Duration = Duration::from_secs(60);
 
-/// Messages as they are on the wire.
+/// A codec that passes message bytes through unchanged.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Raw;
 
@@ -69,7 +69,7 @@ impl Decoder for Raw {
     }
 }
 
-/// The calls of one service with real messages; calls that stream come first.
+/// A service's streaming and unary methods, with valid messages to mutate.
 pub(super) struct Service {
     pub(super) name: &'static str,
     pub(super) streams: &'static [&'static str],
@@ -227,7 +227,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
             name: "stratapb.Bulk",
             streams: &[],
             calls: &["Dump", "Load"],
-            // Both begin with a context, which takes them past the address checks.
+            // Both messages start with a valid context, so they pass the region checks.
             corpus: vec![open.encode_to_vec(), load.encode_to_vec()],
         },
         Service {
@@ -245,11 +245,11 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
     ]
 }
 
-/// One call with damaged messages; its outcome does not matter, that it has one does.
+/// Makes one call with corrupted messages. The call must complete, but its outcome does not matter.
 async fn call(channel: Channel, path: String, messages: Vec<Bytes>, streams: bool) {
-    let path = PathAndQuery::try_from(path).expect("a path of words");
+    let path = PathAndQuery::try_from(path).expect("a valid path");
     let mut grpc = Grpc::new(channel);
-    grpc.ready().await.expect("the node goes on");
+    grpc.ready().await.expect("the node keeps running");
     if streams {
         let mut request = Request::new(tokio_stream::iter(messages));
         request.set_timeout(CALL_TIME);
@@ -257,7 +257,7 @@ async fn call(channel: Channel, path: String, messages: Vec<Bytes>, streams: boo
         if let Ok(responses) = responses {
             let mut responses = responses.into_inner();
             let drained = async { while let Ok(Some(_)) = responses.message().await {} };
-            // A stream may stay open as long as its client wants it.
+            // A stream may stay open for as long as its client keeps it open.
             let _ = tokio::time::timeout(CALL_TIME / 2, drained).await;
         }
     } else {
@@ -267,9 +267,9 @@ async fn call(channel: Channel, path: String, messages: Vec<Bytes>, streams: boo
     }
 }
 
-impl Served {
-    /// Opens a stream of raft messages with a damaged greeting, and reads until the node ends it.
-    async fn greet(&self, mutator: &mut Mutator, hello: &StoreHello) {
+impl TestNode {
+    /// Opens a Raft message stream with a corrupted handshake, and reads until the node closes it.
+    async fn send_handshake(&self, mutator: &mut Mutator, hello: &StoreHello) {
         let mut sent = PREFACE.to_vec();
         let hello = hello.encode_to_vec();
         sent.extend((hello.len() as u32).to_le_bytes());
@@ -277,7 +277,7 @@ impl Served {
         sent.extend(mutator.noise(60));
         if mutator.one_in(4) {
             sent = mutator.bytes(&sent);
-            // Any other first byte is a matter of HTTP.
+            // With any other first byte, the node would treat the connection as HTTP.
             sent.insert(0, PREFACE[0]);
         } else {
             let end = mutator.number() as usize % sent.len();
@@ -286,7 +286,7 @@ impl Served {
             sent.extend(damaged);
         }
         let mut stream = TcpStream::connect(&self.address).await.unwrap();
-        // The node may have ended the stream before all was said.
+        // The node may close the stream before all bytes are written.
         let _ = stream.write_all(&sent).await;
         let _ = stream.shutdown().await;
         let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -306,11 +306,12 @@ fn damaged(mutator: &mut Mutator, corpus: &[Vec<u8>]) -> Bytes {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fuzz_every_call_and_page_of_a_node() {
     let before = panics();
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let context = context(&mut PdClient::new(channel.clone()), b"k").await;
     let services = services(&context, served.cluster_id);
-    // Otherwise a damaged request could make API v1 raw, and transactions would be refused unread.
+    // Otherwise a corrupted request could make API v1 raw, and transactional calls would be
+    // rejected before reaching their handlers.
     let refusal = transactions::set_api_v1(&served, Version1Use::Transactional).await;
     assert_eq!(refusal, None);
     let of_transactions = fuzz_txn::services(&context, served.cluster_id, timestamp(&served).await);
@@ -332,8 +333,8 @@ async fn fuzz_every_call_and_page_of_a_node() {
         let messages = (0..1 + mutator.number() % 3).map(|_| damaged(mutator, &service.corpus));
         let messages: Vec<Bytes> = messages.collect();
         let one = call(channel.clone(), path.clone(), messages, streams);
-        let answered = tokio::time::timeout(RESPONSE_TIME, one).await;
-        assert!(answered.is_ok(), "seed {seed}: {path} was not answered");
+        let completed = tokio::time::timeout(RESPONSE_TIME, one).await;
+        assert!(completed.is_ok(), "seed {seed}: {path} got no response");
         assert_eq!(panics(), before, "seed {seed}: {path}");
     }
     let hello = StoreHello {
@@ -346,8 +347,9 @@ async fn fuzz_every_call_and_page_of_a_node() {
     };
     for seed in strata_fuzz::seeds("greetings to a node", 200) {
         let mutator = &mut Mutator::new(seed);
-        let answered = tokio::time::timeout(RESPONSE_TIME, served.greet(mutator, &hello)).await;
-        assert!(answered.is_ok(), "seed {seed}: a stream was not ended");
+        let completed =
+            tokio::time::timeout(RESPONSE_TIME, served.send_handshake(mutator, &hello)).await;
+        assert!(completed.is_ok(), "seed {seed}: a stream was not ended");
         assert_eq!(panics(), before, "seed {seed}: a stream");
     }
     for seed in strata_fuzz::seeds("pages of a node", 200) {
@@ -364,7 +366,7 @@ async fn fuzz_every_call_and_page_of_a_node() {
         page.retain(|byte| byte.is_ascii_graphic());
         let page = format!("/{}", String::from_utf8_lossy(&page));
         let response = tokio::time::timeout(RESPONSE_TIME, served.get_page(&page)).await;
-        assert!(response.is_ok(), "seed {seed}: {page} was not answered");
+        assert!(response.is_ok(), "seed {seed}: {page} got no response");
     }
     assert_eq!(panics(), before);
     let health = served.get_page("/healthz").await;

@@ -1,5 +1,5 @@
-//! The transactional calls for the fuzzer of `fuzz`. Each has a valid message of its own type, so that most damaged
-//! ones pass the first checks.
+//! The transactional calls for the fuzzer in `fuzz`. Each starts from a valid message of its own
+//! type, so that most mutations pass the first checks.
 
 use prost::Message;
 use strata_proto::deadlock::WaitForEntry;
@@ -13,7 +13,7 @@ use strata_proto::tikvpb::batch_commands_request::{Request as Command, request::
 use super::fuzz::Service;
 use super::*;
 
-/// `ts`: a recent timestamp.
+/// Returns the calls to fuzz. `ts` is a recent timestamp.
 pub(super) fn services(context: &Context, cluster_id: u64, ts: u64) -> Vec<Service> {
     let (key, end_key) = (Bytes::from_static(b"k"), Bytes::from_static(b"l"));
     let keys = vec![key.clone()];

@@ -1,4 +1,4 @@
-//! What a node says of its own health, and how it stops.
+//! Tests of the health service and of graceful shutdown.
 
 use tonic::{Code, Streaming};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -15,12 +15,12 @@ fn of(service: &str) -> HealthCheckRequest {
 
 async fn next(changes: &mut Streaming<HealthCheckResponse>) -> ServingStatus {
     let change = changes.message().await.unwrap();
-    change.expect("the stream goes on").status()
+    change.expect("the stream stays open").status()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_says_that_it_serves_until_it_stops() {
-    let served = Served::start().await;
+async fn node_reports_serving_until_it_stops() {
+    let served = TestNode::start().await;
     let mut client = HealthClient::new(served.channel().await);
     for service in ["", "tikvpb.Tikv", "pdpb.PD"] {
         let response = client.check(of(service)).await.unwrap().into_inner();
@@ -33,18 +33,18 @@ async fn a_node_says_that_it_serves_until_it_stops() {
     assert_eq!(
         changes.message().await.unwrap(),
         None,
-        "it holds up no stop"
+        "the watch must not delay the shutdown"
     );
     served.serving.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_unknown_health_service() {
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     let mut client = HealthClient::new(served.channel().await);
     let refusal = client.check(of("etcdserverpb.KV")).await.unwrap_err();
     assert_eq!(refusal.code(), Code::NotFound);
-    // The protocol has no error for a watcher, who may come before the service.
+    // The protocol returns no error to a watcher, because the service may be registered later.
     let changes = client.watch(of("etcdserverpb.KV")).await.unwrap();
     let mut changes = changes.into_inner();
     assert_eq!(next(&mut changes).await, ServingStatus::ServiceUnknown);
@@ -52,22 +52,23 @@ async fn bad_input_unknown_health_service() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_takes_no_part_yet_does_not_serve() {
+async fn store_does_not_serve_before_it_is_admitted() {
     let ids = [1, 2, 3];
     let (listener, address) = port().await;
-    // Nobody listens at the others.
+    // Nothing listens at the other stores' address.
     let nowhere = "127.0.0.1:1".to_owned();
     let addresses = BTreeMap::from([(1, address), (2, nowhere.clone()), (3, nowhere)]);
     let dir = new_dir(&ids, 1, 11);
-    let served = Served::start_store(1, listener, addresses, dir).await;
-    page_holds(&served, "/healthz", "[2, 3]").await;
+    let served = TestNode::start_store(1, listener, addresses, dir).await;
+    wait_for_page(&served, "/healthz", "[2, 3]").await;
     let mut client = HealthClient::new(served.channel().await);
     let response = client.check(of("")).await.unwrap().into_inner();
     assert_eq!(response.status(), ServingStatus::NotServing);
-    // It knows no leader and names none, also not itself, in time for the caller.
+    // The node knows no leader, so it responds before the deadline without naming one.
     let mut pd = PdClient::new(served.channel().await);
     let mut request = tonic::Request::new(GetMembersRequest::default());
-    // The answer comes only 100 ms before the caller's deadline; `deadline` tests that margin.
+    // The response arrives only 100 ms before the caller's deadline. The tests in `deadline` cover
+    // that margin.
     if is_soak() {
         request.set_timeout(Duration::from_secs(2));
     }
@@ -76,11 +77,11 @@ async fn a_store_that_takes_no_part_yet_does_not_serve() {
     served.stop().await;
 }
 
-/// Waits until a store leads a region, and returns its place.
-async fn leads_one(nodes: &[Served]) -> usize {
+/// Waits until some node leads a region, and returns that node's index.
+async fn leads_one(nodes: &[TestNode]) -> usize {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let leads = |node: &Served| led(node) > 0;
+        let leads = |node: &TestNode| led(node) > 0;
         if let Some(place) = nodes.iter().position(leads) {
             return place;
         }
@@ -89,8 +90,8 @@ async fn leads_one(nodes: &[Served]) -> usize {
     }
 }
 
-/// Regions that a store leads.
-fn led(node: &Served) -> usize {
+/// Returns the number of regions that the node leads.
+fn led(node: &TestNode) -> usize {
     let own = node.cluster.store_id;
     let regions = node.store.regions().into_iter();
     regions
@@ -99,12 +100,12 @@ fn led(node: &Served) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_hands_over_all_that_it_leads() {
-    let nodes = Served::start_three().await;
+async fn store_transfers_all_its_leaders() {
+    let nodes = TestNode::start_three().await;
     let node = &nodes[leads_one(&nodes).await];
     let logger = Logger::root(slog::Discard, slog::o!());
     let end = tokio::time::Instant::now() + Duration::from_secs(60);
-    // An election may bring it a region meanwhile, on a machine that stands still.
+    // On a stalled machine, the node may win another election in the meantime.
     while led(node) > 0 {
         transfer_leaders(&node.cluster, &node.store, &[].into(), end, &logger).await;
         assert!(tokio::time::Instant::now() < end, "it still leads");

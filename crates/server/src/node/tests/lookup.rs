@@ -1,4 +1,5 @@
-//! The newer lookups of published clients: many regions at once, keyspaces, and pages for tools.
+//! Tests of the newer lookups that published clients use: batched region queries, keyspaces, and
+//! HTTP endpoints for tools.
 
 use strata_proto::keyspacepb::LoadKeyspaceRequest;
 use strata_proto::keyspacepb::keyspace_client::KeyspaceClient;
@@ -16,9 +17,9 @@ fn keys(count: usize) -> QueryRegionRequest {
     }
 }
 
-/// The answers to requests of one stream.
+/// Sends the requests on one stream, and returns the responses.
 async fn query(
-    node: &Served,
+    node: &TestNode,
     requests: Vec<QueryRegionRequest>,
 ) -> Result<Vec<QueryRegionResponse>, tonic::Status> {
     let mut pd = PdClient::new(node.channel().await);
@@ -32,8 +33,8 @@ async fn query(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn regions_are_found_by_keys_ids_and_right_neighbours() {
-    let served = Served::start().await;
+async fn query_region_finds_regions_by_key_previous_key_and_id() {
+    let served = TestNode::start().await;
     let mut pd = PdClient::new(served.channel().await);
     let context = context(&mut pd, KEY).await;
     let request = QueryRegionRequest {
@@ -45,16 +46,13 @@ async fn regions_are_found_by_keys_ids_and_right_neighbours() {
     let thousands = keys(20_000);
     let responses = query(&served, vec![request, thousands]).await.unwrap();
     let [first, second] = &responses[..] else {
-        panic!("{} answers to two requests", responses.len());
+        panic!("{} responses to two requests", responses.len());
     };
     let [of_key, first_region] = first.key_id_map[..] else {
         panic!("{:?} for two keys", first.key_id_map);
     };
     assert_eq!(of_key, context.region_id);
-    assert_eq!(
-        first.prev_key_id_map[0], 0,
-        "nothing lies left of the first region"
-    );
+    assert_eq!(first.prev_key_id_map[0], 0, "no region precedes the first");
     let found = &first.regions_by_id[&of_key];
     assert_eq!(found.leader, context.peer);
     assert!(first.regions_by_id.contains_key(&first_region));
@@ -71,8 +69,8 @@ async fn regions_are_found_by_keys_ids_and_right_neighbours() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_node_answers_look_ups_of_many_regions() {
-    let nodes = Served::start_three().await;
+async fn every_node_serves_batched_region_lookups() {
+    let nodes = TestNode::start_three().await;
     let mut pd = PdClient::new(nodes[0].channel().await);
     let context = context(&mut pd, KEY).await;
     for node in &nodes {
@@ -105,7 +103,7 @@ async fn each_node_answers_look_ups_of_many_regions() {
             }
         };
         assert_eq!(found.header.unwrap().error, None);
-        assert_eq!(found.regions.len(), 6, "each once");
+        assert_eq!(found.regions.len(), 6, "each region appears once");
     }
     for node in nodes {
         node.stop().await;
@@ -113,15 +111,15 @@ async fn each_node_answers_look_ups_of_many_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_look_ups_for_another_cluster_or_keyspace() {
-    let served = Served::start().await;
+async fn bad_input_lookups_for_another_cluster_or_keyspace() {
+    let served = TestNode::start().await;
     let foreign = Some(RequestHeader {
         cluster_id: served.cluster_id + 1,
         ..Default::default()
     });
-    let mut asked = keys(1);
-    asked.header = foreign.clone();
-    let refusal = query(&served, vec![asked]).await.unwrap_err();
+    let mut foreign_query = keys(1);
+    foreign_query.header = foreign.clone();
+    let refusal = query(&served, vec![foreign_query]).await.unwrap_err();
     assert_eq!(refusal.code(), Code::FailedPrecondition);
     assert!(
         refusal.message().contains("mismatch cluster id"),
@@ -143,7 +141,7 @@ async fn bad_input_look_ups_for_another_cluster_or_keyspace() {
             .header
             .unwrap()
             .error
-            .expect("no keyspace, no error");
+            .expect("a missing keyspace is an error");
         assert_eq!(error.r#type(), ErrorType::EntryNotFound, "{name:?}");
         assert_eq!(response.keyspace, None);
     }
@@ -157,16 +155,16 @@ async fn bad_input_look_ups_for_another_cluster_or_keyspace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tools_made_for_tikv_find_their_pages() {
-    let served = Served::start().await;
+async fn http_endpoints_for_tikv_tools_are_served() {
+    let served = TestNode::start().await;
     let mut pd = PdClient::new(served.channel().await);
     context(&mut pd, KEY).await;
-    page_holds(&served, "/pd/api/v1/version", r#""version":"v8"#).await;
-    page_holds(&served, "/pd/api/v1/health", r#""health":true"#).await;
-    page_holds(&served, "/pd/api/v1/config", r#""max-replicas":1"#).await;
-    page_holds(&served, "/config", r#""api-version":1"#).await;
-    // Clients of API v2 look at the version of each store.
-    page_holds(&served, "/pd/api/v1/stores", r#""version":"8"#).await;
-    page_holds(&served, "/status", env!("CARGO_PKG_VERSION")).await;
+    wait_for_page(&served, "/pd/api/v1/version", r#""version":"v8"#).await;
+    wait_for_page(&served, "/pd/api/v1/health", r#""health":true"#).await;
+    wait_for_page(&served, "/pd/api/v1/config", r#""max-replicas":1"#).await;
+    wait_for_page(&served, "/config", r#""api-version":1"#).await;
+    // API v2 clients check the version of each store.
+    wait_for_page(&served, "/pd/api/v1/stores", r#""version":"8"#).await;
+    wait_for_page(&served, "/status", env!("CARGO_PKG_VERSION")).await;
     served.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A node with the lowest memory limit, under more requests and responses than fit.
+//! Tests of a node with the lowest memory limit, when requests and responses exceed its budgets.
 
 use std::convert::Infallible;
 
@@ -6,14 +6,14 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use strata_proto::tikvpb::batch_commands_request::request::Cmd as Asked;
-use strata_proto::tikvpb::batch_commands_response::response::Cmd as Told;
+use strata_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
+use strata_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
 use super::batch::Batch;
 use super::*;
-use crate::rpc::forwarded_host::pass_on;
+use crate::rpc::forwarded_host::forward;
 use crate::tikv::batch::{BACKLOG_AGE_MAX, MEMORY_WAIT_MAX};
 
 const MIB: usize = 1 << 20;
@@ -22,12 +22,12 @@ const STALLED: u64 = 13;
 
 type Stalled = Vec<(http::Response<tonic::body::Body>, oneshot::Sender<Bytes>)>;
 
-/// It has 16 MiB for requests and 32 MiB for responses.
-async fn small_node() -> (Served, Context) {
+/// Starts a node with budgets of 16 MiB for requests and 32 MiB for responses.
+async fn small_node() -> (TestNode, Context) {
     let mut config = long_timeouts();
     config.set("server.memory-limit", "256MiB").unwrap();
     config.set("store.max-write-wait", "1m").unwrap();
-    let served = Served::start_with(config).await;
+    let served = TestNode::start_with(config).await;
     let mut context = context(&mut PdClient::new(served.channel().await), b"k").await;
     context.max_execution_duration_ms = 60_000;
     (served, context)
@@ -42,7 +42,8 @@ fn put(context: &Context, number: u64, value: &Bytes) -> RawPutRequest {
     }
 }
 
-/// Starts a call whose body begins with these pieces. It ends when the returned sender is dropped.
+/// Starts a call whose body begins with `pieces`. The body ends when the returned sender is
+/// dropped.
 fn send_bytes(
     channel: Channel,
     call: &str,
@@ -61,12 +62,12 @@ fn send_bytes(
     let request = http::Request::post(format!("/tikvpb.Tikv/{call}"))
         .header("content-type", "application/grpc");
     (
-        pass_on(channel, request.body(tonic::body::Body::new(body)).unwrap()),
+        forward(channel, request.body(tonic::body::Body::new(body)).unwrap()),
         sender,
     )
 }
 
-async fn wait_for_count(served: &Served, counter: &str, least: u64) {
+async fn wait_for_count(served: &TestNode, counter: &str, least: u64) {
     until(async || {
         let page = served.get_page("/metrics").await;
         let count = page
@@ -81,9 +82,10 @@ async fn wait_for_count(served: &Served, counter: &str, least: u64) {
     .await;
 }
 
-/// Starts `STALLED` messages that stop after their length, until the result is dropped.
+/// Starts `STALLED` messages that stall after their length prefix until the result is dropped.
 async fn announce_requests(channel: &Channel) -> Stalled {
-    // Each announces 16 MiB, and holds its reservation until it lapses: a minute in all.
+    // Each announces 16 MiB and holds its reservation until that expires. Together they block the
+    // budget for a minute.
     let announce = async || {
         let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
         (response.await, sender)
@@ -91,8 +93,9 @@ async fn announce_requests(channel: &Channel) -> Stalled {
     join_all((0..STALLED).map(|_| announce())).await
 }
 
-/// Uses up the memory for requests until the result is dropped. All but one of its messages then wait.
-async fn stall_requests(served: &Served, channel: &Channel) -> Stalled {
+/// Exhausts the request budget until the result is dropped. All but one of the stalled messages are
+/// then waiting for memory.
+async fn stall_requests(served: &TestNode, channel: &Channel) -> Stalled {
     let stalled = announce_requests(channel).await;
     wait_for_count(served, MEMORY_WAITS, STALLED - 1).await;
     stalled
@@ -108,20 +111,25 @@ async fn code_of(response: http::Response<tonic::body::Body>) -> Code {
 
 /// Without flow control, the region's queue would refuse most of these as busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
+async fn writes_beyond_the_request_budget_wait_and_succeed() {
     let (served, context) = small_node().await;
     let (channel, value) = (served.channel().await, Bytes::from(vec![b'v'; MIB]));
     let mut batch = Batch::open(channel.clone()).await;
-    let puts = (0..80).map(|number| (number, Asked::RawPut(put(&context, number % 8, &value))));
+    let puts = (0..80).map(|number| {
+        (
+            number,
+            RequestCmd::RawPut(put(&context, number % 8, &value)),
+        )
+    });
     let sent = std::time::Instant::now();
     batch.send(puts).await;
     let mut written = 0;
     for (id, reply) in batch.responses(80).await {
-        let Some(Told::RawPut(response)) = reply else {
+        let Some(ResponseCmd::RawPut(response)) = reply else {
             panic!("{id}: {reply:?}");
         };
         written += usize::from(response == RawPutResponse::default());
-        // On a slow machine a command waits so long that it must be refused.
+        // On a slow machine, a command may wait so long that it must be rejected.
         let busy = response
             .region_error
             .as_ref()
@@ -135,7 +143,7 @@ async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
     }
     assert!(written > 0, "every put was refused");
 
-    // On one connection, whose window the waiting calls must not use up.
+    // These calls share one connection, and the waiting ones must not exhaust its window.
     let calls = (0..100).map(async |number| {
         let mut client = TikvClient::new(channel.clone());
         client.raw_put(put(&context, number % 8, &value)).await
@@ -147,7 +155,7 @@ async fn writes_beyond_the_memory_for_requests_wait_and_succeed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_client_that_stops_within_a_message_holds_up_only_large_requests() {
+async fn bad_input_stalled_message_blocks_only_large_requests() {
     let (served, context) = small_node().await;
     let channel = served.channel().await;
     let stalled = stall_requests(&served, &channel).await;
@@ -156,7 +164,8 @@ async fn bad_input_client_that_stops_within_a_message_holds_up_only_large_reques
     let small = client.raw_put(put(&context, 0, &"v".into())).await;
     assert_eq!(small.unwrap().into_inner(), RawPutResponse::default());
     timestamp(&served).await;
-    // More than may wait: the first response is a refusal, and the others come once there is memory.
+    // One more call than may wait: it is rejected first, and the others complete once memory is
+    // available.
     let value = Bytes::from(vec![b'v'; MIB / 4]);
     let calls =
         (1..=129).map(async |number| client.clone().raw_put(put(&context, number, &value)).await);
@@ -170,16 +179,16 @@ async fn bad_input_client_that_stops_within_a_message_holds_up_only_large_reques
     served.stop().await;
 }
 
-/// Sends `waits` large puts and a small one, and keeps each large one waiting for `wait`. The client of the small one
-/// may have given it up and written the key again since.
-async fn put_behind_waits_is_not_executed(waits: u64, wait: Duration) {
+/// Sends `waits` large puts and then a small one, and keeps each large put waiting for `wait`. The
+/// small put must not be executed, because its client may have timed out and written the key again.
+async fn check_delayed_put_is_not_executed(waits: u64, wait: Duration) {
     let (served, context) = small_node().await;
     let channel = served.channel().await;
     let mut stalled = stall_requests(&served, &channel).await;
     let mut batch = Batch::open(channel.clone()).await;
     for number in 0..=waits {
         let value = vec![0; if number < waits { 48 << 10 } else { 1 }].into();
-        let put = Asked::RawPut(put(&context, number, &value));
+        let put = RequestCmd::RawPut(put(&context, number, &value));
         batch.send([(number, put)]).await;
     }
     let mut counted = STALLED - 1;
@@ -188,7 +197,7 @@ async fn put_behind_waits_is_not_executed(waits: u64, wait: Duration) {
         for _ in 0..waits {
             counted += 1;
             wait_for_count(&served, MEMORY_WAITS, counted).await;
-            // These queue behind the put that waits now, and so ahead of the next one.
+            // These queue after the put that is waiting now, and therefore before the next put.
             let next = announce_requests(&channel).await;
             counted += STALLED;
             wait_for_count(&served, MEMORY_WAITS, counted).await;
@@ -216,17 +225,17 @@ async fn put_behind_waits_is_not_executed(waits: u64, wait: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_behind_a_message_that_has_waited_too_long_is_not_executed() {
-    put_behind_waits_is_not_executed(1, MEMORY_WAIT_MAX).await;
+async fn put_delayed_by_one_long_wait_is_not_executed() {
+    check_delayed_put_is_not_executed(1, MEMORY_WAIT_MAX).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_behind_several_shorter_waits_is_not_executed() {
-    put_behind_waits_is_not_executed(3, BACKLOG_AGE_MAX / 3 + Duration::from_millis(1)).await;
+async fn put_delayed_by_several_short_waits_is_not_executed() {
+    check_delayed_put_is_not_executed(3, BACKLOG_AGE_MAX / 3 + Duration::from_millis(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scans_beyond_the_memory_for_responses_are_complete() {
+async fn scans_beyond_the_response_budget_return_all_pairs() {
     let (served, context) = small_node().await;
     let (channel, value) = (served.channel().await, Bytes::from(vec![b'v'; MIB]));
     let mut client = TikvClient::new(channel.clone());
@@ -242,9 +251,9 @@ async fn scans_beyond_the_memory_for_responses_are_complete() {
     };
     let mut batch = Batch::open(channel).await;
     batch
-        .send((0..).zip(limits.map(|limit| Asked::RawScan(scan(limit)))))
+        .send((0..).zip(limits.map(|limit| RequestCmd::RawScan(scan(limit)))))
         .await;
-    // The client reads nothing so far.
+    // The client has not read any response yet.
     wait_for_count(&served, "strata_response_memory_waits_total", 4).await;
     for (response, limit) in batch
         .responses(limits.len())
@@ -252,7 +261,7 @@ async fn scans_beyond_the_memory_for_responses_are_complete() {
         .into_values()
         .zip(limits)
     {
-        let Some(Told::RawScan(response)) = response else {
+        let Some(ResponseCmd::RawScan(response)) = response else {
             panic!("not the response to a scan");
         };
         assert_eq!(
@@ -266,10 +275,10 @@ async fn scans_beyond_the_memory_for_responses_are_complete() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_broken_message_framing_ends_the_call() {
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let cases: [(&[&[u8]], Code); 6] = [
-        // An unknown field, with the prefix in pieces.
+        // A valid message with an unknown field, whose length prefix arrives in pieces.
         (&[&[0, 0], &[], &[0, 0, 2, 0x78], &[1]], Code::Ok),
         (&[&[0, 0]], Code::Internal),
         (&[&[0, 0, 0, 0, 9, 0x78]], Code::Internal),

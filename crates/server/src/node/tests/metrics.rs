@@ -1,8 +1,8 @@
-//! What `/metrics` tells of writes, against writes that were made.
+//! Checks the write metrics in `/metrics` against the writes that were made.
 
 use super::*;
 
-/// Count and sum in seconds of a stage of writes, as `/metrics` has them.
+/// Returns a write stage's count and its sum in seconds, from the `/metrics` page.
 fn stage_of(page: &str, stage: &str) -> (u64, f64) {
     let figure = |kind: &str| {
         let name = format!("strata_store_write_stage_seconds_{kind}{{stage=\"{stage}\"}} ");
@@ -14,9 +14,9 @@ fn stage_of(page: &str, stage: &str) -> (u64, f64) {
     (figure("count") as u64, figure("sum"))
 }
 
-/// Every metric that the alerts and the board of `monitoring/` name is on the page.
-async fn assert_all_are_there(served: &Served) {
-    // Some are there from the first look at the cluster on.
+/// Checks that every metric used by the alerts and the dashboard in `monitoring/` is exported.
+async fn assert_monitored_metrics_exist(served: &TestNode) {
+    // Some metrics appear only after the overview's first round.
     while !served
         .get_page("/metrics")
         .await
@@ -44,9 +44,9 @@ async fn assert_all_are_there(served: &Served) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_tell_where_the_time_of_puts_goes() {
+async fn write_stage_metrics_add_up_to_the_total_latency() {
     const PUTS: u64 = 20;
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let mut pd = PdClient::new(channel.clone());
     let mut tikv = TikvClient::new(channel);
@@ -62,7 +62,7 @@ async fn metrics_tell_where_the_time_of_puts_goes() {
         let response = tikv.raw_put(put).await.unwrap().into_inner();
         assert_eq!(response, RawPutResponse::default());
     }
-    // The last put is counted once its answer is on its way.
+    // The last put is counted only after its response has been sent.
     let deadline = Instant::now() + Duration::from_secs(60);
     let (page, total) = loop {
         let page = served.get_page("/metrics").await;
@@ -78,22 +78,22 @@ async fn metrics_tell_where_the_time_of_puts_goes() {
         let (counted, total) = stage_of(&page, "total");
         let all = counted == PUTS && stages.iter().all(|(count, _)| *count == PUTS);
         let sum: f64 = stages.iter().map(|(_, seconds)| seconds).sum();
-        // All figures are whole microseconds.
+        // All values are whole microseconds.
         if all && (sum - total).abs() < 1e-9 {
             break (page, total);
         }
         assert!(Instant::now() < deadline, "{sum} s of {total} s: {page}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
-    assert_all_are_there(&served).await;
-    // One put was under way at a time.
+    assert_monitored_metrics_exist(&served).await;
+    // The puts ran one at a time, so their total cannot exceed the elapsed time.
     let later = begun.elapsed().as_secs_f64();
     assert!(total > 0.0 && total <= later, "{total} s of {later} s");
     for stage in ["log_queue", "log_write"] {
         let (count, seconds) = stage_of(&page, stage);
         assert!(
             count >= PUTS,
-            "{stage}: a put alone has a log batch of its own"
+            "{stage}: each sequential put has its own log batch"
         );
         assert!(seconds <= 60.0 * 60.0, "{stage}: {seconds} s");
     }

@@ -1,5 +1,5 @@
-//! What published clients ask of a node beyond its calls: to pass calls on to a node that they cannot
-//! reach, to read what they have compressed, and words by which they know what to do.
+//! Tests of behaviour that published clients rely on: forwarding to a node that they cannot reach,
+//! compression, and the error texts that they match on.
 
 use strata_proto::metapb::Peer;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -7,7 +7,7 @@ use tonic::{Code, Request};
 
 use super::*;
 
-/// A message with a header.
+/// Wraps `message` in a request with one metadata header.
 fn with<T>(message: T, name: &'static str, value: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(name, value.parse().unwrap());
@@ -23,9 +23,9 @@ fn get(context: &Context) -> RawGetRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_are_passed_on_to_the_store_that_the_client_names() {
+async fn calls_are_forwarded_to_the_store_that_the_client_names() {
     const FORWARDED: &str = "tikv-forwarded-host";
-    let nodes = Served::start_three().await;
+    let nodes = TestNode::start_three().await;
     let mut pd = PdClient::new(nodes[0].channel().await);
     let context = context(&mut pd, b"k").await;
     let leader = context.peer.unwrap().store_id as usize - 1;
@@ -36,7 +36,7 @@ async fn calls_are_passed_on_to_the_store_that_the_client_names() {
     assert!(refused.region_error.unwrap().store_not_match.is_some());
     let request = with(get(&context), FORWARDED, target);
     let response = tikv.raw_get(request).await.unwrap().into_inner();
-    // The leader may have changed meanwhile, but the store is the one that was named.
+    // The leader may have changed meanwhile, but the request must have reached the named store.
     let error = response.region_error.unwrap_or_default();
     assert!(error.store_not_match.is_none(), "{error:?}");
     let request = with(get(&context), FORWARDED, "127.0.0.1:1");
@@ -48,9 +48,9 @@ async fn calls_are_passed_on_to_the_store_that_the_client_names() {
     }
 }
 
-/// The first answer of a stream of timestamps.
+/// Returns the first response of a timestamp stream.
 async fn timestamp(
-    node: &Served,
+    node: &TestNode,
     permit: Option<&str>,
 ) -> Result<Option<TsoResponse>, tonic::Status> {
     let one = TsoRequest {
@@ -67,13 +67,14 @@ async fn timestamp(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn timestamps_are_passed_on_where_the_client_permits_it() {
-    let nodes = Served::start_three().await;
+async fn timestamp_requests_are_forwarded_if_the_client_allows_it() {
+    let nodes = TestNode::start_three().await;
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut refused = 0;
-    // Leaders may change at any time: each node answers in the end, and one that refuses says why.
+    // The leader may change at any time. Each node must eventually respond, and any refusal must
+    // give the reason.
     for node in &nodes {
-        // Whom the header names does not matter, and nobody is called there.
+        // The address in the header is ignored, and is never contacted.
         while !matches!(
             timestamp(node, Some("http://127.0.0.1:1")).await,
             Ok(Some(_))
@@ -81,8 +82,8 @@ async fn timestamps_are_passed_on_where_the_client_permits_it() {
             assert!(Instant::now() < deadline, "no timestamp within 60 s");
         }
         if let Err(refusal) = timestamp(node, None).await {
-            let words = refusal.message();
-            assert!(words.contains("is not leader"), "{words}");
+            let text = refusal.message();
+            assert!(text.contains("is not leader"), "{text}");
             refused += 1;
         }
     }
@@ -93,8 +94,8 @@ async fn timestamps_are_passed_on_where_the_client_permits_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_name_the_leader_wherever_they_are_asked_for() {
-    let nodes = Served::start_three().await;
+async fn get_members_names_the_same_leader_on_every_node() {
+    let nodes = TestNode::start_three().await;
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let mut named = Vec::new();
@@ -116,8 +117,8 @@ async fn members_name_the_leader_wherever_they_are_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compressed_calls_are_read_and_answered_in_kind() {
-    let served = Served::start().await;
+async fn responses_are_compressed_only_for_compressed_requests() {
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let mut pd = PdClient::new(channel.clone())
         .send_compressed(Gzip)
@@ -132,12 +133,12 @@ async fn compressed_calls_are_read_and_answered_in_kind() {
         value: value.clone(),
         ..Default::default()
     };
-    let asks = TikvClient::new(channel.clone()).accept_compressed(Gzip);
-    let mut compresses = asks.clone().send_compressed(Gzip);
+    let accepts = TikvClient::new(channel.clone()).accept_compressed(Gzip);
+    let mut compresses = accepts.clone().send_compressed(Gzip);
     let written = compresses.raw_put(put).await.unwrap().into_inner();
     assert_eq!(written, RawPutResponse::default());
-    // Clients say that they could read a compressed answer, and mostly want none.
-    for (mut client, kind) in [(asks, None), (compresses, Some("gzip"))] {
+    // Clients advertise that they accept compressed responses even if they do not want them.
+    for (mut client, kind) in [(accepts, None), (compresses, Some("gzip"))] {
         let response = client.raw_get(get(&context)).await.unwrap();
         let encoding = response.metadata().get("grpc-encoding");
         assert_eq!(encoding.map(|kind| kind.to_str().unwrap()), kind);
@@ -148,7 +149,7 @@ async fn compressed_calls_are_read_and_answered_in_kind() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_header_of_another_cluster() {
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     let mut pd = PdClient::new(served.channel().await);
     let header = Some(RequestHeader {
         cluster_id: served.cluster_id ^ 1,
@@ -165,16 +166,16 @@ async fn bad_input_header_of_another_cluster() {
     ];
     for refusal in refusals {
         assert_eq!(refusal.code(), Code::FailedPrecondition);
-        let words = refusal.message();
-        assert!(words.contains("mismatch cluster id"), "{words}");
+        let text = refusal.message();
+        assert!(text.contains("mismatch cluster id"), "{text}");
     }
     served.stop().await;
 }
 
-/// What is left of a message that claims to be small is not read into memory.
+/// Decompression stops at the size limit, so the rest of the message is never held in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_compressed_message_that_grows_beyond_the_limit() {
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     let mut tikv = TikvClient::new(served.channel().await).send_compressed(Gzip);
     let limit = Config::default().server.max_message_size.bytes();
     let put = RawPutRequest {

@@ -1,10 +1,10 @@
-//! Calls that clients give up before the node has looked at them, as they do while it stands still.
+//! Tests of calls that clients cancel before the node reads them, as happens while it is stalled.
 
 use tokio::time::timeout;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -13,10 +13,10 @@ const GOAWAY: u8 = 7;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// POST, http and the path `/`, as places in HPACK's table (RFC 7541, appendix A).
+/// POST, http and the path `/`, as indexes into HPACK's static table (RFC 7541, appendix A).
 const HEAD: [u8; 3] = [0x83, 0x86, 0x84];
 
-/// A frame of HTTP/2 (RFC 9113, section 4.1).
+/// Encodes an HTTP/2 frame (RFC 9113, section 4.1).
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     let mut bytes = length[1..].to_vec();
@@ -26,7 +26,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Kind and stream of the next frame.
+/// Reads the next frame, and returns its type and stream ID.
 async fn next(socket: &mut TcpStream) -> (u8, u32) {
     let mut head = [0; 9];
     socket.read_exact(&mut head).await.unwrap();
@@ -39,11 +39,11 @@ async fn next(socket: &mut TcpStream) -> (u8, u32) {
     )
 }
 
-/// A node that stood still finds all at once what came meanwhile. Were the connection given up for it,
-/// all other calls on it would be lost, too.
+/// After a stall, a node reads all calls and their cancellations at once. Closing the connection
+/// because of them would fail all other calls on it.
 #[tokio::test]
-async fn calls_that_were_given_up_meanwhile_cost_no_connection() {
-    let served = Served::start().await;
+async fn burst_of_cancelled_calls_does_not_close_the_connection() {
+    let served = TestNode::start().await;
     let mut socket = TcpStream::connect(&served.address).await.unwrap();
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(SETTINGS, 0, 0, &[]));
@@ -56,32 +56,32 @@ async fn calls_that_were_given_up_meanwhile_cost_no_connection() {
     let last = 2 * calls + 1;
     bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, last, &HEAD));
     socket.write_all(&bytes).await.unwrap();
-    let answered = async {
+    let completed = async {
         loop {
             let (kind, stream) = next(&mut socket).await;
-            assert_ne!(kind, GOAWAY, "the connection was given up");
+            assert_ne!(kind, GOAWAY, "the node closed the connection");
             if (kind, stream) == (HEADERS, last) {
                 break;
             }
         }
     };
-    timeout(PATIENCE, answered).await.expect("an answer");
+    timeout(TIMEOUT, completed).await.expect("a response");
 }
 
-/// Whoever begins to say what HTTP/2 begins with and stops holds no place for long.
+/// A client that stops partway through the HTTP/2 preface does not hold a connection slot for long.
 #[tokio::test]
 async fn bad_input_connection_that_never_ends_its_preface_is_closed() {
-    let served = Served::start_with(Config::default()).await;
+    let served = TestNode::start_with(Config::default()).await;
     let mut sockets = Vec::new();
-    for said in [&b"P"[..], b"PRI * HTTP/2.0\r\n\r\nSM"] {
+    for partial in [&b"P"[..], b"PRI * HTTP/2.0\r\n\r\nSM"] {
         let mut socket = TcpStream::connect(&served.address).await.unwrap();
-        socket.write_all(said).await.unwrap();
+        socket.write_all(partial).await.unwrap();
         sockets.push(socket);
     }
     for mut socket in sockets {
         let mut response = Vec::new();
-        let ended = timeout(PATIENCE, socket.read_to_end(&mut response)).await;
-        // Closed, with or without a word.
+        let ended = timeout(TIMEOUT, socket.read_to_end(&mut response)).await;
+        // The node may close the connection cleanly or reset it.
         let _ = ended.expect("the node closes the connection");
     }
 }

@@ -1,4 +1,4 @@
-//! PD's safe-point calls, and the etcd calls of Go clients.
+//! Tests of PD's safe point calls, and of the etcd calls that Go clients make.
 
 use strata_proto::etcdserverpb::cluster_client::ClusterClient;
 use strata_proto::etcdserverpb::kv_client::KvClient;
@@ -8,11 +8,12 @@ use super::*;
 
 const HOUR: u64 = 3_600_000 << 18;
 
-/// A node that reports five times a second, and by itself collects only what is older than a minute.
-async fn start() -> (Served, PdClient<Channel>) {
+/// Starts a node with a GC life time of one minute. It reports GC progress five times a second, and
+/// collects newer versions only on request.
+async fn start() -> (TestNode, PdClient<Channel>) {
     let mut config = long_timeouts();
     config.gc.life_time = Duration::from_secs(60);
-    let served = Served::start_with(config).await;
+    let served = TestNode::start_with(config).await;
     let pd = PdClient::new(served.channel().await);
     (served, pd)
 }
@@ -44,7 +45,7 @@ async fn hold(
         .into_inner()
 }
 
-/// The state once a round has completed at this point or later.
+/// Waits until a GC round has completed at `point` or later, and returns the GC state.
 async fn collected_to(pd: &mut PdClient<Channel>, point: u64) -> GcState {
     until(async || {
         let response = pd.get_gc_state(GetGcStateRequest::default()).await;
@@ -86,7 +87,7 @@ async fn highest_requested_safe_point_is_returned_and_reached() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn advanced_safe_points_stop_at_a_service_and_name_it() {
+async fn advancing_stops_at_a_service_safe_point_and_names_it() {
     let (served, mut pd) = start().await;
     let (held, target) = (timestamp(&served).await, timestamp(&served).await);
     let service = UpdateServiceGcSafePointRequest {
@@ -144,7 +145,7 @@ async fn service_holds_the_safe_point_until_it_is_removed() {
     assert_eq!(request(&mut pd, wanted).await.new_safe_point, wanted);
     let state = collected_to(&mut pd, held).await;
     assert_eq!((state.txn_safe_point, state.gc_safe_point), (held, held));
-    // The caller learns from the minimum that it is too late.
+    // The returned minimum tells the caller that its safe point is too old.
     assert_eq!(
         hold(&mut pd, "late", held - 1, 3600).await.min_safe_point,
         held
@@ -160,7 +161,7 @@ async fn service_holds_the_safe_point_until_it_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_calls_name_the_members_and_the_safe_point() {
+async fn etcd_calls_return_the_members_and_the_safe_point() {
     let (served, mut pd) = start().await;
     let channel = served.channel().await;
     let members = ClusterClient::new(channel.clone())

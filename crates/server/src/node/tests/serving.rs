@@ -1,10 +1,10 @@
-//! A node starts, admits its peers, and serves one call of each kind.
+//! Tests that a node starts, admits its peers, and serves each kind of call.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_serves_raw_calls_over_a_socket() {
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let mut pd = PdClient::new(channel.clone());
     let mut tikv = TikvClient::new(channel);
@@ -38,7 +38,7 @@ async fn one_node_serves_raw_calls_over_a_socket() {
         (response.succeed, &response.previous_value[..]),
         (false, &b"v"[..])
     );
-    // Refusals are in the fields where clients look.
+    // Errors are returned in the fields that clients check.
     let mut wrong = put.clone();
     wrong.cf = "lock".to_owned();
     let response = tikv.raw_put(wrong).await.unwrap().into_inner();
@@ -60,8 +60,8 @@ async fn one_node_serves_raw_calls_over_a_socket() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_runs_the_writes_of_a_session_once() {
-    let served = Served::start().await;
+async fn one_node_executes_each_session_write_exactly_once() {
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let mut pd = PdClient::new(channel.clone());
     let mut tikv = TikvClient::new(channel.clone());
@@ -89,7 +89,7 @@ async fn one_node_runs_the_writes_of_a_session_once() {
             })),
         }),
     };
-    // Sent again, it is answered again and not executed again.
+    // A retry gets the same response and is not executed again.
     for _ in 0..2 {
         let response = clerk.execute(request.clone()).await.unwrap().into_inner();
         let executed = SessionAnswer {
@@ -107,7 +107,7 @@ async fn one_node_runs_the_writes_of_a_session_once() {
     };
     let response = tikv.raw_get(get).await.unwrap().into_inner();
     assert_eq!(&response.value[..], b"v");
-    // Refusals say what a client needs to go on.
+    // Errors carry the details that a client needs to continue.
     let session = |request: &mut ExecuteRequest, change: &dyn Fn(&mut SessionOperation)| {
         let command = request.command.as_mut().unwrap();
         change(command.session.as_mut().unwrap());
@@ -152,8 +152,8 @@ async fn one_node_runs_the_writes_of_a_session_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_answers_the_scheduler_calls() {
-    let served = Served::start().await;
+async fn one_node_serves_the_scheduler_calls() {
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let mut pd = PdClient::new(channel.clone());
     context(&mut pd, b"k").await;
@@ -223,13 +223,13 @@ async fn one_node_answers_the_scheduler_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_serves_pages_and_survives_strangers() {
-    let served = Served::start().await;
-    // Not HTTP at all, and HTTP/2 with a body that is no protobuf.
-    let mut stranger = TcpStream::connect(&served.address).await.unwrap();
-    stranger.write_all(&[0xff; 64]).await.unwrap();
+async fn one_node_serves_pages_after_a_garbage_connection() {
+    let served = TestNode::start().await;
+    // Send bytes that are not HTTP at all.
+    let mut garbage = TcpStream::connect(&served.address).await.unwrap();
+    garbage.write_all(&[0xff; 64]).await.unwrap();
     let mut response = Vec::new();
-    let _ = stranger.read_to_end(&mut response).await;
+    let _ = garbage.read_to_end(&mut response).await;
     let mut pd = PdClient::new(served.channel().await);
     context(&mut pd, b"k").await;
     for (path, holds) in [
@@ -250,10 +250,10 @@ async fn one_node_serves_pages_and_survives_strangers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_a_connection_that_says_nothing_is_closed() {
+async fn bad_input_silent_connection_is_closed() {
     let mut config = Config::default();
     config.transport.handshake_time = Duration::from_millis(100);
-    let served = Served::start_with(config).await;
+    let served = TestNode::start_with(config).await;
     let mut silent = TcpStream::connect(&served.address).await.unwrap();
     let closed = silent.read(&mut [0; 1]).await;
     assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
@@ -261,7 +261,7 @@ async fn bad_input_a_connection_that_says_nothing_is_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
+async fn three_nodes_admit_each_other_and_refuse_a_wiped_node() {
     let ids = [1, 2, 3];
     let mut ports = Vec::new();
     for _ in ids {
@@ -278,16 +278,17 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
         let dir = new_dir(&ids, id, id + 10);
-        nodes.push(Served::start_store(id, listener, addresses.clone(), dir).await);
+        nodes.push(TestNode::start_store(id, listener, addresses.clone(), dir).await);
     }
-    // Two of three stores would be a quorum; a new cluster waits for all of them.
-    page_holds(&nodes[0], "/healthz", "[3]").await;
+    // Two of three stores would be a quorum, but a new cluster waits for all of its stores.
+    wait_for_page(&nodes[0], "/healthz", "[3]").await;
     let dir = new_dir(&ids, 3, 13);
-    nodes.push(Served::start_store(3, third, addresses.clone(), dir).await);
+    nodes.push(TestNode::start_store(3, third, addresses.clone(), dir).await);
     for node in &nodes {
-        page_holds(node, "/healthz", "ok").await;
+        wait_for_page(node, "/healthz", "ok").await;
     }
-    // Every node answers, whoever leads, and a put at the leader is read there.
+    // Every node serves lookups, whichever is the leader, and a put at the region's leader
+    // succeeds.
     for node in &nodes {
         let mut pd = PdClient::new(node.channel().await);
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -304,20 +305,20 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
             let response = tikv.raw_put(put).await.map(tonic::Response::into_inner);
             match response {
                 Ok(response) if response.region_error.is_none() => break response,
-                // An election can come between the lookup and the put.
+                // An election may happen between the lookup and the put.
                 failed => assert!(Instant::now() < deadline, "{failed:?}"),
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         };
         assert_eq!(response, RawPutResponse::default());
     }
-    // Store 3 comes back with an empty folder, so with another incarnation.
+    // Store 3 restarts with an empty data directory, and therefore a new incarnation.
     nodes.pop().unwrap().stop().await;
     let third = TcpListener::from_std(reserved).unwrap();
     let wiped = new_dir(&ids, 3, 99);
-    nodes.push(Served::start_store(3, third, addresses.clone(), wiped).await);
+    nodes.push(TestNode::start_store(3, third, addresses.clone(), wiped).await);
     let wiped_waits = "waiting for stores [1, 2]";
-    page_holds(&nodes[2], "/healthz", wiped_waits).await;
+    wait_for_page(&nodes[2], "/healthz", wiped_waits).await;
     let mut pd = PdClient::new(nodes[0].channel().await);
     // The scheduler may name store 3 until the new leader has reported.
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -325,14 +326,14 @@ async fn three_nodes_admit_each_other_and_refuse_one_that_lost_its_folder() {
         assert!(Instant::now() < deadline, "store 3 is still the leader");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    page_holds(&nodes[2], "/healthz", wiped_waits).await;
+    wait_for_page(&nodes[2], "/healthz", wiped_waits).await;
     for node in nodes {
         node.stop().await;
     }
 }
 
 #[tokio::test]
-async fn a_taken_port_is_one_clear_line() {
+async fn port_in_use_is_reported_in_one_line() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let error = listener::bind(&address).await.unwrap_err();

@@ -1,8 +1,9 @@
-//! Streams of snapshots to a running node, wrong in any frame behind a right greeting.
+//! Sends snapshot streams to a running node, each with a valid handshake and corrupted later
+//! frames.
 //!
-//! The node is store 1 of three; the others are this test. Whatever comes in place of a frame,
-//! the stream ends in time, the node goes on, and what is really a snapshot it takes and
-//! installs.
+//! The node is store 1 of three, and the test acts as the other stores. Whatever replaces a frame,
+//! the stream must end in time and the node must keep running. Finally, it must accept and install
+//! a valid snapshot.
 
 use std::time::Duration;
 
@@ -24,11 +25,11 @@ use tonic::{Request, Status};
 use super::fuzz::Raw;
 use super::*;
 
-/// Streams of a run; `FUZZ_CASES` gives another number.
+/// Number of streams per run, unless `FUZZ_CASES` overrides it.
 const STREAMS: u64 = 250;
-/// Time after which a stream hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Time that a test lets a stream without an end stand.
+/// A stream that takes this long is considered hung.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the test keeps a stream open without sending anything.
 const SILENCE: Duration = Duration::from_millis(30);
 const CHUNK_BYTES: usize = 4 << 10;
 const CHUNKS: u64 = 6;
@@ -36,7 +37,7 @@ const TERM: u64 = 6;
 const INDEX: u64 = 17;
 const SENDER: u64 = 2;
 
-/// A snapshot of a region at a later index, as its leader would make it.
+/// Generates a snapshot of `region` at a later index, as its leader would.
 fn snapshot(region: &Region) -> SnapshotRef<MemFiles> {
     let kv = MemEngine::new_pair().kv;
     let mut batch = WriteBatch::new();
@@ -65,7 +66,7 @@ fn snapshot(region: &Region) -> SnapshotRef<MemFiles> {
     }
 }
 
-/// All frames of a right stream but the greeting.
+/// Returns the frames of a valid stream, except the handshake.
 fn frames(snapshot: &SnapshotRef<MemFiles>) -> Vec<SnapshotFrame> {
     let region = snapshot.region();
     let peer_on = |store_id| -> Peer {
@@ -104,11 +105,11 @@ fn frames(snapshot: &SnapshotRef<MemFiles>) -> Vec<SnapshotFrame> {
     frames.into_iter().map(frame).collect()
 }
 
-/// A stream with one to three faults: a frame is damaged, missing, twice, elsewhere, another
-/// stream's, or the last.
-fn damaged(mutator: &mut Mutator, right: &[SnapshotFrame], other: &[SnapshotFrame]) -> Vec<Bytes> {
+/// Returns a stream with one to three faults. A frame is corrupted, dropped, duplicated, reordered
+/// or taken from another stream, or the stream is truncated.
+fn damaged(mutator: &mut Mutator, valid: &[SnapshotFrame], other: &[SnapshotFrame]) -> Vec<Bytes> {
     let encode = |frame: &SnapshotFrame| frame.encode_to_vec();
-    let mut stream: Vec<Vec<u8>> = right.iter().map(encode).collect();
+    let mut stream: Vec<Vec<u8>> = valid.iter().map(encode).collect();
     for _ in 0..1 + mutator.number() % 3 {
         let at = mutator.number() as usize % stream.len().max(1);
         if stream.is_empty() {
@@ -131,10 +132,10 @@ fn damaged(mutator: &mut Mutator, right: &[SnapshotFrame], other: &[SnapshotFram
     stream.into_iter().map(Bytes::from).collect()
 }
 
-/// The last answer to a stream, if there was one before it ended or fell silent.
-async fn send(served: &Served, stream: Vec<Bytes>, goes_on: bool) -> Option<Reply> {
+/// Sends a stream, and returns the node's last reply, if any.
+async fn send(served: &TestNode, stream: Vec<Bytes>, stays_open: bool) -> Option<Reply> {
     let mut grpc = Grpc::new(served.channel().await);
-    grpc.ready().await.expect("the node goes on");
+    grpc.ready().await.expect("the node keeps running");
     let hello = StoreHello {
         cluster_id: served.cluster_id,
         store_id: SENDER,
@@ -157,13 +158,13 @@ async fn send(served: &Served, stream: Vec<Bytes>, goes_on: bool) -> Option<Repl
                 return;
             }
         }
-        if goes_on {
+        if stays_open {
             tokio::time::sleep(SILENCE).await;
         }
     });
     let path = PathAndQuery::from_static("/stratapb.StoreTransport/SendSnapshot");
     let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
-    let answered: Result<Option<Reply>, Status> = async {
+    let last_reply: Result<Option<Reply>, Status> = async {
         let responses = grpc.streaming(Request::new(outgoing), path, Raw).await?;
         let mut responses = responses.into_inner();
         let mut last = None;
@@ -175,30 +176,30 @@ async fn send(served: &Served, stream: Vec<Bytes>, goes_on: bool) -> Option<Repl
     }
     .await;
     feeding.abort();
-    answered.expect("the greeting is right")
+    last_reply.expect("the handshake is valid")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fuzz_streams_of_snapshots_to_a_node() {
+async fn fuzz_snapshot_streams_to_a_node() {
     let before = panics();
     let (listener, address) = port().await;
-    let nobody = "127.0.0.1:1".to_owned();
-    let addresses = BTreeMap::from([(1, address), (2, nobody.clone()), (3, nobody)]);
+    let unreachable = "127.0.0.1:1".to_owned();
+    let addresses = BTreeMap::from([(1, address), (2, unreachable.clone()), (3, unreachable)]);
     let mut dir = new_dir(&[1, 2, 3], 1, 21);
     dir.ident.admitted = true;
     let layout = dir.layout.clone();
-    let served = Served::start_store(1, listener, addresses, dir).await;
+    let served = TestNode::start_store(1, listener, addresses, dir).await;
     let of_region = |id: u64| frames(&snapshot(layout.iter().find(|one| one.id == id).unwrap()));
-    let (right, other) = (of_region(2), of_region(3));
-    assert!(right.len() > 4, "{} frames", right.len());
+    let (valid, other) = (of_region(2), of_region(3));
+    assert!(valid.len() > 4, "{} frames", valid.len());
 
     let mut refused = 0;
     let seeds = strata_fuzz::seeds("streams of snapshots", STREAMS);
     for seed in seeds {
         let mutator = &mut Mutator::new(seed);
-        let stream = damaged(mutator, &right, &other);
+        let stream = damaged(mutator, &valid, &other);
         let sent = send(&served, stream, mutator.one_in(4));
-        let ended = tokio::time::timeout(PATIENCE, sent).await;
+        let ended = tokio::time::timeout(TIMEOUT, sent).await;
         let last = ended.unwrap_or_else(|_| panic!("no end; repeat it with FUZZ_SEED={seed}"));
         if let Some(Reply::Refused(refusal)) = last {
             refused += 1;
@@ -209,8 +210,8 @@ async fn fuzz_streams_of_snapshots_to_a_node() {
     if strata_fuzz::is_whole_run() {
         assert!(refused > 100, "{refused} refused");
     }
-    // A stream that ends may leave its slot a moment later.
-    let deadline = Instant::now() + PATIENCE;
+    // A stream may release its slot shortly after it ends.
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let stream = other.iter().map(|frame| frame.encode_to_vec().into());
         match send(&served, stream.collect(), false).await {
@@ -219,7 +220,7 @@ async fn fuzz_streams_of_snapshots_to_a_node() {
         }
         tokio::time::sleep(SILENCE).await;
     }
-    page_holds(
+    wait_for_page(
         &served,
         "/debug/regions/3",
         &format!("\"applied_index\":{INDEX}"),

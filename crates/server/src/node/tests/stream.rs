@@ -1,4 +1,4 @@
-//! The stream of raft messages of a node whose other store is this test.
+//! Tests of a node's Raft message streams, in which the test acts as the other store.
 
 use prost::Message as _;
 use strata_fuzz::Mutator;
@@ -14,7 +14,7 @@ use crate::transport::{
     EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// One end of a stream.
@@ -32,47 +32,53 @@ impl End {
 
     async fn next(&mut self) -> Result<Bytes, FrameError> {
         let next = self.frames.next(FRAME_BYTES_MAX);
-        timeout(PATIENCE, next).await.expect("a frame or an end")
+        timeout(TIMEOUT, next).await.expect("a frame or an end")
     }
 
-    async fn say(&mut self, bytes: &[u8]) {
+    async fn send(&mut self, bytes: &[u8]) {
         self.socket.write_all(bytes).await.unwrap();
     }
 
-    /// Skips what is no ping.
+    /// Reads frames until a ping arrives.
     async fn ping(&mut self) {
-        while !self.next().await.expect("the node goes on").is_empty() {}
+        while !self
+            .next()
+            .await
+            .expect("the node keeps running")
+            .is_empty()
+        {}
     }
 }
 
-/// Store 1 of two, and where it looks for store 2.
-async fn with_other_store() -> (Served, TcpListener) {
+/// Starts store 1 of two, and returns it with a listener at the address of store 2.
+async fn with_other_store() -> (TestNode, TcpListener) {
     let (listener, address) = port().await;
     let (other, other_address) = port().await;
     let addresses = BTreeMap::from([(1, address), (2, other_address)]);
     let dir = new_dir(&[1, 2], 1, 7);
     let mut config = stable_connections();
-    // Short enough to wait for pings, long enough to answer one after a stall.
+    // Short enough for tests to wait for pings, and long enough to respond to one after a stall.
     config.transport.keepalive = Duration::from_secs(3);
     (
-        Served::start_configured(1, listener, addresses, dir, config).await,
+        TestNode::start_configured(1, listener, addresses, dir, config).await,
         other,
     )
 }
 
-/// Takes the node's next stream in and answers its greeting, as a store of the first release does.
+/// Accepts the node's next stream and responds to its handshake without a wall clock, like a store
+/// of the first release.
 async fn accept(listener: &TcpListener, refusal: &str) -> End {
-    accept_telling(listener, refusal, 0).await
+    accept_with_clock(listener, refusal, 0).await
 }
 
-/// As above, with the wall clock of the store that answers.
-async fn accept_telling(listener: &TcpListener, refusal: &str, wall_ms: u64) -> End {
+/// Like `accept`, but the response carries the wall clock `wall_ms`.
+async fn accept_with_clock(listener: &TcpListener, refusal: &str, wall_ms: u64) -> End {
     let mut end = loop {
-        let accepted = timeout(PATIENCE, listener.accept()).await;
+        let accepted = timeout(TIMEOUT, listener.accept()).await;
         let (stream, _) = accepted.expect("the node connects").unwrap();
         let mut end = End::new(stream);
-        // The node's calls come over HTTP/2, on connections of their own.
-        if timeout(PATIENCE, end.frames.preface())
+        // Skip the node's gRPC calls, which use their own HTTP/2 connections.
+        if timeout(TIMEOUT, end.frames.preface())
             .await
             .unwrap()
             .is_ok()
@@ -94,17 +100,17 @@ async fn accept_telling(listener: &TcpListener, refusal: &str, wall_ms: u64) -> 
             ..StoreReply::default()
         },
     );
-    end.say(&reply).await;
+    end.send(&reply).await;
     end
 }
 
-/// Opens a stream to the node in the name of store 2.
-async fn greet(served: &Served, keepalive_ms: u64) -> End {
-    greet_telling(served, keepalive_ms, 0).await
+/// Opens a stream to the node as store 2.
+async fn connect(served: &TestNode, keepalive_ms: u64) -> End {
+    connect_with_clock(served, keepalive_ms, 0).await
 }
 
-/// As above, with the wall clock of store 2.
-async fn greet_telling(served: &Served, keepalive_ms: u64, wall_ms: u64) -> End {
+/// Like `connect`, but the handshake carries the wall clock `wall_ms`.
+async fn connect_with_clock(served: &TestNode, keepalive_ms: u64, wall_ms: u64) -> End {
     let hello = StoreHello {
         cluster_id: served.cluster_id,
         store_id: 2,
@@ -118,9 +124,9 @@ async fn greet_telling(served: &Served, keepalive_ms: u64, wall_ms: u64) -> End 
         ..StoreHello::default()
     };
     let mut end = End::new(TcpStream::connect(&served.address).await.unwrap());
-    let mut greeting = PREFACE.to_vec();
-    put_frame(&mut greeting, &hello);
-    end.say(&greeting).await;
+    let mut handshake = PREFACE.to_vec();
+    put_frame(&mut handshake, &hello);
+    end.send(&handshake).await;
     let reply = StoreReply::decode(end.next().await.unwrap()).unwrap();
     assert_eq!((reply.store_id, reply.incarnation), (1, 7));
     assert_eq!(reply.refusal, "");
@@ -128,15 +134,15 @@ async fn greet_telling(served: &Served, keepalive_ms: u64, wall_ms: u64) -> End 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_whose_pings_are_not_answered_is_opened_again() {
+async fn stream_is_reopened_if_pings_get_no_response() {
     let (served, listener) = with_other_store().await;
     let mut end = accept(&listener, "").await;
     for _ in 0..2 {
         end.ping().await;
-        end.say(&EMPTY_FRAME).await;
+        end.send(&EMPTY_FRAME).await;
     }
     end.ping().await;
-    // No answer: the node closes, and connects anew.
+    // Without a pong, the node closes the stream and reconnects.
     while end.next().await.is_ok() {}
     let mut end = accept(&listener, "").await;
     end.ping().await;
@@ -145,31 +151,31 @@ async fn a_stream_whose_pings_are_not_answered_is_opened_again() {
     served.stop().await;
 }
 
-/// Pings tell the wall clock to a store that takes it, and no other.
+/// Pings carry the wall clock only if the receiving store supports that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stores_tell_each_other_their_wall_clocks() {
+async fn stores_exchange_their_wall_clocks() {
     const HOUR_MS: u64 = 3_600_000;
     let (served, listener) = with_other_store().await;
-    let told = |page: String| {
+    let ahead_ms = |page: String| {
         let (_, body) = page.split_once("\r\n\r\n").unwrap();
         let page: serde_json::Value = serde_json::from_str(body).unwrap();
         page["wall_clock"]["ahead_ms"].as_i64()
     };
-    assert_eq!(told(served.get_page("/status").await), None);
+    assert_eq!(ahead_ms(served.get_page("/status").await), None);
     let began_ms = wall_clock_ms();
-    let mut end = greet_telling(&served, 60_000, began_ms - HOUR_MS).await;
-    let ahead = told(served.get_page("/status").await).unwrap();
+    let mut end = connect_with_clock(&served, 60_000, began_ms - HOUR_MS).await;
+    let ahead = ahead_ms(served.get_page("/status").await).unwrap();
     let hour = HOUR_MS as i64;
     assert!((hour - 1_000..2 * hour).contains(&ahead), "{ahead}");
     let mut ping = Vec::new();
     let wall_ms = Some(began_ms + 2 * HOUR_MS);
     Ping { wall_ms }.put(&mut ping);
-    end.say(&ping).await;
-    assert!(end.next().await.unwrap().is_empty(), "the ping's answer");
-    let ahead = told(served.get_page("/status").await).unwrap();
+    end.send(&ping).await;
+    assert!(end.next().await.unwrap().is_empty(), "expected a pong");
+    let ahead = ahead_ms(served.get_page("/status").await).unwrap();
     assert!((-2 * hour - 1_000..-hour).contains(&ahead), "{ahead}");
 
-    let mut end = accept_telling(&listener, "", 1).await;
+    let mut end = accept_with_clock(&listener, "", 1).await;
     let ping = loop {
         let frame = end.next().await.unwrap();
         if let Some(ping) = Ping::of_frame(&frame) {
@@ -182,7 +188,7 @@ async fn stores_tell_each_other_their_wall_clocks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_store_asks_again() {
+async fn refused_store_retries_the_handshake() {
     let (served, listener) = with_other_store().await;
     for _ in 0..3 {
         let mut end = accept(&listener, "not this one").await;
@@ -192,25 +198,25 @@ async fn a_refused_store_asks_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_a_store_that_says_what_no_store_says() {
+async fn bad_input_stray_messages_and_corrupt_frames_from_a_store() {
     let (served, _listener) = with_other_store().await;
-    let mut end = greet(&served, 60_000).await;
-    // A message that is not for this store is dropped; the stream stays.
+    let mut end = connect(&served, 60_000).await;
+    // A message that is not for this store is dropped, but the stream stays open.
     let stray = RaftMessage::default();
     let bytes = stray.encoded_len();
-    let mut said = Vec::new();
-    put_messages(&mut said, &[(stray, bytes)]);
-    said.extend_from_slice(&EMPTY_FRAME);
-    end.say(&said).await;
-    assert!(end.next().await.unwrap().is_empty(), "the ping's answer");
-    page_holds(&served, "/metrics", "strata_transport_refused_total 1").await;
+    let mut frames = Vec::new();
+    put_messages(&mut frames, &[(stray, bytes)]);
+    frames.extend_from_slice(&EMPTY_FRAME);
+    end.send(&frames).await;
+    assert!(end.next().await.unwrap().is_empty(), "expected a pong");
+    wait_for_page(&served, "/metrics", "strata_transport_refused_total 1").await;
     for damaged in [
         &b"\x03\0\0\0\x05ab"[..],
         b"\xff\xff\xff\xff",
         b"\x01\0\0\0\xff",
     ] {
-        let mut end = greet(&served, 60_000).await;
-        end.say(damaged).await;
+        let mut end = connect(&served, 60_000).await;
+        end.send(damaged).await;
         let ended = end.next().await;
         assert!(
             matches!(ended, Err(FrameError::Closed | FrameError::Failed(_))),
@@ -221,17 +227,17 @@ async fn bad_input_a_store_that_says_what_no_store_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_says_words_while_a_large_frame_comes_slowly_and_ends_a_silent_stream() {
+async fn node_sends_pongs_during_a_slow_frame_and_closes_a_silent_stream() {
     let (served, _listener) = with_other_store().await;
-    let mut end = greet(&served, 1_000).await;
-    end.say(&1_000_000_u32.to_le_bytes()).await;
+    let mut end = connect(&served, 1_000).await;
+    end.send(&1_000_000_u32.to_le_bytes()).await;
     for _ in 0..3 {
-        // Much less than a frame, and a word for it all the same.
-        end.say(&[0; 100]).await;
+        // The node sends a pong even though only a small part of the frame has arrived.
+        end.send(&[0; 100]).await;
         assert!(end.next().await.unwrap().is_empty());
     }
     let mut ended = end.next().await;
-    // After a stall, the greeting and the frame's length may each have had a pong of their own.
+    // After a stall, the handshake and the frame's length may each have triggered an extra pong.
     let extra_pongs = if is_soak() { 0 } else { 2 };
     for _ in 0..extra_pongs {
         if ended.as_ref().is_ok_and(Bytes::is_empty) {
@@ -240,14 +246,14 @@ async fn a_node_says_words_while_a_large_frame_comes_slowly_and_ends_a_silent_st
     }
     assert!(
         ended.is_err(),
-        "nothing came for five times a second: {ended:?}"
+        "five silent keepalive intervals close the stream: {ended:?}"
     );
     served.stop().await;
 }
 
-/// Damaged frames of a store that was accepted: the stream ends or goes on, the node serves.
+/// Corrupted frames from an accepted store may close its stream, but the node keeps serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fuzz_streams_of_a_store_that_was_accepted() {
+async fn fuzz_streams_from_an_accepted_store() {
     let before = panics();
     let (served, _listener) = with_other_store().await;
     let peer = |store_id| Peer {
@@ -256,7 +262,7 @@ async fn fuzz_streams_of_a_store_that_was_accepted() {
         ..Peer::default()
     };
     let message = RaftMessage {
-        // No region of this cluster.
+        // This region does not exist.
         region_id: 4711,
         from_peer: Some(peer(2)),
         to_peer: Some(peer(1)),
@@ -268,16 +274,16 @@ async fn fuzz_streams_of_a_store_that_was_accepted() {
     good.extend_from_slice(&EMPTY_FRAME);
     for seed in strata_fuzz::seeds("streams of an accepted store", 200) {
         let mutator = &mut Mutator::new(seed);
-        let mut end = greet(&served, 60_000).await;
-        // The node may end the stream before all was said.
+        let mut end = connect(&served, 60_000).await;
+        // The node may close the stream before all bytes are written.
         let _ = end.socket.write_all(&good).await;
         let _ = end.socket.write_all(&mutator.bytes(&good)).await;
         let _ = end.socket.shutdown().await;
         while end.next().await.is_ok() {}
         assert_eq!(panics(), before, "seed {seed}");
     }
-    let mut end = greet(&served, 60_000).await;
-    end.say(&good).await;
-    assert!(end.next().await.unwrap().is_empty(), "the ping's answer");
+    let mut end = connect(&served, 60_000).await;
+    end.send(&good).await;
+    assert!(end.next().await.unwrap().is_empty(), "expected a pong");
     served.stop().await;
 }

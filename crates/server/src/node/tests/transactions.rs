@@ -1,13 +1,14 @@
-//! Transactional calls over a real socket: where they are served, and the decision about API v1.
+//! Tests of transactional calls over a real socket: which replicas serve them, and how the API v1
+//! mode is decided.
 
 use strata_proto::stratapb::{SetApiV1Request, Version1Use};
 
 use super::*;
 
-/// Its plain and encoded forms are in the same region.
+/// A key whose plain and encoded forms are in the same region.
 const KEY: Bytes = Bytes::from_static(b"k");
 
-/// Locks [`KEY`] for a put.
+/// Builds a prewrite that locks [`KEY`] for a put.
 pub(super) fn prewrite(context: &Context, start_version: u64) -> PrewriteRequest {
     PrewriteRequest {
         context: Some(context.clone()),
@@ -23,7 +24,7 @@ pub(super) fn prewrite(context: &Context, start_version: u64) -> PrewriteRequest
     }
 }
 
-/// Reads [`KEY`].
+/// Builds a read of [`KEY`].
 pub(super) fn get(context: &Context, version: u64) -> GetRequest {
     GetRequest {
         context: Some(context.clone()),
@@ -33,8 +34,8 @@ pub(super) fn get(context: &Context, version: u64) -> GetRequest {
     }
 }
 
-/// Returns the node's refusal, if any.
-pub(super) async fn set_api_v1(served: &Served, api_v1: Version1Use) -> Option<String> {
+/// Requests an API v1 mode, and returns the node's error message if it refuses.
+pub(super) async fn set_api_v1(served: &TestNode, api_v1: Version1Use) -> Option<String> {
     let mut tools = StrataClient::new(served.channel().await);
     until(async || {
         match tools
@@ -54,8 +55,8 @@ pub(super) async fn set_api_v1(served: &Served, api_v1: Version1Use) -> Option<S
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stale_reads_are_not_ready_and_the_store_has_no_safe_timestamp() {
-    let served = Served::start().await;
+async fn stale_reads_get_data_is_not_ready_and_safe_ts_is_zero() {
+    let served = TestNode::start().await;
     let channel = served.channel().await;
     let context = Context {
         stale_read: true,
@@ -74,8 +75,8 @@ async fn stale_reads_are_not_ready_and_the_store_has_no_safe_timestamp() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_read_at_a_follower_is_sent_to_the_leader() {
-    let nodes = Served::start_three().await;
+async fn replica_read_at_a_follower_is_redirected_to_the_leader() {
+    let nodes = TestNode::start_three().await;
     let mut pd = PdClient::new(nodes[0].channel().await);
     // Leaders may change at any point; only a follower that serves the read is a failure.
     until(async || {
@@ -116,7 +117,7 @@ async fn replica_read_at_a_follower_is_sent_to_the_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_api_v1_is_decided_once_and_raw_refuses_transactions() {
-    let served = Served::start().await;
+    let served = TestNode::start().await;
     assert!(
         set_api_v1(&served, Version1Use::Undecided)
             .await
@@ -148,8 +149,8 @@ async fn bad_input_api_v1_is_decided_once_and_raw_refuses_transactions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_prewrite_is_aborted_and_locks_nothing() {
-    let served = Served::start().await;
+async fn bad_input_invalid_prewrite_is_aborted_and_locks_nothing() {
+    let served = TestNode::start().await;
     assert_eq!(set_api_v1(&served, Version1Use::Transactional).await, None);
     let channel = served.channel().await;
     let context = context(&mut PdClient::new(channel.clone()), b"k").await;
@@ -180,7 +181,7 @@ async fn bad_input_prewrite_is_aborted_and_locks_nothing() {
             "not an API v2",
         ),
     ];
-    for (change, words) in cases {
+    for (change, expected) in cases {
         let mut request = prewrite(&context, now);
         change(&mut request);
         let errors = until(async || {
@@ -193,8 +194,8 @@ async fn bad_input_prewrite_is_aborted_and_locks_nothing() {
         });
         let errors = errors.await;
         assert!(
-            errors.len() == 1 && errors[0].abort.contains(words),
-            "{words}: {errors:?}"
+            errors.len() == 1 && errors[0].abort.contains(expected),
+            "{expected}: {errors:?}"
         );
     }
     let response = tikv

@@ -1,10 +1,11 @@
-//! How long the messages of a stream may have been buffered behind others that needed memory.
+//! Estimates how long a stream's messages may have been buffered while earlier ones waited for
+//! memory.
 //!
-//! The node sees a message only when it has read the ones before it. By then the message may have been in the
-//! stream's HTTP/2 window through several waits, each of them short.
+//! The node sees a message only after reading the ones before it. By then, the message may have sat
+//! in the stream's HTTP/2 window through several short waits.
 //!
-//! `framing` records every message that it reads, and checks the age before it accepts the next one. Time that a
-//! message spends in the client's own buffers is not visible here.
+//! `framing` records every message that it reads, and checks the age before it accepts the next
+//! one. Time that a message spends in the client's own buffers is not visible here.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -13,8 +14,8 @@ pub(super) struct Backlog {
     window: u64,
     /// Bytes read so far.
     position: u64,
-    /// The end of each message that needed memory within the last window, and since when it has held up the stream.
-    /// Such messages are large, so a window has at most 128 of them.
+    /// For each message within the last window that needed memory: its end position, and when it
+    /// began to block the stream. Such messages are large, so a window has at most 128 of them.
     holds: VecDeque<(u64, Instant)>,
 }
 
@@ -27,7 +28,7 @@ impl Backlog {
         }
     }
 
-    /// The node has read all that it has received.
+    /// Resets the backlog, because the node has read everything that it has received.
     pub(super) fn clear(&mut self) {
         self.holds.clear();
     }
@@ -41,13 +42,14 @@ impl Backlog {
             self.holds.pop_front();
         }
         if let Some(arrived) = arrived {
-            // Nothing is received behind a message that fills the window until it has been read.
+            // A message that fills the window prevents later ones from arriving until it has been
+            // read.
             let since = if bytes < self.window { arrived } else { now };
             self.holds.push_back((self.position, since));
         }
     }
 
-    /// The longest that the next message can have been held up.
+    /// Returns an upper bound on how long the next message has been delayed.
     pub(super) fn age(&self, now: Instant) -> Duration {
         let oldest = self.holds.front();
         oldest.map_or(Duration::ZERO, |(_, since)| now - *since)
@@ -59,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_add_up_within_a_window_until_the_node_catches_up() {
+    fn backlog_age_accumulates_until_the_node_catches_up() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut backlog = Backlog::new(100);
@@ -71,7 +73,7 @@ mod tests {
         assert_eq!(age_after(40, Some(50), 59), 9);
         assert_eq!(age_after(40, Some(59), 68), 18);
         assert_eq!(age_after(59, None, 69), 19);
-        // The next message did not fit the window during the first wait.
+        // The next message is outside the window of the first wait, so that wait no longer counts.
         assert_eq!(age_after(1, None, 70), 11);
         assert_eq!(age_after(100, Some(70), 79), 0);
         assert_eq!(backlog.age(at(85)).as_secs(), 6);

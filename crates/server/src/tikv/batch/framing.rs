@@ -1,9 +1,10 @@
 //! Reads and writes the messages of a `BatchCommands` stream.
 //!
-//! tonic would read a message before its memory is reserved, hold it twice while decoding it, and keep buffers of
-//! the size of the largest request and response for as long as the stream lasts.
+//! tonic would read a message before its memory is reserved, hold it twice while decoding it, and
+//! keep buffers of the size of the largest request and response for as long as the stream lasts.
 //!
-//! Compressed and large messages are decoded and encoded off the network threads. The commands run on them.
+//! Compressed and large messages are decoded and encoded off the network threads. The commands
+//! themselves run on the network threads.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ const GZIP: &str = "gzip";
 pub(super) struct Received {
     pub(super) message: BatchCommandsRequest,
     pub(super) memory: Option<Reservation>,
-    /// When its first bytes were seen.
+    /// When the message's first bytes were read.
     pub(super) arrived: Instant,
 }
 
@@ -145,7 +146,7 @@ impl Reader {
             message = self.read_plain(prefix.length).await?;
         }
         if is_late {
-            // The messages behind this one may have waited as long.
+            // Later messages may have waited just as long, so end the whole stream.
             return Err(Status::unavailable(
                 "server is busy: the stream has waited too long for the memory for requests",
             ));
@@ -163,7 +164,8 @@ impl Reader {
         Ok(Some((received, self)))
     }
 
-    /// Owns the reader meanwhile, so that another thread can run it.
+    /// Reads a message. Takes ownership of the reader, so that the future can run on another
+    /// thread.
     async fn read_owned(
         mut self,
         prefix: Prefix,
@@ -212,7 +214,7 @@ impl Reader {
     }
 }
 
-/// Decodes what is written to it, up to a limit.
+/// A writer that decodes decompressed bytes, up to a size limit.
 struct Decompressed {
     decoder: BatchDecoder,
     bytes: usize,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{Sleep, sleep};
 
-/// Writes in the order in which they came. All have the same timeout, so one timer serves them all.
+/// Pending writes in order of arrival. All have the same timeout, so one timer is enough.
 pub(super) struct LateWrites {
     writes: VecDeque<Write>,
     timer: Pin<Box<Sleep>>,
@@ -28,7 +28,7 @@ impl LateWrites {
         }
     }
 
-    /// Adds a write; its `order` is above that of all before it.
+    /// Adds a write. `order` must be greater than that of all earlier writes.
     pub(super) fn add(&mut self, id: u64, order: u64, until: Instant) {
         if let Some(last) = self.writes.back() {
             assert!(
@@ -40,8 +40,9 @@ impl LateWrites {
         self.writes.push_back(Write { id, order, until });
     }
 
-    /// Removes the writes whose time is over and returns their ids. Those that are answered by now, for
-    /// which `waits(id, order)` is false, are dropped. The task is woken when the next write may be late.
+    /// Removes the writes that have timed out, and returns their IDs. Completed writes, for which
+    /// `waits(id, order)` is false, are discarded. The task is woken when the next write may time
+    /// out.
     pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -57,7 +58,7 @@ impl LateWrites {
                 break;
             }
             if Instant::now() < write.until {
-                // Set for an earlier one.
+                // The timer was set for an earlier write.
                 self.timer.as_mut().reset(write.until.into());
                 continue;
             }
@@ -74,7 +75,7 @@ mod tests {
     use futures::task::noop_waker;
 
     #[tokio::test]
-    async fn writes_are_late_in_their_order_and_those_that_are_answered_never() {
+    async fn writes_time_out_in_order_unless_they_have_completed() {
         let mut writes = LateWrites::new();
         let (waker, now) = (noop_waker(), Instant::now());
         let context = &mut Context::from_waker(&waker);
@@ -82,11 +83,11 @@ mod tests {
         writes.add(2, 1, now);
         writes.add(3, 2, now);
         writes.add(4, 3, now + Duration::from_secs(3600));
-        // The timer's first turn.
+        // Let the timer fire for the first time.
         tokio::time::sleep(Duration::from_millis(2)).await;
         assert_eq!(writes.take(context, |id, _| id != 2), [1, 3]);
         assert!(writes.take(context, |_, _| true).is_empty());
-        // Answered, and its id is in use again.
+        // The last write has completed, and its ID has been reused.
         assert!(writes.take(context, |_, order| order != 3).is_empty());
         assert!(writes.writes.is_empty());
     }

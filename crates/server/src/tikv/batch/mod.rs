@@ -1,24 +1,27 @@
-//! `BatchCommands`: many calls in one stream. Go clients send nearly everything this way.
+//! `BatchCommands`, which multiplexes many calls over one stream. Go clients use it for nearly
+//! everything.
 //!
-//! Take    The commands of a message are started in order: a raw write goes to its region's shard, any other
-//!         command gets a task of its own. None waits for another, unless the message exceeds the memory for
-//!         requests: the regions would refuse most of its writes as busy. Raft gets a turn after every
-//!         [`SLICE_COMMANDS`].
-//! Answer  All answers that are ready when the stream is polled go out in one message.
-//! End     The end of the stream cancels commands that are not proposed yet, as a unary call ends with its
-//!         client: the client repeats its puts on the next stream, and an old put must not overwrite a
-//!         newer one.
+//! The commands of a message are started in order. A raw write goes to its region's shard, and any
+//! other command gets its own task. Commands do not wait for each other unless the message exceeds
+//! the request budget, in which case the regions would reject most of its writes as busy. The
+//! stream yields to Raft after every [`SLICE_COMMANDS`] commands. All responses that are ready when
+//! the stream is polled are sent in one message.
+//!
+//! When the stream ends, commands that have not been proposed are cancelled, like a unary call
+//! whose client disconnects. The client retries its puts on the next stream, and an old put must
+//! not overwrite a newer one.
 //!
 //! Invariants
-//! * Each command has exactly one answer, unless the stream ends with an error.
+//! * Each command gets exactly one response, unless the stream ends with an error.
 //! * No command of an invalid message is started.
 //!
-//! Bounds  The stream is polled only when there is room to send, so the server stops reading from a client
-//!         that does not read its answers. Commands under way are bounded by [`COMMANDS_MAX`] and
-//!         [`BYTES_MAX`], a message by the same before it is decoded.
+//! The stream is polled only when there is capacity to send, so the server stops reading from a
+//! client that does not read its responses. [`COMMANDS_MAX`] and [`BYTES_MAX`] bound the commands
+//! in flight, and also each message before it is decoded.
 //!
-//! Elsewhere: what each call asks and answers (`tikv::raw_calls`, `tikv::txn_calls`), answers that wait (`responses`),
-//! messages on the wire (`framing`) and their age (`backlog`), commands that are not served (`tikv::unserved`).
+//! See `tikv::raw_calls` and `tikv::txn_calls` for the commands, `responses` for pending responses,
+//! `framing` for the wire format, `backlog` for the age of messages, and `tikv::unserved` for
+//! unsupported commands.
 
 mod backlog;
 mod framing;
@@ -54,28 +57,31 @@ use crate::rpc::response_memory::Held;
 use framing::Received;
 pub(crate) use framing::serve;
 use late::LateWrites;
-use responses::{Answer, Responses};
+use responses::{CommandResponse, Responses};
 
 mod late;
 
-/// Largest message of a stream. Clients limit its commands, to 128 by default, but not its bytes.
+/// Maximum size of a message. Clients limit the number of commands per message, to 128 by default,
+/// but not their size.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
-/// Most bytes of commands under way on a stream.
+/// Maximum total size of the commands in flight on a stream.
 const BYTES_MAX: usize = 512 << 20;
-/// Bytes of answers from which on a message takes no further one.
+/// Size at which a response message stops accepting further responses.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// Most commands of a message that start at once: Raft's tasks queue behind theirs. It is Go's default batch size.
+/// Maximum number of commands started before yielding, because Raft's tasks queue after theirs.
+/// This is the Go client's default batch size.
 const SLICE_COMMANDS: usize = 128;
 
-/// How long a write without a timeout may wait to be proposed. If a connection breaks unnoticed, a put and
-/// its repetition may both be pending for this long.
+/// How long a write without a timeout may wait to be proposed. If a connection breaks unnoticed, a
+/// put and its retry may both be pending for this long.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A command that has waited this long for memory is refused as busy. Its client might otherwise give it up, or notice
-/// a broken connection, and have later writes overwritten by it.
+/// A command that has waited this long for memory is rejected as busy. Otherwise its client might
+/// time out or reconnect, and the old command could overwrite later writes.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A stream ends if a message may have waited this long behind others. Go clients give up after 30 s.
+/// A stream is closed if a message may have been queued for this long. Go clients time out after 30
+/// s.
 pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
-/// Timeout of a command that states none: Go clients wait for 30 s.
+/// Timeout of a command that specifies none. Go clients wait for 30 s.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest timeout that a client can request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -84,51 +90,53 @@ const _: () = assert!(MESSAGE_BYTES_MAX <= BYTES_MAX);
 
 type Outgoing = (BatchCommandsResponse, Vec<Held>);
 
-/// One stream. Polling it takes commands in and yields messages of answers.
+/// One stream. Polling it reads commands and yields response messages.
 struct CommandStream<M> {
     service: Arc<TikvService>,
     messages: M,
-    /// `Some`: no further message is taken.
+    /// Set once the stream stops accepting messages.
     closing: Option<Closing>,
     stopping: WatchStream<bool>,
     commands: HashMap<u64, Command>,
-    /// Sum over `commands`.
+    /// Total size of `commands`.
     bytes: usize,
-    /// Those of `commands` that are not started, with their ids, in order.
+    /// The commands that have not been started, with their IDs, in order.
     unstarted: VecDeque<(u64, Option<Request>)>,
-    /// Ends when the tasks of the last slice have run. This stream cannot just yield, as each answer wakes it.
+    /// Completes when the tasks of the last slice have run. Simply yielding would not work, because
+    /// each response wakes this stream.
     pause: Option<JoinHandle<()>>,
-    /// The part of `bytes` that is started.
+    /// The part of `bytes` that belongs to started commands.
     started_bytes: usize,
-    /// Commands taken so far. It numbers them, as clients use ids again.
+    /// Number of commands received so far. It serves as a sequence number, because clients reuse
+    /// IDs.
     taken: u64,
     late: LateWrites,
     responses: Arc<Responses>,
-    /// Taken from `responses` and not sent yet, in any order.
-    unsent: Vec<Answer>,
+    /// Responses taken from `responses` but not sent yet, in no particular order.
+    unsent: Vec<CommandResponse>,
 }
 
-/// Why no further message is taken.
+/// Why the stream no longer accepts messages.
 #[derive(Clone, Copy, PartialEq)]
 enum Closing {
     /// The client has closed its side of the stream.
     ClientDone,
-    /// The node stops.
+    /// The node is stopping.
     Stopping,
 }
 
-/// A command that is not answered yet. Dropping it cancels it, unless it is proposed.
+/// A command that is awaiting its response. Dropping it cancels it, unless it has been proposed.
 struct Command {
     order: u64,
     begun: Instant,
     bytes: usize,
-    /// That of its message.
+    /// The memory reservation of the command's message.
     memory: Option<Arc<Reservation>>,
     work: Work,
 }
 
 enum Work {
-    /// Not started yet, answered without the store, or cancelled.
+    /// The command has not started, was handled without the store, or was cancelled.
     None,
     Write(RequestToken),
     Task {
@@ -136,7 +144,7 @@ enum Work {
     },
 }
 
-/// When a command came in, and when it is started.
+/// When a command arrived, and when it is started.
 #[derive(Clone, Copy)]
 struct Start {
     begun: Instant,
@@ -144,7 +152,7 @@ struct Start {
 }
 
 impl Start {
-    /// What remains of the command's timeout.
+    /// Returns the remainder of the command's timeout.
     fn time_left(self, context: Option<&kvrpcpb::Context>) -> Duration {
         match self.now - self.begun {
             waited if waited >= MEMORY_WAIT_MAX => Duration::ZERO,
@@ -175,7 +183,7 @@ impl<M> CommandStream<M> {
         self.unstarted.clear();
         for (_, command) in self.commands.drain() {
             let metrics = &self.service.metrics;
-            metrics.ended("batch_commands", 0, Outcome::GivenUp, command.begun);
+            metrics.ended("batch_commands", 0, Outcome::Cancelled, command.begun);
         }
     }
 
@@ -225,7 +233,7 @@ impl<M> CommandStream<M> {
         Ok(())
     }
 
-    /// Starts waiting commands while the started ones fit the memory for requests.
+    /// Starts waiting commands as long as the started ones fit in the request budget.
     fn start(&mut self, context: &mut Context<'_>) {
         let mut started: usize = 0;
         while self.started_bytes < self.service.memory.bytes()
@@ -311,7 +319,7 @@ impl<M> CommandStream<M> {
                 self.transactional(id, command, start)
             }
             other => {
-                self.responses.add(Answer {
+                self.responses.add(CommandResponse {
                     id,
                     response: other.as_ref().and_then(unserved::response),
                     name: "not_served",
@@ -325,7 +333,7 @@ impl<M> CommandStream<M> {
         }
     }
 
-    /// A read may wait for the disk, so each has a task.
+    /// Starts a read in its own task, because it may wait for the disk.
     fn read<C: RawCall>(
         &mut self,
         id: u64,
@@ -348,7 +356,7 @@ impl<M> CommandStream<M> {
                     to_response::<C>(result, region_id, service.store_id)
                 }
             };
-            responses.add(Answer {
+            responses.add(CommandResponse {
                 id,
                 region_id,
                 outcome: outcome_of(&result),
@@ -372,7 +380,7 @@ impl<M> CommandStream<M> {
         let (region_id, time) = (region_of(context), start.time_left(context));
         let task = tokio::spawn(async move {
             let (response, outcome, held) = service.execute_command(command, time, true).await;
-            responses.add(Answer {
+            responses.add(CommandResponse {
                 id,
                 region_id,
                 outcome,
@@ -387,7 +395,7 @@ impl<M> CommandStream<M> {
         }
     }
 
-    /// Passes a write to the gate. The thread that applies it adds the answer.
+    /// Submits a write to the gate. The thread that applies it queues the response.
     fn write<C: RawCall>(
         &mut self,
         id: u64,
@@ -397,7 +405,7 @@ impl<M> CommandStream<M> {
         start: Start,
     ) -> Work {
         let region_id = region_of(message.context());
-        let reply = move |result: Result<C::Response, _>| Answer {
+        let reply = move |result: Result<C::Response, _>| CommandResponse {
             id,
             region_id,
             outcome: outcome_of(&result),
@@ -435,8 +443,8 @@ impl<M> CommandStream<M> {
         Work::Write(token)
     }
 
-    /// Cancels writes that have waited too long to be proposed. One that is proposed by now goes on, and is
-    /// answered when its outcome is known.
+    /// Cancels writes that have waited too long to be proposed. A write that was already proposed
+    /// continues, and gets a response when its outcome is known.
     fn cancel_late(&mut self, context: &mut Context<'_>) {
         let commands = &mut self.commands;
         let waits = |id, order| {
@@ -451,7 +459,8 @@ impl<M> CommandStream<M> {
         }
     }
 
-    /// The next message of answers, if there are any, with the memory that it holds until it is sent.
+    /// Returns the next response message, if any, with the reservations that it holds until it is
+    /// sent.
     fn response(&mut self, context: &mut Context<'_>) -> Result<Option<Outgoing>, Status> {
         if self.unsent.is_empty() {
             self.responses
@@ -505,19 +514,19 @@ impl<M> CommandStream<M> {
         Ok(Some((message, held)))
     }
 
-    /// Cancels all commands that are not proposed, and ends the stream with an error.
+    /// Cancels all commands that have not been proposed, and ends the stream with an error.
     fn end(&mut self, status: Status) -> Poll<Option<Result<Outgoing, Status>>> {
         self.cancel_all();
         Poll::Ready(Some(Err(status)))
     }
 }
 
-/// The region that the client names; 0: none.
+/// Returns the region ID in the context, or 0 if there is none.
 fn region_of(context: Option<&kvrpcpb::Context>) -> u64 {
     context.map_or(0, |context| context.region_id)
 }
 
-/// The timeout that the client states for its command.
+/// Returns the timeout that the client specified for its command, if any.
 fn requested_timeout(context: Option<&kvrpcpb::Context>) -> Option<Duration> {
     match context.map_or(0, |context| context.max_execution_duration_ms) {
         0 => None,
@@ -539,7 +548,7 @@ where
             }
         }
         loop {
-            // One message at a time: answers go out between them.
+            // Read one message at a time, so that responses are sent in between.
             let (mut taken, was_paced) = (false, !this.unstarted.is_empty());
             if this.closing.is_none() && this.unstarted.is_empty() {
                 match Pin::new(&mut this.messages).poll_next(context) {
@@ -578,7 +587,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wait_for_memory_counts_against_the_timeout_and_is_limited() {
+    fn wait_for_memory_counts_against_the_timeout_and_is_limited() {
         let seconds_left = |waited, timeout: u64| {
             let begun = Instant::now();
             let context = kvrpcpb::Context {

@@ -1,7 +1,7 @@
-//! Answers that wait to be sent on a stream of `BatchCommands`.
+//! Responses that are waiting to be sent on a `BatchCommands` stream.
 //!
-//! The thread that completes a command adds its answer. The stream takes all waiting answers at once, so
-//! that they share a message.
+//! The thread that completes a command adds its response. The stream takes all waiting responses at
+//! once, so that they share a message.
 
 use std::time::Instant;
 
@@ -13,39 +13,40 @@ use strata_proto::tikvpb::batch_commands_response::response::Cmd;
 use crate::metrics::Outcome;
 use crate::rpc::response_memory::Held;
 
-/// Most bytes of answers that wait for the client to read them. A single answer may be larger.
+/// Maximum total size of the responses waiting for the client to read them. A single response may
+/// be larger.
 pub(super) const WAITING_BYTES_MAX: usize = 1 << 30;
 
-/// Largest capacity, in answers, that a list keeps for the next message.
+/// Maximum capacity, in responses, of a list that is reused for the next message.
 const KEPT_MAX: usize = 256;
 
-/// The answer of one command.
+/// The response to one command, with the data needed for its metrics.
 #[derive(Debug)]
-pub(super) struct Answer {
-    /// The client's id of the command.
+pub(super) struct CommandResponse {
+    /// The ID that the client gave the command.
     pub(super) id: u64,
-    /// `None`: the command is not known, or its outcome is not. Go clients treat that as a transport error.
+    /// `None` if the command or its outcome is unknown. Go clients treat that as a transport error.
     pub(super) response: Option<Cmd>,
-    /// Its name in the metrics.
+    /// The command's name in the metrics.
     pub(super) name: &'static str,
-    /// The region that it was for; 0: not known.
+    /// The command's region, or 0 if it is unknown.
     pub(super) region_id: u64,
-    /// Its outcome in the metrics.
+    /// The command's outcome in the metrics.
     pub(super) outcome: Outcome,
-    /// When the command came in.
+    /// When the command arrived.
     pub(super) begun: Instant,
-    /// Memory that it holds until it is sent.
+    /// The memory reservation held until the response is sent.
     pub(super) held: Option<Held>,
 }
 
-impl Answer {
-    /// Size on the wire.
+impl CommandResponse {
+    /// Returns the encoded size of the response.
     pub(super) fn bytes(&self) -> usize {
         self.response.as_ref().map_or(0, Cmd::encoded_len)
     }
 }
 
-/// Answers that wait, and the stream that sends them.
+/// The queue of waiting responses, and the waker of the stream that sends them.
 #[derive(Default)]
 pub(super) struct Responses {
     waiting: Mutex<Waiting>,
@@ -54,19 +55,19 @@ pub(super) struct Responses {
 
 #[derive(Default)]
 struct Waiting {
-    responses: Vec<Answer>,
+    responses: Vec<CommandResponse>,
     bytes: usize,
-    /// The limit was exceeded, and all waiting answers were dropped.
+    /// Whether the limit was exceeded and all waiting responses were dropped.
     overflowed: bool,
 }
 
-/// The client does not read its answers: more than [`WAITING_BYTES_MAX`] wait.
+/// The client is not reading its responses, and more than [`WAITING_BYTES_MAX`] bytes are waiting.
 #[derive(Debug, PartialEq)]
 pub(super) struct Overflow;
 
 impl Responses {
-    /// Adds an answer.
-    pub(super) fn add(&self, response: Answer) {
+    /// Queues a response.
+    pub(super) fn add(&self, response: CommandResponse) {
         let bytes = response.bytes();
         let first = {
             let mut waiting = self.waiting.lock();
@@ -85,27 +86,35 @@ impl Responses {
                 waiting.responses.len() == 1
             }
         };
-        // The first answer wakes the stream, which takes all that wait by then.
+        // The first response wakes the stream, which then takes all responses that have
+        // accumulated.
         if first {
             self.stream.wake();
         }
     }
 
-    /// Moves all waiting answers into `responses`, which is empty. `waker` is called when the next one comes.
+    /// Moves all waiting responses into `responses`, which must be empty. `waker` is woken when the
+    /// next one arrives.
     ///
     /// # Errors
-    /// [`Overflow`], from then on.
-    pub(super) fn take(&self, waker: &Waker, responses: &mut Vec<Answer>) -> Result<(), Overflow> {
+    /// [`Overflow`] once the limit has been exceeded, and on every later call.
+    pub(super) fn take(
+        &self,
+        waker: &Waker,
+        responses: &mut Vec<CommandResponse>,
+    ) -> Result<(), Overflow> {
         assert!(
             responses.is_empty(),
             "{} responses would be lost",
             responses.len()
         );
-        // Answers are large, so that growing lists would cost more than all else here.
+        // Lists are reused, up to a limit, because responses are large and regrowing a list would
+        // dominate the cost.
         if responses.capacity() > KEPT_MAX {
             *responses = Vec::new();
         }
-        // Registered before the list is read, so that an answer that comes in between wakes the stream.
+        // Register before reading the list, so that a response that arrives in between wakes the
+        // stream.
         self.stream.register(waker);
         let mut waiting = self.waiting.lock();
         if waiting.overflowed {
@@ -123,8 +132,8 @@ mod tests {
     use bytes::Bytes;
     use strata_proto::kvrpcpb::RawGetResponse;
 
-    fn response(id: u64, value: &Bytes) -> Answer {
-        Answer {
+    fn response(id: u64, value: &Bytes) -> CommandResponse {
+        CommandResponse {
             id,
             response: Some(Cmd::RawGet(RawGetResponse {
                 value: value.clone(),
@@ -139,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_wait_together_and_are_taken_once() {
+    fn queued_responses_are_taken_together_and_only_once() {
         let (responses, value) = (Responses::default(), Bytes::from_static(b"v"));
         responses.add(response(1, &value));
         responses.add(response(2, &value));
@@ -152,8 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_client_that_reads_no_answers_costs_a_bounded_amount_of_memory() {
-        // One for all, and never touched: the test takes no gigabyte.
+    fn bad_input_unread_responses_use_bounded_memory() {
+        // All responses share one buffer that is never touched, so the test does not use a
+        // gigabyte.
         let value = Bytes::from(vec![0; 256 << 20]);
         let responses = Responses::default();
         for id in 0..3 {

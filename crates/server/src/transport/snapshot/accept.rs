@@ -1,4 +1,4 @@
-//! Accepts the streams of snapshots: who greets rightly is handed on.
+//! Accepts snapshot streams, and passes on those with a valid handshake.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{SnapshotReplyStream, SnapshotStreams};
-use crate::transport::Greeter;
+use crate::transport::HandshakeAcceptor;
 
 /// Serves `SendSnapshot`.
 #[derive(Clone)]
 pub(crate) struct SnapshotServer {
-    pub(crate) greeter: Greeter,
+    pub(crate) acceptor: HandshakeAcceptor,
     pub(crate) snapshots: Arc<dyn SnapshotStreams>,
     pub(crate) handshake_time: Duration,
 }
 
 impl SnapshotServer {
-    /// Takes the stream of one snapshot: checks its greeting, answers it, and hands the
-    /// rest on.
+    /// Accepts the stream of one snapshot. Checks the handshake, responds to it, and passes the
+    /// remaining frames to the receiver.
     pub(crate) async fn send_snapshot(
         &self,
         request: Request<Streaming<SnapshotFrame>>,
@@ -38,7 +38,7 @@ impl SnapshotServer {
                 "the first frame must be a handshake",
             ));
         };
-        let reply = self.greeter.accept(&hello).await?;
+        let reply = self.acceptor.accept(&hello).await?;
         let (replies, stream) = mpsc::channel(1);
         let reply = SnapshotReply {
             reply: Some(Reply::Hello(reply)),

@@ -1,5 +1,4 @@
-//! What was sent and received of each region since the process started, and what is under
-//! way now.
+//! Per-region counts of the snapshots sent and received since startup, and the transfers in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::Numbers;
 
-/// Regions that are remembered; beyond it one with nothing under way is forgotten.
+/// Maximum number of regions tracked. Beyond this, a region with no transfer in flight is evicted.
 const REGIONS_MAX: usize = 65_536;
 
 /// Counters of all regions.
@@ -24,7 +23,7 @@ struct Region {
     sent: u64,
     received: u64,
     chunks_sent: u64,
-    under_way: BTreeMap<u64, Arc<Transfer>>,
+    in_flight: BTreeMap<u64, Arc<Transfer>>,
 }
 
 struct Transfer {
@@ -37,38 +36,38 @@ struct Transfer {
 /// Counters of one region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RegionSnapshots {
-    /// Snapshots that another store has whole.
+    /// Snapshots that another store received completely.
     pub(crate) sent: u64,
-    /// Snapshots that are whole here.
+    /// Snapshots that this store received completely.
     pub(crate) received: u64,
-    /// Chunks sent, those of broken streams among them.
+    /// Chunks sent, including those on interrupted streams.
     pub(crate) chunks_sent: u64,
-    /// What is under way, in the order of its beginning.
-    pub(crate) under_way: Vec<SnapshotTransfer>,
+    /// Transfers in flight, in the order in which they started.
+    pub(crate) in_flight: Vec<SnapshotTransfer>,
 }
 
-/// A snapshot under way.
+/// A snapshot transfer in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotTransfer {
-    /// True if it is sent from here.
+    /// Whether this store is the sender.
     pub(crate) outgoing: bool,
     /// The store at the other end.
     pub(crate) store_id: u64,
     /// Bytes that the receiver holds.
     pub(crate) held_bytes: u64,
-    /// Bytes of all files.
+    /// Total size of the snapshot's files.
     pub(crate) total_bytes: u64,
 }
 
 impl SnapshotCounts {
-    /// Notes a snapshot that is under way until the answer is dropped.
+    /// Registers a transfer, which counts as in flight until the returned guard is dropped.
     pub(crate) fn begin(
         self: &Arc<Self>,
         region_id: u64,
         outgoing: bool,
         store_id: u64,
         total_bytes: u64,
-    ) -> UnderWay {
+    ) -> InFlight {
         let number = self.numbers.next();
         let transfer = Arc::new(Transfer {
             outgoing,
@@ -77,9 +76,9 @@ impl SnapshotCounts {
             total_bytes,
         });
         self.change(region_id, |region| {
-            region.under_way.insert(number, transfer.clone());
+            region.in_flight.insert(number, transfer.clone());
         });
-        UnderWay {
+        InFlight {
             counts: self.clone(),
             region_id,
             number,
@@ -87,7 +86,7 @@ impl SnapshotCounts {
         }
     }
 
-    /// Counters of a region; zeros where nothing was sent or received.
+    /// Returns a region's counters, which are zero if nothing was sent or received.
     pub(crate) fn of_region(&self, region_id: u64) -> RegionSnapshots {
         let regions = self.regions.lock();
         let Some(region) = regions.get(&region_id) else {
@@ -103,14 +102,14 @@ impl SnapshotCounts {
             sent: region.sent,
             received: region.received,
             chunks_sent: region.chunks_sent,
-            under_way: region.under_way.values().map(show).collect(),
+            in_flight: region.in_flight.values().map(show).collect(),
         }
     }
 
     fn change(&self, region_id: u64, change: impl FnOnce(&mut Region)) {
         let mut regions = self.regions.lock();
         if regions.len() >= REGIONS_MAX && !regions.contains_key(&region_id) {
-            let idle = |(_, region): &(&u64, &Region)| region.under_way.is_empty();
+            let idle = |(_, region): &(&u64, &Region)| region.in_flight.is_empty();
             let idle = regions.iter().find(idle).map(|(id, _)| *id);
             idle.map(|id| regions.remove(&id));
         }
@@ -118,28 +117,28 @@ impl SnapshotCounts {
     }
 }
 
-/// A snapshot that is under way.
-pub(crate) struct UnderWay {
+/// A guard that keeps a transfer listed as in flight.
+pub(crate) struct InFlight {
     counts: Arc<SnapshotCounts>,
     region_id: u64,
     number: u64,
     transfer: Arc<Transfer>,
 }
 
-impl UnderWay {
-    /// The receiver holds so many bytes.
+impl InFlight {
+    /// Records how many bytes the receiver holds.
     pub(crate) fn set_held(&self, bytes: u64) {
         self.transfer.held_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// A chunk leaves.
+    /// Counts a chunk as sent.
     pub(crate) fn on_chunk_sent(&self) {
         let count = |region: &mut Region| region.chunks_sent += 1;
         self.counts.change(self.region_id, count);
     }
 
-    /// It is whole at its receiver.
-    pub(crate) fn on_whole(&self) {
+    /// Records that the receiver has the complete snapshot.
+    pub(crate) fn on_complete(&self) {
         let outgoing = self.transfer.outgoing;
         self.counts.change(self.region_id, |region| {
             if outgoing {
@@ -151,10 +150,10 @@ impl UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.counts.change(self.region_id, |region| {
-            region.under_way.remove(&self.number);
+            region.in_flight.remove(&self.number);
         });
     }
 }
@@ -164,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_stay_and_what_is_under_way_goes() {
+    fn counters_outlive_transfers_in_flight() {
         let counts = Arc::new(SnapshotCounts::default());
         assert_eq!(counts.of_region(7), RegionSnapshots::default());
         let out = counts.begin(7, true, 2, 100);
@@ -175,7 +174,7 @@ mod tests {
         let found = counts.of_region(7);
         assert_eq!((found.sent, found.received, found.chunks_sent), (0, 0, 2));
         assert_eq!(
-            found.under_way,
+            found.in_flight,
             [(true, 2, 60, 100), (false, 3, 0, 50)].map(
                 |(outgoing, store_id, held_bytes, total_bytes)| SnapshotTransfer {
                     outgoing,
@@ -185,23 +184,27 @@ mod tests {
                 }
             )
         );
-        out.on_whole();
-        into.on_whole();
+        out.on_complete();
+        into.on_complete();
         drop((out, into));
         let found = counts.of_region(7);
         assert_eq!((found.sent, found.received, found.chunks_sent), (1, 1, 2));
-        assert!(found.under_way.is_empty());
+        assert!(found.in_flight.is_empty());
     }
 
     #[test]
-    fn regions_are_forgotten_beyond_the_limit() {
+    fn idle_regions_are_evicted_beyond_the_limit() {
         let counts = Arc::new(SnapshotCounts::default());
         let busy = counts.begin(1, true, 2, 100);
         for region_id in 2..=REGIONS_MAX as u64 + 5 {
-            counts.begin(region_id, true, 2, 100).on_whole();
+            counts.begin(region_id, true, 2, 100).on_complete();
         }
         assert!(counts.regions.lock().len() <= REGIONS_MAX);
-        assert_eq!(counts.of_region(1).under_way.len(), 1, "it is under way");
+        assert_eq!(
+            counts.of_region(1).in_flight.len(),
+            1,
+            "the transfer is in flight"
+        );
         drop(busy);
     }
 }

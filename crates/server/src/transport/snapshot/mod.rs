@@ -1,20 +1,18 @@
-//! Snapshots between stores: a connection and a stream of its own for each.
+//! Transfers snapshots between stores, each over its own connection and stream.
 //!
-//! Send      The store hands a raft message over ([`SnapshotLink::send`]). A task waits for
-//!           one of `snapshot.max-concurrent` permits, connects, greets, and feeds the
-//!           stepped [`SnapshotSender`](strata_raftstore::SnapshotSender) (`send`). A
-//!           stream that breaks has a successor, which resumes. However it ends, the store
-//!           is told, once.
-//! Receive   A stream that has greeted feeds a stepped
-//!           [`SnapshotReceiver`](strata_raftstore::SnapshotReceiver) (`receive`). The
-//!           store is asked before anything is taken; it gets the raft message once all
-//!           files are synced.
-//! Show      Counters of each region since the start, and what is under way (`counts`).
+//! * `send`: the store passes in a Raft message ([`SnapshotLink::send`]). A task waits for one of
+//!   `snapshot.max-concurrent` permits, connects, and drives the stepped
+//!   [`SnapshotSender`](strata_raftstore::SnapshotSender). If a stream breaks, a new one resumes
+//!   the transfer. The outcome is reported to the store once.
+//! * `receive`: after the handshake, a stream drives a stepped
+//!   [`SnapshotReceiver`](strata_raftstore::SnapshotReceiver). The store approves the snapshot
+//!   before any data is accepted, and gets the Raft message once all files are synced.
+//! * `counts`: per-region counters since startup, and the transfers in flight.
 //!
-//! Files are read, written and synced on the runtime's blocking threads. Of a stream, no
-//! more than a window of chunks is in memory on either side, and on the way.
+//! Files are read, written and synced on the runtime's blocking threads. At most one window of a
+//! stream's chunks is in flight or in memory on either side.
 //!
-//! Elsewhere: the protocol and its faults (`strata_raftstore`), the greeting (`greet`).
+//! See `strata_raftstore` for the protocol and its errors, and `handshake` for the handshake.
 
 mod accept;
 mod counts;
@@ -51,20 +49,21 @@ use crate::config::{SnapshotConfig, TransportConfig};
 use crate::metrics::ServerMetrics;
 
 pub(crate) use accept::SnapshotServer;
+use counts::{InFlight, SnapshotCounts};
 pub(crate) use counts::{RegionSnapshots, SnapshotTransfer};
-use counts::{SnapshotCounts, UnderWay};
 
-/// What snapshots want of the store.
+/// The store operations that snapshot transfers need.
 pub(crate) trait SnapshotStore: Send + Sync + 'static {
-    /// The sending of a snapshot has ended.
+    /// Reports the outcome of sending a snapshot.
     fn report_snapshot(&self, region_id: u64, to_peer_id: u64, ok: bool);
-    /// A snapshot is on its way still: bytes that have arrived; `None`: it waits for its turn.
+    /// Reports the progress of a snapshot in flight. `held_bytes` is how much the receiver has, or
+    /// `None` while the transfer is queued.
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
-    /// A snapshot is complete here.
+    /// Delivers the Raft message of a fully received snapshot.
     fn deliver_snapshot(&self, message: RaftMessage);
-    /// Is a snapshot of use here?
+    /// Checks whether this store can use a snapshot.
     fn check_snapshot(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError>;
-    /// True if this store leads the region in that term.
+    /// Returns whether this store leads the region in `term`.
     fn leads(&self, region_id: u64, term: u64) -> bool;
 }
 
@@ -101,7 +100,7 @@ impl SnapshotStore for AttachedStore {
     }
 }
 
-/// What exists only once the store runs.
+/// The dependencies that exist only once the store is running.
 #[derive(Clone)]
 pub(crate) struct Attached {
     pub(crate) store: Arc<dyn SnapshotStore>,
@@ -110,7 +109,7 @@ pub(crate) struct Attached {
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
-/// Answers of one stream.
+/// The responses of one stream.
 pub(crate) type SnapshotReplyStream =
     Pin<Box<dyn Stream<Item = Result<SnapshotReply, Status>> + Send + 'static>>;
 
@@ -120,26 +119,26 @@ pub(crate) type SnapshotFrames =
 
 type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
-/// A [`SnapshotLink`], whatever the form of its files.
+/// A [`SnapshotLink`] with its file store type erased.
 pub(crate) trait SnapshotStreams: Send + Sync + 'static {
-    /// Takes a snapshot over for a store, and reports once how that ended. Never blocks.
-    /// A later snapshot for the same peer takes the place of an earlier one, whose sender
-    /// has given it up; only the later one is reported then.
+    /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks. A later
+    /// snapshot for the same peer replaces an earlier one, which Raft has abandoned. Only the later
+    /// one is then reported.
     fn send(self: Arc<Self>, to_store_id: u64, message: RaftMessage);
-    /// Takes a stream in whose greeting was answered.
+    /// Receives a stream whose handshake has completed.
     fn receive(
         self: Arc<Self>,
         from_store_id: u64,
         frames: SnapshotFrames,
         replies: ReplySender,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>>;
-    /// Begins to send: the store runs.
+    /// Attaches the running store, which allows transfers to start.
     fn attach(&self, attached: Attached);
-    /// What was sent and received of a region.
+    /// Returns a region's snapshot counters and transfers in flight.
     fn of_region(&self, region_id: u64) -> RegionSnapshots;
 }
 
-/// Both directions of snapshots of one node.
+/// Sends and receives the snapshots of one node.
 pub(crate) struct SnapshotLink<F: FileStore> {
     cluster: Arc<Cluster>,
     transport: TransportConfig,
@@ -147,11 +146,11 @@ pub(crate) struct SnapshotLink<F: FileStore> {
     manager: SnapshotManager<F>,
     rate: Mutex<RateLimit>,
     slots: Mutex<Slots>,
-    /// One for each snapshot that is being sent.
+    /// One permit for each snapshot that is being sent.
     permits: Semaphore,
-    /// One for each that is being sent or waits for it.
-    places: Arc<Semaphore>,
-    /// How the sending of a snapshot to each peer of a region is told to end.
+    /// One permit for each snapshot that is being sent or is queued.
+    queue_slots: Arc<Semaphore>,
+    /// The cancellation signal of each outgoing snapshot, by region and peer.
     sends: Mutex<BTreeMap<(u64, u64), Arc<Notify>>>,
     counts: Arc<SnapshotCounts>,
     metrics: Arc<ServerMetrics>,
@@ -161,14 +160,14 @@ pub(crate) struct SnapshotLink<F: FileStore> {
     attached: watch::Sender<Option<Attached>>,
 }
 
-/// Who receives, and how each of them is told to end.
+/// The receive slots, and the cancellation signal of each stream that holds one.
 struct Slots {
     slots: ReceiveSlots,
     ends: BTreeMap<u64, Arc<Notify>>,
 }
 
 impl<F: FileStore> SnapshotLink<F> {
-    /// A link that takes snapshots over and sends none until it is attached.
+    /// Creates a link that only queues snapshots until it is attached.
     pub(crate) fn new(
         cluster: Arc<Cluster>,
         (config, transport): (&SnapshotConfig, TransportConfig),
@@ -189,7 +188,7 @@ impl<F: FileStore> SnapshotLink<F> {
                 ends: BTreeMap::new(),
             }),
             permits: Semaphore::new(concurrent),
-            places: Arc::new(Semaphore::new(config.max_waiting as usize)),
+            queue_slots: Arc::new(Semaphore::new(config.max_waiting as usize)),
             sends: Mutex::default(),
             counts: Arc::default(),
             metrics,
@@ -200,31 +199,31 @@ impl<F: FileStore> SnapshotLink<F> {
         })
     }
 
-    /// The clock of senders and receivers.
+    /// Returns the current time on the clock that senders and receivers use.
     fn now(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// When the clock shows `time`.
+    /// Converts a time on that clock to an `Instant`.
     fn instant(&self, time: Duration) -> tokio::time::Instant {
         tokio::time::Instant::from_std(self.started + time)
     }
 
-    /// Waits until the store runs.
+    /// Waits until the store is running.
     async fn attached(&self) -> Option<Attached> {
         let mut attached = self.attached.subscribe();
-        let there = attached.wait_for(Option::is_some).await.ok()?;
-        there.clone()
+        let current = attached.wait_for(Option::is_some).await.ok()?;
+        current.clone()
     }
 
-    /// Ends the process if an error is fatal: what is on disk is unknown.
+    /// Terminates the process if the error is fatal, because the state on disk is then unknown.
     fn check_fatal(&self, error: &SnapshotError) {
         if error.is_fatal() {
             stop_process(&self.logger, &error.to_string());
         }
     }
 
-    /// Does a piece of work with files away from the network's threads.
+    /// Runs file I/O off the network threads.
     async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match tokio::task::spawn_blocking(work).await {
             Ok(done) => done,
@@ -232,7 +231,7 @@ impl<F: FileStore> SnapshotLink<F> {
                 &self.logger,
                 &format!("a snapshot stream panicked: {error}"),
             ),
-            // The runtime is being shut down, and this task with it.
+            // The runtime is shutting down, and will drop this task.
             Err(_) => std::future::pending().await,
         }
     }
@@ -240,12 +239,12 @@ impl<F: FileStore> SnapshotLink<F> {
 
 impl<F: FileStore> SnapshotStreams for SnapshotLink<F> {
     fn send(self: Arc<Self>, to_store_id: u64, message: RaftMessage) {
-        let place = self.places.clone().try_acquire_owned().ok();
+        let queue_slot = self.queue_slots.clone().try_acquire_owned().ok();
         let turn = send::Turn::take(self.clone(), &message);
         let runtime = self.runtime.clone();
         runtime.spawn(async move {
-            send::run(&turn, to_store_id, message, place.is_some()).await;
-            drop(place);
+            send::run(&turn, to_store_id, message, queue_slot.is_some()).await;
+            drop(queue_slot);
         });
     }
 
@@ -272,7 +271,7 @@ impl<F: FileStore> SnapshotStreams for SnapshotLink<F> {
     }
 }
 
-/// Everything that a store sends to others.
+/// The store's transport for both Raft messages and snapshots.
 pub(crate) struct NodeTransport {
     pub(crate) raft: Arc<RaftTransport>,
     pub(crate) snapshots: Arc<dyn SnapshotStreams>,
@@ -288,7 +287,7 @@ impl Transport for NodeTransport {
     }
 }
 
-/// Numbers what is under way.
+/// Allocates unique numbers for transfers in flight.
 #[derive(Default)]
 struct Numbers(AtomicU64);
 

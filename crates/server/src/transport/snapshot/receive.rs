@@ -1,4 +1,4 @@
-//! Takes one stream in.
+//! Receives one snapshot stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
 use tokio_stream::StreamExt;
 
-use super::{Attached, ReplySender, SnapshotFrames, SnapshotLink, UnderWay};
+use super::{Attached, InFlight, ReplySender, SnapshotFrames, SnapshotLink};
 
-/// A slot of a stream. Dropping it gives it back.
+/// A stream's receive slot, which is released on drop.
 struct Slot<F: FileStore> {
     link: Arc<SnapshotLink<F>>,
     number: u64,
@@ -33,23 +33,23 @@ struct Incoming<F: FileStore> {
     link: Arc<SnapshotLink<F>>,
     attached: Attached,
     from_store_id: u64,
-    /// Told when a later stream takes this one's place.
+    /// Notified when a later stream replaces this one.
     end: Arc<Notify>,
     receiver: SnapshotReceiver<F>,
-    /// From the offer on.
-    begun: Option<Begun<F>>,
+    /// Set once the offer has been accepted.
+    accepted: Option<Accepted<F>>,
 }
 
-/// What an offer that was accepted holds.
-struct Begun<F: FileStore> {
+/// The state of a transfer whose offer was accepted.
+struct Accepted<F: FileStore> {
     _slot: Slot<F>,
-    under_way: UnderWay,
+    in_flight: InFlight,
     region_id: u64,
     at: Duration,
     total_bytes: u64,
 }
 
-/// Runs until the stream has ended; dropping `replies` then ends the answers.
+/// Runs until the stream ends. Dropping `replies` then closes the response stream.
 pub(super) async fn run<F: FileStore>(
     link: &Arc<SnapshotLink<F>>,
     from_store_id: u64,
@@ -73,7 +73,7 @@ pub(super) async fn run<F: FileStore>(
         attached,
         from_store_id,
         end: end.clone(),
-        begun: None,
+        accepted: None,
     };
     let ends = loop {
         let stalls_at = link.instant(incoming.receiver.stalls_at());
@@ -94,13 +94,13 @@ pub(super) async fn run<F: FileStore>(
             continue;
         };
         match incoming.settle(received) {
-            Settled::GoesOn(reply) => {
-                if !say(link, &replies, reply).await {
+            Settled::Continue(reply) => {
+                if !send_reply(link, &replies, reply).await {
                     break "the sender is not reading responses".to_owned();
                 }
             }
-            Settled::Over(reply) => {
-                say(link, &replies, reply).await;
+            Settled::Finished(reply) => {
+                send_reply(link, &replies, reply).await;
                 return;
             }
         }
@@ -108,8 +108,8 @@ pub(super) async fn run<F: FileStore>(
     incoming.close(&ends).await;
 }
 
-/// False if the answer does not leave.
-async fn say<F: FileStore>(
+/// Sends a reply. Returns false if the sender disconnected or did not read it in time.
+async fn send_reply<F: FileStore>(
     link: &SnapshotLink<F>,
     replies: &ReplySender,
     reply: SnapshotReply,
@@ -119,19 +119,19 @@ async fn say<F: FileStore>(
 }
 
 enum Settled {
-    GoesOn(SnapshotReply),
-    Over(SnapshotReply),
+    Continue(SnapshotReply),
+    Finished(SnapshotReply),
 }
 
 impl<F: FileStore> Incoming<F> {
-    /// Handles a frame, or a silence. Blocks while files are written.
+    /// Handles a frame, or checks for a stall if `frame` is `None`. Blocks while files are written.
     fn step(mut self, frame: Option<SnapshotFrame>) -> (Self, Option<Received>) {
         let now = self.link.now();
         let Some(frame) = frame else {
             let received = self.receiver.check_stall(now);
             return (self, received);
         };
-        let mut begun = None;
+        let mut accepted = None;
         let received = {
             let (link, attached) = (&self.link, &self.attached);
             let (from_store_id, end) = (self.from_store_id, &self.end);
@@ -140,8 +140,8 @@ impl<F: FileStore> Incoming<F> {
                 attached.store.check_snapshot(meta, &to_peer)?;
                 let slot = enter(link, from_store_id, end, message)?;
                 let (region_id, total_bytes) = (message.region_id, total_bytes(meta));
-                begun = Some(Begun {
-                    under_way: link
+                accepted = Some(Accepted {
+                    in_flight: link
                         .counts
                         .begin(region_id, false, from_store_id, total_bytes),
                     _slot: slot,
@@ -156,50 +156,50 @@ impl<F: FileStore> Incoming<F> {
             };
             self.receiver.handle(now, frame, check)
         };
-        if begun.is_some() {
-            self.begun = begun;
+        if accepted.is_some() {
+            self.accepted = accepted;
         }
-        if let (Some((held, _)), Some(begun)) = (self.receiver.progress(), &self.begun) {
-            begun.under_way.set_held(held);
+        if let (Some((held, _)), Some(accepted)) = (self.receiver.progress(), &self.accepted) {
+            accepted.in_flight.set_held(held);
         }
         (self, Some(received))
     }
 
-    /// Does what a frame has come to.
+    /// Acts on the result of handling a frame.
     fn settle(&mut self, received: Received) -> Settled {
         let link = &self.link;
         match received {
-            Received::Reply(reply) => Settled::GoesOn(reply),
+            Received::Reply(reply) => Settled::Continue(reply),
             Received::Complete { message, reply } => {
-                if let Some(begun) = self.begun.take() {
-                    begun.under_way.on_whole();
-                    let seconds = (link.now() - begun.at).as_secs_f64();
-                    info!(link.logger, "received a snapshot"; "region" => begun.region_id,
-                        "from_store" => self.from_store_id, "bytes" => begun.total_bytes,
+                if let Some(accepted) = self.accepted.take() {
+                    accepted.in_flight.on_complete();
+                    let seconds = (link.now() - accepted.at).as_secs_f64();
+                    info!(link.logger, "received a snapshot"; "region" => accepted.region_id,
+                        "from_store" => self.from_store_id, "bytes" => accepted.total_bytes,
                         "seconds" => format!("{seconds:.1}"));
                 }
                 link.metrics.snapshots_received.inc();
                 self.attached.store.deliver_snapshot(*message);
-                Settled::Over(reply)
+                Settled::Finished(reply)
             }
             Received::Refused { error, reply } => {
                 link.check_fatal(&error);
                 link.metrics.snapshots_refused.inc();
                 warn!(link.logger, "rejected a snapshot"; "from_store" => self.from_store_id,
-                    "region" => self.begun.as_ref().map(|begun| begun.region_id),
+                    "region" => self.accepted.as_ref().map(|accepted| accepted.region_id),
                     "reason" => %error);
-                // The slot is free before the sender learns that it may come again.
-                self.begun = None;
-                Settled::Over(reply)
+                // Release the slot before the sender learns that it may retry.
+                self.accepted = None;
+                Settled::Finished(reply)
             }
         }
     }
 
-    /// The stream ended by itself: what was taken of it is synced.
+    /// Syncs the data received so far, after the stream has ended early.
     async fn close(mut self, why: &str) {
         let link = self.link.clone();
-        if let Some(begun) = &self.begun {
-            info!(link.logger, "snapshot stream ended"; "region" => begun.region_id,
+        if let Some(accepted) = &self.accepted {
+            info!(link.logger, "snapshot stream ended"; "region" => accepted.region_id,
                 "from_store" => self.from_store_id, "reason" => why);
         }
         let closed = link.blocking(move || self.receiver.close()).await;
@@ -209,7 +209,8 @@ impl<F: FileStore> Incoming<F> {
     }
 }
 
-/// Takes a slot for an offer. A stream that must give way is told so.
+/// Acquires a slot for an offer. If the offer supersedes another stream, notifies that stream to
+/// close.
 fn enter<F: FileStore>(
     link: &Arc<SnapshotLink<F>>,
     from_store_id: u64,

@@ -1,4 +1,4 @@
-//! Sends one snapshot to one store, over as many streams as it takes.
+//! Sends one snapshot to one store, opening new streams as needed.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,34 +19,34 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::super::greet::{GREETING_BYTES_MAX, accept_reply, connect, hello, one_line};
-use super::{Attached, SnapshotLink, UnderWay};
+use super::super::handshake::{HANDSHAKE_BYTES_MAX, accept_reply, connect, hello, one_line};
+use super::{Attached, InFlight, SnapshotLink};
 
-/// Frames that wait in the stream itself.
+/// Number of frames buffered in the stream's channel.
 const FRAMES_IN_STREAM: usize = 1;
-/// Chunks that are read, or wait for the stream, at a time: one read after the other leaves most
-/// of a disk's speed unused.
+/// Maximum number of chunks being read or waiting to be sent. Reading one at a time would leave
+/// most of a disk's throughput unused.
 const READS_AHEAD: usize = 4;
-/// A failure is reported after this pause: raft tries again at once, and what was refused
-/// will be refused again.
+/// Delay before a failure is reported. Raft retries immediately, and the retry would likely be
+/// refused again.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
-/// How often the region that sends a snapshot is told how far it is: the log behind it is held
-/// while there is news.
-const NEWS_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two lines about the progress of one snapshot.
+/// How often progress is reported to the sending region, which retains the log after the snapshot
+/// as long as reports arrive.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between log lines about a snapshot's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The right to send a snapshot to one peer of a region, until a later one takes it.
+/// The exclusive right to send a snapshot to one peer, until a later snapshot takes it over.
 pub(super) struct Turn<F: FileStore> {
     link: Arc<SnapshotLink<F>>,
-    /// Region and peer.
+    /// The region ID and the peer ID.
     to: (u64, u64),
-    /// Told when a later snapshot takes its place.
+    /// Notified when a later snapshot replaces this one.
     end: Arc<Notify>,
 }
 
 impl<F: FileStore> Turn<F> {
-    /// Takes the turn, from an earlier snapshot if need be.
+    /// Takes the turn, cancelling any earlier snapshot for the same peer.
     pub(super) fn take(link: Arc<SnapshotLink<F>>, message: &RaftMessage) -> Self {
         let to = (message.region_id, message.to_peer.map_or(0, |peer| peer.id));
         let end = Arc::new(Notify::new());
@@ -68,12 +68,13 @@ impl<F: FileStore> Drop for Turn<F> {
     }
 }
 
-/// Sends a snapshot and reports how that ended. `has_place`: it may wait for its turn.
+/// Sends a snapshot and reports the outcome. If `is_queued` is false, the queue was full and the
+/// transfer fails.
 pub(super) async fn run<F: FileStore>(
     turn: &Turn<F>,
     to_store_id: u64,
     message: RaftMessage,
-    has_place: bool,
+    is_queued: bool,
 ) {
     let link = &*turn.link;
     let Some(attached) = link.attached().await else {
@@ -83,7 +84,7 @@ pub(super) async fn run<F: FileStore>(
     let begun = link.now();
     let mut stopping = attached.stopping.clone();
     let sending = async {
-        if !has_place {
+        if !is_queued {
             return Err(SendFault::Broken(
                 "too many snapshots are queued".to_owned(),
             ));
@@ -108,11 +109,11 @@ pub(super) async fn run<F: FileStore>(
             info!(link.logger, "sent a snapshot"; "region" => region_id,
                 "to_store" => to_store_id, "bytes" => bytes, "seconds" => seconds);
         }
-        Err(fault) => {
+        Err(error) => {
             link.metrics.snapshots_send_failed.inc();
             warn!(link.logger, "failed to send a snapshot"; "region" => region_id,
                 "to_store" => to_store_id, "seconds" => seconds,
-                "reason" => one_line(&fault.to_string()));
+                "reason" => one_line(&error.to_string()));
             tokio::select! {
                 () = sleep(FAILURE_PAUSE) => {}
                 () = turn.end.notified() => return,
@@ -125,7 +126,7 @@ pub(super) async fn run<F: FileStore>(
         .report_snapshot(region_id, to_peer_id, sent.is_ok());
 }
 
-/// One snapshot on its way.
+/// An outgoing snapshot transfer.
 struct Outgoing<'a, F: FileStore> {
     link: &'a SnapshotLink<F>,
     attached: &'a Attached,
@@ -134,14 +135,14 @@ struct Outgoing<'a, F: FileStore> {
     snapshot: SnapshotRef<F>,
     term: u64,
     retry: SendRetry,
-    under_way: UnderWay,
-    /// When the last line about it was written.
-    told: Duration,
-    /// When the region was last told.
+    in_flight: InFlight,
+    /// When progress was last logged.
+    logged: Duration,
+    /// When progress was last reported to the region.
     reported: Duration,
 }
 
-/// Returns the bytes of the snapshot once its receiver has it whole.
+/// Sends the snapshot, and returns its size once the receiver has all of it.
 async fn send<F: FileStore>(
     link: &SnapshotLink<F>,
     attached: &Attached,
@@ -162,8 +163,8 @@ async fn send<F: FileStore>(
         snapshot,
         term: raft.term,
         retry: SendRetry::new(&link.options, now),
-        under_way: counts.begin(message.region_id, true, to_store_id, total_bytes),
-        told: now,
+        in_flight: counts.begin(message.region_id, true, to_store_id, total_bytes),
+        logged: now,
         reported: now,
     };
     loop {
@@ -172,37 +173,37 @@ async fn send<F: FileStore>(
         let permit = outgoing.wait_for_turn().await;
         outgoing.retry.on_waited(link.now() - waits_since);
         let streamed = outgoing.stream().await;
-        // Others may go on while this one pauses.
+        // Let other transfers continue while this one backs off.
         drop(permit);
-        let Err(fault) = streamed else {
-            outgoing.under_way.on_whole();
+        let Err(error) = streamed else {
+            outgoing.in_flight.on_complete();
             return Ok(total_bytes);
         };
-        let fault = outgoing.blame(fault).await;
-        let Some(pause) = outgoing.retry.on_fault(link.now(), &fault) else {
-            return Err(fault);
+        let error = outgoing.diagnose(error).await;
+        let Some(pause) = outgoing.retry.on_fault(link.now(), &error) else {
+            return Err(error);
         };
         link.metrics.snapshot_streams_broken.inc();
         info!(link.logger, "snapshot stream interrupted, retrying";
             "region" => message.region_id, "to_store" => to_store_id,
-            "reason" => one_line(&fault.to_string()), "pause_ms" => pause.as_millis() as u64);
+            "reason" => one_line(&error.to_string()), "pause_ms" => pause.as_millis() as u64);
         sleep(pause).await;
     }
 }
 
 impl<'a, F: FileStore> Outgoing<'a, F> {
-    /// Waits until fewer snapshots are being sent, and tells the region meanwhile.
+    /// Waits for a send permit, and meanwhile keeps reporting to the region.
     async fn wait_for_turn(&mut self) -> Option<SemaphorePermit<'a>> {
         let mut turn = pin!(self.link.permits.acquire());
         loop {
             tokio::select! {
                 permit = &mut turn => return permit.ok(),
-                () = sleep(NEWS_INTERVAL) => self.report(None),
+                () = sleep(REPORT_INTERVAL) => self.report(None),
             }
         }
     }
 
-    /// Tells the region how far its snapshot is.
+    /// Reports the snapshot's progress to its region.
     fn report(&mut self, held_bytes: Option<u64>) {
         self.reported = self.link.now();
         let to_peer_id = self.message.to_peer.map_or(0, |peer| peer.id);
@@ -220,14 +221,14 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         Err(SendFault::Outdated { term: self.term })
     }
 
-    /// A file that is damaged at its receiver may have been damaged here.
-    async fn blame(&self, fault: SendFault) -> SendFault {
-        let kind = match &fault {
+    /// If the receiver found a corrupt file, checks whether the local copy is the cause.
+    async fn diagnose(&self, error: SendFault) -> SendFault {
+        let kind = match &error {
             SendFault::Refused { kind, .. } => *kind,
-            _ => return fault,
+            _ => return error,
         };
         if kind != SnapshotRefusalKind::DamagedFile {
-            return fault;
+            return error;
         }
         let snapshot = self.snapshot.clone();
         let checked = self.link.blocking(move || {
@@ -237,15 +238,15 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 .try_for_each(|file| snapshot.verify_file(file))
         });
         match checked.await {
-            Ok(()) => fault,
-            Err(error) => {
+            Ok(()) => error,
+            Err(damage) => {
                 self.link.manager.mark_damaged(self.snapshot.key());
-                SendFault::Files(error)
+                SendFault::Files(damage)
             }
         }
     }
 
-    /// Opens one stream and feeds it until the snapshot is whole at its receiver.
+    /// Opens one stream and sends frames until the receiver has the complete snapshot.
     async fn stream(&mut self) -> Result<(), SendFault> {
         let (frames, mut replies) = self.open().await?;
         let link = self.link;
@@ -264,7 +265,8 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 reading.push_back(link.blocking(move || next.into_frame()));
             }
             tokio::select! {
-                // Answers first: a refusal says more than a stream that is closed.
+                // Check responses first, because a refusal is more informative than a closed
+                // stream.
                 biased;
                 reply = replies.message() => {
                     sender.handle(link.now(), response(reply)?)?;
@@ -273,7 +275,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 }
                 permit = frames.reserve(), if ready.is_some() => {
                     let Ok(permit) = permit else {
-                        return Err(self.last_words(sender, replies).await);
+                        return Err(self.close_reason(sender, replies).await);
                     };
                     if let Some(frame) = ready.take() {
                         self.wait_for_rate(&frame, &mut sender).await;
@@ -283,7 +285,8 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 }
                 Some(frame) = reading.next(), if ready.is_none() => {
                     ready = Some(frame?);
-                    // The own disk was waited for, not the receiver.
+                    // The wait was for the local disk, so it does not count as a stall of the
+                    // receiver.
                     sender.reset_stall_timer(link.now());
                 }
                 () = sleep_until(link.instant(sender.stalls_at())) => {
@@ -294,23 +297,23 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         Ok(())
     }
 
-    /// Why the receiver has closed the stream, if it still says so.
-    async fn last_words(
+    /// Reads the remaining replies to find out why the receiver closed the stream.
+    async fn close_reason(
         &self,
         mut sender: SnapshotSender<F>,
         mut replies: Streaming<SnapshotReply>,
     ) -> SendFault {
         let listen = async {
             loop {
-                let heard = response(replies.message().await);
-                if let Err(fault) = heard.and_then(|reply| sender.handle(self.link.now(), reply)) {
-                    return fault;
+                let result = response(replies.message().await);
+                if let Err(error) = result.and_then(|reply| sender.handle(self.link.now(), reply)) {
+                    return error;
                 }
             }
         };
         let silent = |_| SendFault::Broken("the stream was closed".to_owned());
-        let heard = timeout(self.link.transport.handshake_time, listen).await;
-        heard.unwrap_or_else(silent)
+        let result = timeout(self.link.transport.handshake_time, listen).await;
+        result.unwrap_or_else(silent)
     }
 
     async fn wait_for_rate(&self, frame: &SnapshotFrame, sender: &mut SnapshotSender<F>) {
@@ -327,21 +330,21 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
 
     fn count(&self, frame: &SnapshotFrame) {
         if matches!(frame.frame, Some(Frame::Chunk(_))) {
-            self.under_way.on_chunk_sent();
+            self.in_flight.on_chunk_sent();
             self.link.metrics.snapshot_chunks_sent.inc();
         }
     }
 
-    /// Notes how far it is, and writes a line now and then.
+    /// Records the progress, and periodically reports and logs it.
     fn note(&mut self, sender: &SnapshotSender<F>) {
         let (now, held) = (self.link.now(), sender.held_bytes());
         self.retry.on_held(now, held);
-        self.under_way.set_held(held);
-        if now - self.reported >= NEWS_INTERVAL {
+        self.in_flight.set_held(held);
+        if now - self.reported >= REPORT_INTERVAL {
             self.report(Some(held));
         }
-        if now - self.told >= PROGRESS_INTERVAL {
-            self.told = now;
+        if now - self.logged >= PROGRESS_INTERVAL {
+            self.logged = now;
             let total = self.snapshot.total_bytes();
             info!(self.link.logger, "snapshot transfer in progress";
                 "region" => self.message.region_id, "to_store" => self.to_store_id,
@@ -349,7 +352,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         }
     }
 
-    /// Connects and greets.
+    /// Connects and performs the handshake.
     async fn open(
         &self,
     ) -> Result<(mpsc::Sender<SnapshotFrame>, Streaming<SnapshotReply>), SendFault> {
@@ -360,20 +363,20 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
             .await
             .map_err(|lost| broken(lost.reason()))?;
         let (frames, stream) = mpsc::channel(FRAMES_IN_STREAM);
-        let greeting = Frame::Hello(hello(&link.cluster, store_id));
+        let handshake = Frame::Hello(hello(&link.cluster, store_id));
         let first = SnapshotFrame {
-            frame: Some(greeting),
+            frame: Some(handshake),
         };
         let _ = frames.send(first).await;
         let mut client =
-            StoreTransportClient::new(channel).max_decoding_message_size(GREETING_BYTES_MAX);
-        let greet = async {
+            StoreTransportClient::new(channel).max_decoding_message_size(HANDSHAKE_BYTES_MAX);
+        let exchange = async {
             let stream = ReceiverStream::new(stream);
             let mut replies = client.send_snapshot(stream).await?.into_inner();
             let reply = replies.message().await?;
             Ok::<_, Status>((replies, reply))
         };
-        let (replies, reply) = timeout(config.handshake_time, greet)
+        let (replies, reply) = timeout(config.handshake_time, exchange)
             .await
             .map_err(|_| broken("no handshake response"))?
             .map_err(|status| broken(&one_line(status.message())))?;

@@ -1,5 +1,5 @@
-//! Two nodes' links over real sockets on the loopback, with files in memory, and a wire
-//! between them that a test can cut or freeze.
+//! Tests of two nodes' snapshot links over loopback sockets, with in-memory files and a proxy
+//! between them that can cut or freeze connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Streaming};
 
 use super::super::snapshot::SnapshotServer;
-use super::super::{Greeter, greet};
+use super::super::{HandshakeAcceptor, handshake};
 use super::*;
 use crate::config::{Config, Size};
 
@@ -36,9 +36,9 @@ const FOLLOWER: u64 = 2;
 const TERM: u64 = 6;
 const INDEX: u64 = 17;
 const CHUNK: u64 = 4 << 10;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store that writes down what it is told.
+/// A store that records the reports and messages that it receives.
 struct FakeStore {
     reports: mpsc::UnboundedSender<(u64, u64, bool)>,
     delivered: mpsc::UnboundedSender<RaftMessage>,
@@ -66,7 +66,7 @@ impl SnapshotStore for FakeStore {
     }
 }
 
-/// One node: its link, its store, its files.
+/// One node, with its link, store and files.
 struct Node {
     link: Arc<SnapshotLink<MemFiles>>,
     store: Arc<FakeStore>,
@@ -81,8 +81,8 @@ struct Node {
 fn small_config() -> Config {
     let mut config = Config::default();
     config.snapshot.chunk_size = Size(CHUNK);
-    config.transport.handshake_time = PATIENCE;
-    config.transport.keepalive = PATIENCE;
+    config.transport.handshake_time = TIMEOUT;
+    config.transport.keepalive = TIMEOUT;
     config
 }
 
@@ -138,16 +138,16 @@ impl Node {
             logger.clone(),
             runtime,
         );
-        let greeter = Greeter {
+        let acceptor = HandshakeAcceptor {
             cluster,
             incarnations,
             transport: raft,
             logger,
-            refusals: Arc::new(greet::Refusals::default()),
+            refusals: Arc::new(handshake::Refusals::default()),
         };
         Node {
             server: SnapshotServer {
-                greeter,
+                acceptor,
                 snapshots: link.clone(),
                 handshake_time,
             },
@@ -162,16 +162,20 @@ impl Node {
     }
 
     async fn report(&mut self) -> (u64, u64, bool) {
-        let report = timeout(PATIENCE, self.reports.recv()).await;
-        report.expect("a report comes").expect("the store lives")
+        let report = timeout(TIMEOUT, self.reports.recv()).await;
+        report
+            .expect("a report arrives")
+            .expect("the store is running")
     }
 
     async fn delivered(&mut self) -> RaftMessage {
-        let message = timeout(PATIENCE, self.delivered.recv()).await;
-        message.expect("a message comes").expect("the store lives")
+        let message = timeout(TIMEOUT, self.delivered.recv()).await;
+        message
+            .expect("a message arrives")
+            .expect("the store is running")
     }
 
-    /// Serves its port until the answer is dropped.
+    /// Serves the node's port until the returned guard is dropped.
     fn serve(&self, listener: TcpListener) -> Serving {
         let service = StoreTransportServer::new(OnlySnapshots(self.server.clone()));
         let server = tonic::transport::Server::builder().add_service(service);
@@ -208,12 +212,12 @@ impl StoreTransport for OnlySnapshots {
     }
 }
 
-/// A wire between two nodes. It carries a number of bytes in front of each fault.
-struct Wire {
+/// A TCP proxy between two nodes, which injects each fault after a given number of bytes.
+struct Proxy {
     address: String,
-    /// Connections that were made.
+    /// Number of connections accepted.
     connections: Arc<AtomicUsize>,
-    /// Faults that have happened.
+    /// Number of faults injected.
     faults: Arc<AtomicUsize>,
     task: tokio::task::JoinHandle<()>,
 }
@@ -222,13 +226,14 @@ struct Wire {
 enum Fault {
     /// The connection is closed.
     Cut,
-    /// Nothing arrives any more, either way.
+    /// The connection stays open, but no more data passes in either direction.
     Freeze,
 }
 
-impl Wire {
-    /// Connection number i has fault number i; those after the last have none.
-    async fn to(target: String, faults: Vec<(usize, Fault)>) -> Wire {
+impl Proxy {
+    /// Starts a proxy to `target`. Connection `i` gets `faults[i]`, and later connections get no
+    /// fault.
+    async fn to(target: String, faults: Vec<(usize, Fault)>) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let connections = Arc::new(AtomicUsize::new(0));
@@ -247,7 +252,7 @@ impl Wire {
                 });
             }
         });
-        Wire {
+        Proxy {
             address,
             connections,
             faults: faults_happened,
@@ -256,7 +261,7 @@ impl Wire {
     }
 }
 
-impl Drop for Wire {
+impl Drop for Proxy {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -276,8 +281,8 @@ async fn carry(
     let mut left = fault.map_or(usize::MAX, |(bytes, _)| bytes);
     let mut buffer = vec![0; 4 << 10];
     while left > 0 {
-        let room = buffer.len().min(left);
-        match near_read.read(&mut buffer[..room]).await {
+        let limit = buffer.len().min(left);
+        match near_read.read(&mut buffer[..limit]).await {
             Ok(0) | Err(_) => return,
             Ok(bytes) => {
                 if far_write.write_all(&buffer[..bytes]).await.is_err() {
@@ -313,8 +318,8 @@ fn region(id: u64) -> Region {
     }
 }
 
-/// Makes a snapshot on a node, of about `chunks` chunks.
-fn make(node: &Node, region_id: u64, chunks: u64) -> SnapshotRef<MemFiles> {
+/// Generates a snapshot of about `chunks` chunks on a node.
+fn generate(node: &Node, region_id: u64, chunks: u64) -> SnapshotRef<MemFiles> {
     let kv = MemEngine::new_pair().kv;
     let mut batch = WriteBatch::new();
     let state = RegionLocalState {
@@ -364,26 +369,26 @@ fn message(snapshot: &SnapshotRef<MemFiles>) -> RaftMessage {
     }
 }
 
-/// Both nodes with a wire from the first to the second.
+/// Two nodes, with a proxy from the leader to the follower.
 struct Pair {
     leader: Node,
     follower: Node,
-    wire: Wire,
+    proxy: Proxy,
     _serving: Serving,
 }
 
 async fn pair_with(config: &Config, faults: Vec<(usize, Fault)>) -> Pair {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let wire = Wire::to(address, faults).await;
-    let addresses = ["127.0.0.1:1", &wire.address];
+    let proxy = Proxy::to(address, faults).await;
+    let addresses = ["127.0.0.1:1", &proxy.address];
     let leader = Node::new(config, LEADER, &MemFiles::new(), addresses);
     let follower = Node::new(config, FOLLOWER, &MemFiles::new(), addresses);
     Pair {
         _serving: follower.serve(listener),
         leader,
         follower,
-        wire,
+        proxy,
     }
 }
 
@@ -396,7 +401,7 @@ impl Pair {
         self.leader.link.clone().send(FOLLOWER, message(snapshot));
     }
 
-    /// The snapshot arrives: it is complete, then delivered, then reported.
+    /// Checks that the snapshot is delivered, reported as successful, and intact.
     async fn arrives(&mut self, snapshot: &SnapshotRef<MemFiles>) {
         assert_eq!(self.follower.delivered().await, message(snapshot));
         let region_id = snapshot.region().id;
@@ -421,16 +426,16 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    let held = timeout(PATIENCE, wait).await;
-    held.unwrap_or_else(|_| panic!("{what}: not within {PATIENCE:?}"));
+    let held = timeout(TIMEOUT, wait).await;
+    held.unwrap_or_else(|_| panic!("{what}: not within {TIMEOUT:?}"));
 }
 
-/// A stream of a test's own, greeted as the leader.
+/// Opens a stream that the test controls, and performs the handshake as the leader.
 async fn raw_stream(pair: &Pair) -> (mpsc::Sender<SnapshotFrame>, Streaming<SnapshotReply>) {
-    let address = format!("http://{}", pair.wire.address);
+    let address = format!("http://{}", pair.proxy.address);
     let mut client = StoreTransportClient::connect(address).await.unwrap();
     let (frames, stream) = mpsc::channel(4);
-    let hello = greet::hello(&pair.leader.link.cluster, FOLLOWER);
+    let hello = handshake::hello(&pair.leader.link.cluster, FOLLOWER);
     frames
         .send(frame(snapshot_frame::Frame::Hello(hello)))
         .await

@@ -1,11 +1,11 @@
-//! Strangers, streams that nobody wants, and damaged files.
+//! Tests of foreign senders, unwanted streams and corrupt files.
 
 use super::*;
 
 #[tokio::test]
-async fn bad_input_stream_of_an_absent_region_is_refused_before_a_chunk() {
+async fn bad_input_snapshot_for_an_unknown_region_is_refused_early() {
     let mut pair = pair().await;
-    let snapshot = make(&pair.leader, 7, 50);
+    let snapshot = generate(&pair.leader, 7, 50);
     *pair.follower.store.wanted.lock() = Err(SnapshotError::NoSuchRegion { region_id: 7 });
     pair.send(&snapshot);
     assert_eq!(pair.leader.report().await, (7, 72, false));
@@ -13,14 +13,14 @@ async fn bad_input_stream_of_an_absent_region_is_refused_before_a_chunk() {
     assert!(pair.follower.manager.list().is_empty());
     assert_eq!(pair.follower.metrics.snapshots_refused.get(), 1);
     assert_eq!(
-        pair.wire.connections.load(Ordering::Relaxed),
+        pair.proxy.connections.load(Ordering::Relaxed),
         1,
         "not tried again"
     );
 }
 
 #[tokio::test]
-async fn bad_input_damaged_own_file_is_found_and_made_anew() {
+async fn bad_input_damaged_local_file_is_detected_and_regenerated() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (config, files) = (small_config(), MemFiles::new());
@@ -28,7 +28,7 @@ async fn bad_input_damaged_own_file_is_found_and_made_anew() {
     let mut leader = Node::new(&config, LEADER, &files, addresses);
     let mut follower = Node::new(&config, FOLLOWER, &MemFiles::new(), addresses);
     let _serving = follower.serve(listener);
-    let snapshot = make(&leader, 7, 5);
+    let snapshot = generate(&leader, 7, 5);
     let names = strata_storage::snapshot::FileStore::list(&files).unwrap();
     assert_eq!(names.len(), 1, "{names:?}");
     files.flip_bit(&names[0].0, 999);
@@ -36,9 +36,9 @@ async fn bad_input_damaged_own_file_is_found_and_made_anew() {
     assert_eq!(leader.report().await, (7, 72, false));
     assert!(follower.manager.find_received(7, INDEX, TERM).is_err());
     assert!(leader.manager.find_generated(snapshot.meta()).is_none());
-    // The same snapshot made again is whole.
+    // The regenerated snapshot is intact.
     drop(snapshot);
-    let again = make(&leader, 7, 5);
+    let again = generate(&leader, 7, 5);
     leader.link.clone().send(FOLLOWER, message(&again));
     assert_eq!(leader.report().await, (7, 72, true));
     follower.delivered().await;
@@ -46,26 +46,26 @@ async fn bad_input_damaged_own_file_is_found_and_made_anew() {
 }
 
 #[tokio::test]
-async fn bad_input_stranger_sends_a_snapshot() {
+async fn bad_input_snapshot_with_an_invalid_handshake_is_refused() {
     let pair = pair().await;
-    let address = format!("http://{}", pair.wire.address);
-    let greeting = |change: &dyn Fn(&mut StoreHello)| {
-        let mut hello = greet::hello(&pair.leader.link.cluster, FOLLOWER);
+    let address = format!("http://{}", pair.proxy.address);
+    let handshake = |change: &dyn Fn(&mut StoreHello)| {
+        let mut hello = handshake::hello(&pair.leader.link.cluster, FOLLOWER);
         change(&mut hello);
         frame(snapshot_frame::Frame::Hello(hello))
     };
     let offer = frame(snapshot_frame::Frame::Offer(SnapshotOffer::default()));
     for (first, code) in [
         (
-            greeting(&|h| h.cluster_id = 8),
+            handshake(&|h| h.cluster_id = 8),
             tonic::Code::FailedPrecondition,
         ),
         (
-            greeting(&|h| h.store_id = 5),
+            handshake(&|h| h.store_id = 5),
             tonic::Code::FailedPrecondition,
         ),
         (
-            greeting(&|h| h.to_store_id = 1),
+            handshake(&|h| h.to_store_id = 1),
             tonic::Code::FailedPrecondition,
         ),
         (offer, tonic::Code::InvalidArgument),
@@ -82,11 +82,11 @@ async fn bad_input_stranger_sends_a_snapshot() {
 }
 
 #[tokio::test]
-async fn bad_input_stream_that_never_greets_is_let_go() {
+async fn bad_input_stream_without_a_handshake_times_out() {
     let mut config = small_config();
     config.transport.handshake_time = Duration::from_secs(1);
     let pair = pair_with(&config, Vec::new()).await;
-    let address = format!("http://{}", pair.wire.address);
+    let address = format!("http://{}", pair.proxy.address);
     let mut client = StoreTransportClient::connect(address).await.unwrap();
     let refused = client.send_snapshot(tokio_stream::pending()).await;
     assert_eq!(refused.unwrap_err().code(), tonic::Code::DeadlineExceeded);

@@ -1,13 +1,13 @@
-//! Several snapshots: permits, the rate limit, and one that takes the place of another.
+//! Tests with several snapshots: permits, the rate limit, and one snapshot replacing another.
 
 use super::*;
 
 #[tokio::test]
-async fn too_many_snapshots_at_once_are_refused_as_busy_and_come_again() {
+async fn snapshot_refused_as_busy_is_retried() {
     let mut config = small_config();
     config.snapshot.max_concurrent = 1;
     let mut pair = pair_with(&config, Vec::new()).await;
-    let snapshot = make(&pair.leader, 7, 20);
+    let snapshot = generate(&pair.leader, 7, 20);
     let other = {
         let mut slots = pair.follower.link.slots.lock();
         slots.slots.enter(99, 3, TERM).unwrap()
@@ -23,11 +23,11 @@ async fn too_many_snapshots_at_once_are_refused_as_busy_and_come_again() {
 }
 
 #[tokio::test]
-async fn many_snapshots_pass_through_few_permits() {
+async fn all_snapshots_arrive_despite_a_low_concurrency_limit() {
     let mut config = small_config();
     config.snapshot.max_concurrent = 2;
     let mut pair = pair_with(&config, Vec::new()).await;
-    let snapshots: Vec<_> = (7..17).map(|id| make(&pair.leader, id, 20)).collect();
+    let snapshots: Vec<_> = (7..17).map(|id| generate(&pair.leader, id, 20)).collect();
     for snapshot in &snapshots {
         pair.send(snapshot);
     }
@@ -40,35 +40,39 @@ async fn many_snapshots_pass_through_few_permits() {
 }
 
 #[tokio::test]
-async fn a_later_snapshot_for_the_same_peer_takes_the_place_of_the_earlier() {
+async fn newer_snapshot_replaces_an_older_one_for_the_same_peer() {
     let mut config = small_config();
     config.snapshot.rate_limit = Size(50 * CHUNK);
     let mut pair = pair_with(&config, Vec::new()).await;
-    let slow = make(&pair.leader, 7, 5000);
+    let slow = generate(&pair.leader, 7, 5000);
     pair.send(&slow);
-    eventually("a chunk was taken", || pair.leader.chunks_sent(7) > 0).await;
-    // Raft has given it up, and sends a newer one.
-    let small = make(&pair.leader, 7, 10);
+    eventually("a chunk was transferred", || pair.leader.chunks_sent(7) > 0).await;
+    // Raft abandons the snapshot and sends a newer one.
+    let small = generate(&pair.leader, 7, 10);
     assert_ne!(small.meta().id, slow.meta().id);
     pair.send(&small);
     pair.arrives(&small).await;
-    eventually("the earlier one has gone", || {
-        pair.leader.link.of_region(7).under_way.is_empty()
+    eventually("the earlier transfer has ended", || {
+        pair.leader.link.of_region(7).in_flight.is_empty()
     })
     .await;
     assert!(
         pair.leader.reports.try_recv().is_err(),
         "one report for both"
     );
-    assert_eq!(pair.follower.manager.list().len(), 1, "its parts are gone");
+    assert_eq!(
+        pair.follower.manager.list().len(),
+        1,
+        "the partial files are removed"
+    );
 }
 
 #[tokio::test]
-async fn the_rate_limit_holds_over_all_sends() {
+async fn rate_limit_is_shared_by_all_transfers() {
     let mut config = small_config();
     config.snapshot.rate_limit = Size(200 * CHUNK);
     let mut pair = pair_with(&config, Vec::new()).await;
-    let snapshots: Vec<_> = (7..9).map(|id| make(&pair.leader, id, 100)).collect();
+    let snapshots: Vec<_> = (7..9).map(|id| generate(&pair.leader, id, 100)).collect();
     let begun = Instant::now();
     for snapshot in &snapshots {
         pair.send(snapshot);
@@ -76,7 +80,7 @@ async fn the_rate_limit_holds_over_all_sends() {
     for _ in &snapshots {
         assert!(pair.leader.report().await.2);
     }
-    // 200 chunks at 200 a second, less the burst of a tenth.
+    // 200 chunks at 200 per second, minus a burst of a tenth of a second.
     assert!(
         begun.elapsed() >= Duration::from_millis(850),
         "{:?}",
@@ -85,11 +89,11 @@ async fn the_rate_limit_holds_over_all_sends() {
 }
 
 #[tokio::test]
-async fn a_later_stream_of_the_same_store_takes_the_place_of_a_dead_one() {
+async fn new_stream_replaces_a_dead_stream_from_the_same_store() {
     let mut config = small_config();
-    config.snapshot.stall_time = 10 * PATIENCE;
+    config.snapshot.stall_time = 10 * TIMEOUT;
     let mut pair = pair_with(&config, Vec::new()).await;
-    let snapshot = make(&pair.leader, 7, 20);
+    let snapshot = generate(&pair.leader, 7, 20);
     let (frames, mut replies) = raw_stream(&pair).await;
     let offer = snapshot_frame::Frame::Offer(SnapshotOffer {
         message: Some(message(&snapshot)),
@@ -100,7 +104,7 @@ async fn a_later_stream_of_the_same_store_takes_the_place_of_a_dead_one() {
         matches!(progress, Some(snapshot_reply::Reply::Progress(_))),
         "{progress:?}"
     );
-    // It says nothing more, and does not time out while the test waits.
+    // The first stream sends nothing more, and does not time out during the test.
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
     // Every attempt is refused until the dead stream has closed its files.

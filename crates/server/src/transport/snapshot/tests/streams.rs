@@ -1,11 +1,11 @@
-//! One snapshot: whole, broken off, frozen, of no use any more.
+//! Tests of a single snapshot that completes, is interrupted, stalls, or becomes obsolete.
 
 use super::*;
 
 #[tokio::test]
 async fn a_snapshot_travels_over_its_own_stream() {
     let mut pair = pair().await;
-    let snapshot = make(&pair.leader, 7, 50);
+    let snapshot = generate(&pair.leader, 7, 50);
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
     let sent = pair.leader.link.of_region(7);
@@ -14,33 +14,33 @@ async fn a_snapshot_travels_over_its_own_stream() {
     assert_eq!(pair.leader.metrics.snapshots_sent.get(), 1);
     let received = pair.follower.link.of_region(7);
     assert_eq!((received.sent, received.received), (0, 1));
-    // Offered again it is there already: no chunk travels.
+    // The receiver already has the snapshot, so offering it again sends no chunks.
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
     assert_eq!(pair.leader.chunks_sent(7), chunks_of(&snapshot));
-    eventually("nothing is under way", || {
-        pair.leader.link.of_region(7).under_way.is_empty()
-            && pair.follower.link.of_region(7).under_way.is_empty()
+    eventually("no transfer is in flight", || {
+        pair.leader.link.of_region(7).in_flight.is_empty()
+            && pair.follower.link.of_region(7).in_flight.is_empty()
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_broken_connection_resumes_at_what_was_synced() {
+async fn transfer_resumes_from_synced_data_after_a_broken_connection() {
     let half = 100 * CHUNK as usize;
     let faults = vec![(half, Fault::Cut), (half / 2, Fault::Cut)];
     let mut pair = pair_with(&small_config(), faults).await;
-    let snapshot = make(&pair.leader, 7, 200);
+    let snapshot = generate(&pair.leader, 7, 200);
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
     // A retry is refused as busy while the receiver is still closing the broken stream. Such a
     // connection ends before it reaches its fault.
     let refused = pair.follower.metrics.snapshots_refused.get();
-    let cuts = pair.wire.faults.load(Ordering::Relaxed) as u64;
+    let cuts = pair.proxy.faults.load(Ordering::Relaxed) as u64;
     assert!(cuts == 2 || (cuts == 1 && refused > 0), "{cuts} cuts");
-    let connections = pair.wire.connections.load(Ordering::Relaxed) as u64;
+    let connections = pair.proxy.connections.load(Ordering::Relaxed) as u64;
     assert_eq!(connections, cuts + refused + 1);
-    // Of each broken stream only what was under way is sent again.
+    // After each broken stream, only the chunks that were in flight are sent again.
     let (sent, all) = (pair.leader.chunks_sent(7), chunks_of(&snapshot));
     assert!(
         (all + 1..=all + cuts * (WINDOW_CHUNKS + 1)).contains(&sent),
@@ -53,33 +53,34 @@ async fn a_broken_connection_resumes_at_what_was_synced() {
 }
 
 #[tokio::test]
-async fn a_restarted_receiver_resumes_at_what_was_synced() {
+async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
     let config = small_config();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    // Behind the first sync of 16 MiB.
+    // Freeze the connection after the first sync, which happens at 16 MiB.
     let mut faults = vec![(17 << 20, Fault::Freeze)];
     // Retries must not complete the transfer before the receiver is restarted.
     faults.resize(1_000, (0, Fault::Cut));
-    let wire = Wire::to(address, faults).await;
-    let addresses = ["127.0.0.1:1", &wire.address];
+    let proxy = Proxy::to(address, faults).await;
+    let addresses = ["127.0.0.1:1", &proxy.address];
     let mut leader = Node::new(&config, LEADER, &MemFiles::new(), addresses);
     let files = MemFiles::new();
     let first = Node::new(&config, FOLLOWER, &files, addresses);
     let serving = first.serve(listener);
-    let snapshot = make(&leader, 7, 5_000);
+    let snapshot = generate(&leader, 7, 5_000);
     leader.link.clone().send(FOLLOWER, message(&snapshot));
-    eventually("the wire is frozen", || {
-        wire.faults.load(Ordering::Relaxed) >= 1
+    eventually("the proxy is frozen", || {
+        proxy.faults.load(Ordering::Relaxed) >= 1
     })
     .await;
-    // What is on the wire has arrived when 16.5 MiB have; none of it is answered any more.
+    // Wait until 16.5 MiB have arrived, which is past the sync. The frozen proxy passes no more
+    // responses.
     eventually("more than 16 MiB arrived", || {
-        let held = first.link.of_region(7).under_way;
+        let held = first.link.of_region(7).in_flight;
         held.iter().any(|transfer| transfer.held_bytes > 33 << 19)
     })
     .await;
-    // A power cut: what was not synced is gone, and nothing is closed in order.
+    // Simulate a power failure: unsynced data is lost, and nothing is closed cleanly.
     let files = files.crash_hard();
     drop((serving, first));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -87,21 +88,21 @@ async fn a_restarted_receiver_resumes_at_what_was_synced() {
     let mut second = Node::new(&config, FOLLOWER, &files, addresses);
     let _serving = second.serve(listener);
     leader.link.cluster.set_address(FOLLOWER, &address);
-    drop(wire);
+    drop(proxy);
     assert_eq!(second.delivered().await, message(&snapshot));
     assert!(leader.report().await.2);
     assert_same(&snapshot, &second.manager);
     let (sent, all) = (leader.chunks_sent(7), chunks_of(&snapshot));
     let again = sent - all;
-    // Between the synced 16 MiB and the 17 MiB and a window that had left.
+    // Only the chunks between the synced 16 MiB and 17 MiB, plus one window, are sent again.
     assert!(
         (1..=256 + WINDOW_CHUNKS + 1).contains(&again),
-        "{again} chunks again"
+        "{again} chunks were resent"
     );
 }
 
 #[tokio::test]
-async fn a_frozen_stream_is_given_up_and_holds_a_window_at_most() {
+async fn frozen_stream_times_out_with_at_most_one_window_in_flight() {
     let mut config = small_config();
     // Long enough for the first stream to reach the fault even if the thread stalls.
     config.transport.handshake_time = Duration::from_secs(4);
@@ -109,21 +110,21 @@ async fn a_frozen_stream_is_given_up_and_holds_a_window_at_most() {
     config.snapshot.send_timeout = Duration::from_secs(6);
     config.snapshot.max_waiting = 1;
     let frozen = (40 * CHUNK as usize, Fault::Freeze);
-    // Frozen before the greeting is answered from the second connection on.
+    // All later connections freeze before the handshake completes.
     let mut faults = vec![(100, Fault::Freeze); 100];
     faults[0] = frozen;
     let mut pair = pair_with(&config, faults).await;
-    let snapshot = make(&pair.leader, 7, 200);
+    let snapshot = generate(&pair.leader, 7, 200);
     pair.send(&snapshot);
-    // There is no place for another one to wait.
-    pair.send(&make(&pair.leader, 8, 1));
+    // The queue is full, so a second snapshot fails.
+    pair.send(&generate(&pair.leader, 8, 1));
     assert_eq!(pair.leader.report().await, (8, 82, false));
     assert_eq!(pair.leader.report().await, (7, 72, false));
     let sent = pair.leader.chunks_sent(7);
-    assert!(sent <= 40 + WINDOW_CHUNKS, "{sent} chunks left");
+    assert!(sent <= 40 + WINDOW_CHUNKS, "{sent} chunks were sent");
     assert_eq!(pair.leader.metrics.snapshots_send_failed.get(), 2);
-    // The receiver has let the parts go, and kept what it had.
-    eventually("the receiver gives the stream up", || {
+    // The receiver has released the partial files, but keeps them for a later attempt.
+    eventually("the receiver abandons the stream", || {
         let listed = pair.follower.manager.list();
         listed.len() == 1 && listed[0].uses == 0 && !listed[0].complete
     })
@@ -135,19 +136,19 @@ async fn a_frozen_stream_is_given_up_and_holds_a_window_at_most() {
 }
 
 #[tokio::test]
-async fn a_store_that_leads_no_more_stops_sending() {
+async fn store_stops_sending_when_it_loses_leadership() {
     let config = {
         let mut config = small_config();
-        // Slow enough to be seen under way.
+        // Slow enough for the test to observe the transfer in flight.
         config.snapshot.rate_limit = Size(50 * CHUNK);
         config
     };
     let mut pair = pair_with(&config, Vec::new()).await;
-    let snapshot = make(&pair.leader, 7, 1000);
+    let snapshot = generate(&pair.leader, 7, 1000);
     pair.send(&snapshot);
-    eventually("a chunk was taken", || {
-        let under_way = pair.follower.link.of_region(7).under_way;
-        under_way.iter().any(|transfer| transfer.held_bytes > 0)
+    eventually("a chunk was transferred", || {
+        let in_flight = pair.follower.link.of_region(7).in_flight;
+        in_flight.iter().any(|transfer| transfer.held_bytes > 0)
     })
     .await;
     pair.leader.store.leads.store(false, Ordering::Relaxed);
@@ -160,11 +161,11 @@ async fn a_store_that_leads_no_more_stops_sending() {
 #[tokio::test]
 async fn a_snapshot_whose_files_are_gone_is_reported_as_failed() {
     let mut pair = pair().await;
-    let snapshot = make(&pair.leader, 7, 5);
+    let snapshot = generate(&pair.leader, 7, 5);
     let message = message(&snapshot);
     drop(snapshot);
     assert_eq!(pair.leader.manager.retain(|_| false).unwrap().len(), 1);
     pair.leader.link.clone().send(FOLLOWER, message);
     assert_eq!(pair.leader.report().await, (7, 72, false));
-    assert_eq!(pair.wire.connections.load(Ordering::Relaxed), 0);
+    assert_eq!(pair.proxy.connections.load(Ordering::Relaxed), 0);
 }

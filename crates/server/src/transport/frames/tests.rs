@@ -1,4 +1,5 @@
-//! Frames that were put into a buffer and come out of it in pieces of any size, whole or damaged.
+//! Tests that write frames to a buffer and read them back in pieces of any size, intact or
+//! corrupted.
 
 use super::*;
 use strata_fuzz::Mutator;
@@ -32,7 +33,7 @@ fn message(region_id: u64, bytes: usize) -> (RaftMessage, usize) {
     (message, bytes)
 }
 
-/// Gives out its bytes in pieces of a size.
+/// A reader that returns its bytes in pieces of a fixed size.
 struct Pieces<'a> {
     rest: &'a [u8],
     size: usize,
@@ -57,7 +58,7 @@ fn reader(rest: &[u8], size: usize) -> FrameReader<Pieces<'_>> {
 }
 
 #[tokio::test]
-async fn frames_come_out_as_they_went_in() {
+async fn frames_round_trip_in_pieces_of_any_size() {
     let hello = StoreHello {
         cluster_id: 9,
         ..StoreHello::default()
@@ -88,19 +89,22 @@ async fn frames_come_out_as_they_went_in() {
 }
 
 #[tokio::test]
-async fn small_frames_share_no_memory_with_what_came_beside_them() {
+async fn small_frames_do_not_share_the_read_buffer() {
     let mut bytes = Vec::new();
     put_messages(&mut bytes, &[message(1, 300)]);
     put_messages(&mut bytes, &[message(2, 50_000)]);
     let mut reader = reader(&bytes, bytes.len());
     let small = reader.next(FRAME_BYTES_MAX).await.unwrap();
     let large = reader.next(FRAME_BYTES_MAX).await.unwrap();
-    assert!(small.try_into_mut().is_ok(), "it is alone in its memory");
+    assert!(
+        small.try_into_mut().is_ok(),
+        "the frame does not share its buffer"
+    );
     assert_eq!(messages_of(large)[0], message(2, 50_000).0);
 }
 
 #[test]
-fn messages_of_other_stores_are_let_go() {
+fn messages_between_other_stores_are_dropped() {
     let fits = message(1, 10).0;
     let between = |from, to| RaftMessage {
         from_peer: Some(peer(from)),
@@ -126,20 +130,23 @@ fn messages_of_other_stores_are_let_go() {
 }
 
 #[tokio::test]
-async fn what_is_read_behind_a_large_frame_keeps_none_of_it() {
+async fn read_buffer_does_not_retain_a_large_frame() {
     let mut bytes = Vec::new();
     put_messages(&mut bytes, &[message(1, 1 << 20)]);
     put_messages(&mut bytes, &[message(2, 10)]);
     let mut reader = reader(&bytes, bytes.len());
     let large = reader.next(2 * FRAME_BYTES_MAX).await.unwrap();
     assert!(reader.buffer.capacity() <= 2 * READ_BYTES);
-    assert!(large.try_into_mut().is_ok(), "it is alone in its memory");
+    assert!(
+        large.try_into_mut().is_ok(),
+        "the frame does not share its buffer"
+    );
     let small = reader.next(FRAME_BYTES_MAX).await.unwrap();
     assert_eq!(messages_of(small)[0], message(2, 10).0);
 }
 
 #[tokio::test]
-async fn bad_input_lengths_and_prefaces() {
+async fn bad_input_invalid_prefaces_and_frame_lengths_are_rejected() {
     let refused = reader(b"\xd7strata\x02....", 100).preface().await;
     assert!(matches!(refused, Err(FrameError::Preface)), "{refused:?}");
     let refused = reader(b"\xd7stra", 100).preface().await;
@@ -149,7 +156,7 @@ async fn bad_input_lengths_and_prefaces() {
         panic!("{refused:?}");
     };
     assert_eq!((bytes, bytes_max), (4096, 4095));
-    // A claim alone takes no memory.
+    // A large declared length alone does not allocate memory.
     let mut claims = reader(&[0, 0, 0, 0x40, 1, 2, 3], 100);
     let refused = claims.next(usize::MAX).await;
     assert!(matches!(refused, Err(FrameError::Closed)), "{refused:?}");

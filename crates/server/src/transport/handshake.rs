@@ -1,9 +1,9 @@
-//! How two stores meet: who connects, what both say first, and what each checks.
+//! The handshake between two stores: what each side sends and checks.
 //!
-//! A stream is refused with one line, on both sides, unless its greeting names this
-//! cluster, this store, a member as its sender, that member's known incarnation, the election
-//! time-out of this store, and a program that knows the level of the cluster. The answer is sent only
-//! when the sender's incarnation is synced here.
+//! A handshake must name this cluster and this store, and come from a member with its known
+//! incarnation. The sender must also have the same election timeout and support the cluster level.
+//! Otherwise the stream is refused, and both sides log the reason. The response is sent only after
+//! the sender's incarnation has been synced locally.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,21 +21,21 @@ use tonic::transport::Channel;
 use super::incarnations::IncarnationError;
 use super::{Admission, Incarnations, RaftTransport};
 use crate::cluster::wall_clocks::wall_clock_ms;
-use crate::cluster::{Cluster, ConnectFault};
+use crate::cluster::{Cluster, ConnectError};
 use crate::config::TransportConfig;
 
-/// Largest greeting or response to one; most of it is the store list.
-pub(super) const GREETING_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a handshake or its response, most of which is the store list.
+pub(super) const HANDSHAKE_BYTES_MAX: usize = 1 << 20;
 
-/// Why a stream is not there.
+/// Why a stream could not be opened or was lost.
 pub(super) enum Lost {
     /// Nothing listens at the store's address.
     Refused(String),
-    /// The store answered that it will not have this store.
+    /// The remote store rejected this store.
     Rejected(String),
-    /// This store will not have the other.
+    /// This store rejected the remote store.
     Unwanted(String),
-    /// Anything else.
+    /// Any other failure.
     Broken(String),
 }
 
@@ -60,13 +60,15 @@ pub(super) async fn connect(
     timeout(config.handshake_time, cluster.connect(&address))
         .await
         .map_err(|_| Lost::Broken("connection timed out".to_owned()))?
-        .map_err(|fault| match fault {
-            ConnectFault::NoAddress => Lost::Broken(format!("{address} is not a valid address")),
-            ConnectFault::Failed(error) => not_connected(&error),
+        .map_err(|error| match error {
+            ConnectError::InvalidAddress => {
+                Lost::Broken(format!("{address} is not a valid address"))
+            }
+            ConnectError::Failed(error) => not_connected(&error),
         })
 }
 
-/// What this store says first to another.
+/// Builds this store's handshake for another store.
 pub(super) fn hello(cluster: &Cluster, to_store_id: u64) -> StoreHello {
     StoreHello {
         cluster_id: cluster.cluster_id,
@@ -82,7 +84,8 @@ pub(super) fn hello(cluster: &Cluster, to_store_id: u64) -> StoreHello {
     }
 }
 
-/// Checks who answered, and counts the answer for this store's own admission.
+/// Verifies the identity of the responding store, and counts its response towards this store's
+/// admission.
 pub(super) async fn accept_reply(
     cluster: Arc<Cluster>,
     incarnations: Arc<Incarnations>,
@@ -101,12 +104,12 @@ pub(super) async fn accept_reply(
     }
     // All of these sync to disk.
     tokio::task::spawn_blocking(move || {
-        let told = reply.decisions.unwrap_or_default();
+        let remote = reply.decisions.unwrap_or_default();
         meet(
             &cluster,
             &incarnations,
             (store_id, reply.incarnation),
-            &told,
+            &remote,
         )?;
         admission.on_recorded_by(store_id).map_err(Lost::Broken)
     })
@@ -118,22 +121,22 @@ pub(super) async fn accept_reply(
     })
 }
 
-/// Follows the decisions in a refusal if they remove this very data directory. Clusters that were bootstrapped
-/// with the same flags have the same id, so the store id alone proves nothing.
-pub(super) async fn accept_removal(cluster: Arc<Cluster>, told: ClusterDecisions) {
-    let record = (told.stores.as_ref()).and_then(|list| find_record(list, cluster.store_id));
+/// Applies the decisions in a refusal if they remove this particular data directory. Clusters
+/// bootstrapped with the same flags have the same ID, so the store ID alone proves nothing.
+pub(super) async fn accept_removal(cluster: Arc<Cluster>, remote: ClusterDecisions) {
+    let record = (remote.stores.as_ref()).and_then(|list| find_record(list, cluster.store_id));
     if record.is_some_and(|(_, record)| record.incarnation == cluster.incarnation) {
-        // After a failure, the next refusal brings them again.
-        let _ = tokio::task::spawn_blocking(move || cluster.hear(&told)).await;
+        // If this fails, the next refusal carries the decisions again.
+        let _ = tokio::task::spawn_blocking(move || cluster.merge(&remote)).await;
     }
 }
 
-/// Checks another store's incarnation, and takes what it knows. Blocks while either is synced.
+/// Checks another store's incarnation, and merges its decisions. Blocks while either is synced.
 fn meet(
     cluster: &Cluster,
     incarnations: &Incarnations,
     (store_id, found): (u64, u64),
-    told: &ClusterDecisions,
+    remote: &ClusterDecisions,
 ) -> Result<(), Lost> {
     let check = || {
         let checked = match cluster.listed_incarnation(store_id) {
@@ -147,7 +150,8 @@ fn meet(
         };
         checked.map_err(|error| Lost::Rejected(error.to_string()))
     };
-    // A store that has just joined proves that with its list. Any other must be the known one to be believed.
+    // A store that has just joined proves that with its store list. Any other store must have its
+    // known incarnation before its decisions are trusted.
     let known = cluster.decisions().known();
     let is_joining = known
         .stores
@@ -157,7 +161,7 @@ fn meet(
     if cluster.is_member(store_id) && !is_joining {
         check()?;
     }
-    cluster.hear(told).map_err(Lost::Unwanted)?;
+    cluster.merge(remote).map_err(Lost::Unwanted)?;
     match cluster.is_member(store_id) {
         true => check(),
         false => Err(Lost::Unwanted(format!(
@@ -189,9 +193,9 @@ fn not_connected(error: &tonic::transport::Error) -> Lost {
     }
 }
 
-/// Checks the greetings of other stores.
+/// Checks the handshakes of other stores.
 #[derive(Clone)]
-pub(crate) struct Greeter {
+pub(crate) struct HandshakeAcceptor {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) incarnations: Arc<Incarnations>,
     pub(crate) transport: Arc<RaftTransport>,
@@ -199,9 +203,9 @@ pub(crate) struct Greeter {
     pub(crate) refusals: Arc<Refusals>,
 }
 
-impl Greeter {
-    /// Accepts a greeting: the sender's incarnation is synced, its address is noted.
-    /// Returns the answer.
+impl HandshakeAcceptor {
+    /// Accepts a handshake, syncing the sender's incarnation and recording its address. Returns the
+    /// response.
     pub(super) async fn accept(&self, hello: &StoreHello) -> Result<StoreReply, Status> {
         match self.check(hello.clone()).await {
             Ok(()) => self.refusals.forget(hello.store_id),
@@ -215,7 +219,7 @@ impl Greeter {
             }
         }
         self.cluster.set_address(hello.store_id, &hello.address);
-        // The sender lives, so the way back to it is worth an attempt now.
+        // The sender is alive, so try to connect back to it now.
         self.transport.poke(hello.store_id);
         Ok(StoreReply {
             store_id: self.cluster.store_id,
@@ -227,8 +231,8 @@ impl Greeter {
         })
     }
 
-    /// The decisions, if they have removed the sender. Nobody connects to a removed store, so one that was down
-    /// at the time can learn of it only from a refusal.
+    /// Returns the decisions if they have removed the sender. No store connects to a removed store,
+    /// so one that was down during its removal can learn of it only from a refusal.
     pub(super) fn removal_of(&self, hello: &StoreHello) -> Option<ClusterDecisions> {
         let known = self.cluster.decisions().known();
         (hello.cluster_id == self.cluster.cluster_id && known.left_out.contains(&hello.store_id))
@@ -239,12 +243,12 @@ impl Greeter {
         check_hello(&self.cluster, &hello).map_err(Status::failed_precondition)?;
         let (cluster, incarnations) = (self.cluster.clone(), self.incarnations.clone());
         let meet = move || {
-            let told = hello.decisions.unwrap_or_default();
+            let remote = hello.decisions.unwrap_or_default();
             let met = meet(
                 &cluster,
                 &incarnations,
                 (hello.store_id, hello.incarnation),
-                &told,
+                &remote,
             );
             met.map_err(|lost| lost.reason().to_owned())
         };
@@ -255,15 +259,15 @@ impl Greeter {
     }
 }
 
-/// Stores whose refusal was logged already: they try again every second.
+/// The refusals that were already logged. Refused stores retry every second.
 #[derive(Default)]
 pub(crate) struct Refusals(Mutex<BTreeMap<u64, String>>);
 
 impl Refusals {
-    /// Stores that are remembered; strangers may name any id.
+    /// Maximum number of stores remembered, because a foreign store may claim any ID.
     const STORES_MAX: usize = 64;
 
-    /// True if the store was not refused for the same reason before.
+    /// Records a refusal, and returns whether its reason differs from the store's previous one.
     fn is_new(&self, store_id: u64, reason: &str) -> bool {
         let mut logged = self.0.lock();
         if logged.get(&store_id).is_some_and(|known| known == reason) {
@@ -281,8 +285,8 @@ impl Refusals {
     }
 }
 
-/// The line that refuses a greeting from another cluster, for another store, or of a store whose
-/// replicas might vote while a lease of this one's runs.
+/// Refuses a handshake from another cluster, for another store, or from a store whose replicas
+/// might vote while a lease on this store is still valid.
 fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
     if hello.cluster_id != cluster.cluster_id {
         return Err(format!(
@@ -303,7 +307,7 @@ fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
     let list = hello
         .decisions
         .as_ref()
-        .and_then(|told| told.stores.as_ref());
+        .and_then(|remote| remote.stores.as_ref());
     let may_have_joined = list.is_some_and(|list| find_record(list, hello.store_id).is_some());
     if hello.store_id == cluster.store_id || !(cluster.is_member(hello.store_id) || may_have_joined)
     {
@@ -319,7 +323,7 @@ fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
     )
 }
 
-/// Leases rely on all stores having the same election timeout.
+/// Checks that another store has the same election timeout, which leases rely on.
 pub(crate) fn check_election_timeout(
     cluster: &Cluster,
     who: &str,
@@ -359,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_stranger_greets_another_cluster_store_or_id() {
+    fn bad_input_handshake_with_wrong_cluster_store_or_level() {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         let cluster = Cluster::new(9, 1, 7, 0, addresses, &Config::default());
         check_hello(&cluster, &hello()).unwrap();
@@ -372,19 +376,20 @@ mod tests {
         assert!(refused(&|h| h.to_store_id = 3).contains("--initial-cluster"));
         assert!(refused(&|h| h.store_id = 1).contains("not a peer"));
         assert!(refused(&|h| h.store_id = 5).contains("not a peer"));
-        let told = ClusterDecisions {
+        let remote = ClusterDecisions {
             level: KNOWN_LEVEL,
             left_out: vec![3],
             in_use: 0,
             ..ClusterDecisions::default()
         };
-        cluster.hear(&told).unwrap();
+        cluster.merge(&remote).unwrap();
         check_hello(&cluster, &hello()).unwrap();
         assert!(refused(&|h| h.level = 0).contains("level 0"));
         assert!(refused(&|h| h.store_id = 3).contains("store forget"));
     }
 
-    /// A leader's lease rests on how long the others keep from voting, by their own settings.
+    /// A leader's lease relies on how long the other stores refuse to vote, which depends on their
+    /// own settings.
     #[test]
     fn bad_input_store_with_another_election_timeout() {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
@@ -398,7 +403,7 @@ mod tests {
             assert!(line.contains("raft.election-ticks"), "{line}");
             assert_eq!(line.lines().count(), 1, "{line}");
         }
-        // What this store says of itself to another passes there.
+        // This store's own handshake carries the timeout that the check expects.
         assert_eq!(super::hello(&cluster, 2).election_timeout_us, 400_000);
     }
 
@@ -411,8 +416,8 @@ mod tests {
         assert!(refusals.is_new(2, "b"));
         refusals.forget(2);
         assert!(refusals.is_new(2, "b"));
-        for stranger in 100..1000 {
-            assert!(refusals.is_new(stranger, "a"));
+        for foreign_id in 100..1000 {
+            assert!(refusals.is_new(foreign_id, "a"));
         }
         assert!(refusals.0.lock().len() <= Refusals::STORES_MAX);
     }

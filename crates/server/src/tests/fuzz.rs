@@ -1,4 +1,4 @@
-//! Text and messages of any content where a node reads its settings and its calls.
+//! Fuzz tests for the code that parses settings, calls and frames.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::config::{Config, ConfigError, KEYS, Setting, Size, environment_variab
 use crate::rpc::deadline::{grpc_timeout, request_time};
 use crate::tikv::{convert, raw_calls::RawCall};
 
-/// A refusal is one line that says where and what.
+/// Checks that the error message is a single nonempty line.
 fn check_refusal(error: &ConfigError, text: &str) {
     let line = error.to_string();
     assert!(
@@ -75,7 +75,7 @@ fn fuzz_configuration_files() {
     }
 }
 
-/// A value that a setting takes is written as text that reads the same.
+/// Checks that a value that parses survives a round trip through `render`.
 fn try_setting<T: Setting + PartialEq + std::fmt::Debug>(text: &str) {
     if let Ok(value) = T::parse(text) {
         let again = T::parse(&value.render());
@@ -128,7 +128,7 @@ fn fuzz_values_and_environment() {
         match config.read_environment([(name, text.clone())]) {
             Ok(warnings) => {
                 assert!(warnings.iter().all(|warning| !warning.is_empty()));
-                // Two settings may contradict each other; nothing else happens.
+                // The only remaining error is a contradiction between two settings.
                 if let Err(error) = config.check() {
                     assert!(matches!(error, ConfigError::Contradiction(_)), "{error}");
                 }
@@ -139,7 +139,7 @@ fn fuzz_values_and_environment() {
 }
 
 #[test]
-fn fuzz_timeouts_of_requests() {
+fn fuzz_request_timeouts() {
     let config = Config::default().server;
     run("timeouts", 5_000, |mutator| {
         let real = format!(
@@ -159,14 +159,17 @@ fn fuzz_timeouts_of_requests() {
         metadata.insert("grpc-timeout", value);
         let time = request_time(&metadata, &config);
         match grpc_timeout(&metadata) {
-            Some(asked) => assert!(time <= asked && time >= asked / 2, "{text:?}: {time:?}"),
+            Some(requested) => assert!(
+                time <= requested && time >= requested / 2,
+                "{text:?}: {time:?}"
+            ),
             None => assert_eq!(time, config.default_deadline, "{text:?}"),
         }
     });
 }
 
 #[test]
-fn fuzz_addresses_of_a_command_line() {
+fn fuzz_command_line_addresses() {
     run("addresses", 5_000, |mutator| {
         let mut address = |real: &str| mutator.damaged_text(real);
         let options = NodeOptions {
@@ -182,10 +185,10 @@ fn fuzz_addresses_of_a_command_line() {
             replicas: None,
             config: Config::default(),
             config_warnings: Vec::new(),
-            program: String::new(),
+            build: String::new(),
         };
         match options.check() {
-            // What passes is something that can be connected to.
+            // Every accepted address has a valid port.
             Ok(()) => {
                 for address in options.initial_cluster.values() {
                     let port = address
@@ -217,7 +220,7 @@ fn redecode<M: Message + Default>(mutator: &mut Mutator, real: &M) -> M {
     M::decode(&mutator.message(&real.encode_to_vec())[..]).unwrap_or_default()
 }
 
-/// Raw calls of any content: a request of the store, or words why not.
+/// Any raw call is either converted to a store request or rejected with a message.
 #[test]
 fn fuzz_raw_calls() {
     let range = KeyRange {
@@ -275,8 +278,8 @@ fn fuzz_raw_calls() {
     });
 }
 
-/// A call of any content, as it comes alone or in a batch, asks something or is refused with words.
-fn ask<C: RawCall + Message + Default>(mutator: &mut Mutator, real: C) {
+/// Checks that a mutated call, whether unary or batched, yields a request or an error message.
+fn convert_mutated<C: RawCall + Message + Default>(mutator: &mut Mutator, real: C) {
     let call = redecode(mutator, &real);
     let _ = call.context();
     if let Err(refusal) = call.into_request_body(16) {
@@ -286,7 +289,7 @@ fn ask<C: RawCall + Message + Default>(mutator: &mut Mutator, real: C) {
 }
 
 #[test]
-fn fuzz_what_raw_calls_ask() {
+fn fuzz_conversion_of_raw_calls_to_requests() {
     let (context, key) = (Some(context()), Bytes::from_static(b"r\0\0\0k"));
     macro_rules! real {
         ($name:ident { $($field:ident: $value:expr),* }) => {
@@ -307,22 +310,22 @@ fn fuzz_what_raw_calls_ask() {
     };
     run("raw calls ask", 2_000, |mutator| {
         let (key, keys) = (key.clone(), vec![key.clone(); 3]);
-        ask(mutator, real!(RawGetRequest { key: key.clone() }));
-        ask(mutator, real!(RawGetKeyTtlRequest { key: key.clone() }));
-        ask(mutator, real!(RawBatchGetRequest { keys: keys.clone() }));
-        ask(
+        convert_mutated(mutator, real!(RawGetRequest { key: key.clone() }));
+        convert_mutated(mutator, real!(RawGetKeyTtlRequest { key: key.clone() }));
+        convert_mutated(mutator, real!(RawBatchGetRequest { keys: keys.clone() }));
+        convert_mutated(
             mutator,
             real!(RawScanRequest {
                 start_key: key.clone()
             }),
         );
-        ask(
+        convert_mutated(
             mutator,
             real!(RawBatchScanRequest {
                 ranges: vec![range.clone(); 2]
             }),
         );
-        ask(
+        convert_mutated(
             mutator,
             real!(RawPutRequest {
                 key: key.clone(),
@@ -330,23 +333,23 @@ fn fuzz_what_raw_calls_ask() {
             }),
         );
         let pairs = vec![pair.clone(); 2];
-        ask(
+        convert_mutated(
             mutator,
             real!(RawBatchPutRequest {
                 pairs: pairs,
                 ttls: vec![1, 2]
             }),
         );
-        ask(mutator, real!(RawDeleteRequest { key: key.clone() }));
-        ask(mutator, real!(RawBatchDeleteRequest { keys: keys }));
-        ask(
+        convert_mutated(mutator, real!(RawDeleteRequest { key: key.clone() }));
+        convert_mutated(mutator, real!(RawBatchDeleteRequest { keys: keys }));
+        convert_mutated(
             mutator,
             real!(RawDeleteRangeRequest {
                 start_key: key.clone()
             }),
         );
-        ask(mutator, real!(RawCompareAndSwapRequest { key: key }));
-        ask(
+        convert_mutated(mutator, real!(RawCompareAndSwapRequest { key: key }));
+        convert_mutated(
             mutator,
             real!(RawChecksumRequest {
                 ranges: vec![range.clone(); 2]
@@ -355,8 +358,8 @@ fn fuzz_what_raw_calls_ask() {
     });
 }
 
-/// A frame of raft messages is refused or taken whole, and keeps only messages of the two stores
-/// that met.
+/// A frame of Raft messages is rejected or decoded as a whole. Only messages between the two
+/// connected stores are kept.
 #[test]
 fn fuzz_frames_between_stores() {
     let peer = |id, store_id| Peer {

@@ -1,4 +1,4 @@
-//! Runs nodes in this process, over engines in memory and a real socket, for the tests in the submodules.
+//! Helpers that run nodes in the test process, with in-memory engines and real sockets.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -45,8 +45,8 @@ mod snapshot_fuzz;
 mod stream;
 mod transactions;
 
-/// Panics of all threads since this was first called: one within a connection's task ends nothing
-/// but the connection.
+/// Returns the number of panics on any thread since the first call. A panic in a connection's task
+/// would otherwise go unnoticed, because it only closes that connection.
 fn panics() -> u64 {
     static PANICS: AtomicU64 = AtomicU64::new(0);
     static HOOK: Once = Once::new();
@@ -60,12 +60,13 @@ fn panics() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
-/// True in the soak tier, which runs tests one at a time and so can rely on wall-clock bounds.
+/// Returns whether this is a soak run, which runs tests one at a time and so can rely on wall-clock
+/// bounds.
 fn is_soak() -> bool {
     std::env::var_os("STRATA_SOAK").is_some()
 }
 
-/// Settings under which a stalled thread does not break a connection.
+/// Returns settings under which a stalled thread does not break a connection.
 fn stable_connections() -> Config {
     let mut config = Config::default();
     config.transport.handshake_time = Duration::from_secs(60);
@@ -73,7 +74,7 @@ fn stable_connections() -> Config {
     config
 }
 
-/// As [`stable_connections`], and requests wait for a leader as long as the settings allow.
+/// Like [`stable_connections`], but requests also wait for a leader as long as the settings allow.
 fn long_timeouts() -> Config {
     let mut config = stable_connections();
     config.server.park_time = Duration::from_secs(10);
@@ -81,8 +82,8 @@ fn long_timeouts() -> Config {
     config
 }
 
-/// A served node; stops when it is told.
-struct Served {
+/// A running node and the means to stop it.
+struct TestNode {
     address: String,
     cluster_id: u64,
     cluster: Arc<Cluster>,
@@ -91,14 +92,14 @@ struct Served {
     serving: JoinHandle<Result<(), NodeError>>,
 }
 
-/// A listening socket with its address, before anything is served on it.
+/// Binds a free port, and returns the listener and its address.
 async fn port() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
 }
 
-/// The folder of a store of the cluster that has these ids, as its first start leaves it.
+/// Returns a freshly bootstrapped in-memory data directory for store `id` of a cluster of `stores`.
 fn new_dir(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
     let replicas = if stores.len() < 3 { 1 } else { 3 };
     let spec = ClusterSpec::new(stores, "test", 6, replicas).unwrap();
@@ -119,17 +120,17 @@ fn new_dir(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
     }
 }
 
-impl Served {
-    async fn start() -> Served {
-        Served::start_with(long_timeouts()).await
+impl TestNode {
+    async fn start() -> TestNode {
+        TestNode::start_with(long_timeouts()).await
     }
 
-    /// Of one node with these settings.
-    async fn start_with(config: Config) -> Served {
+    /// Starts a single-node cluster with these settings.
+    async fn start_with(config: Config) -> TestNode {
         let (listener, address) = port().await;
         let addresses = BTreeMap::from([(1, address)]);
         let dir = new_dir(&[1], 1, 7);
-        Served::start_configured(1, listener, addresses, dir, config).await
+        TestNode::start_configured(1, listener, addresses, dir, config).await
     }
 
     async fn start_store(
@@ -137,8 +138,8 @@ impl Served {
         listener: TcpListener,
         addresses: BTreeMap<u64, String>,
         opened: Opened<MemEngine>,
-    ) -> Served {
-        Served::start_configured(id, listener, addresses, opened, stable_connections()).await
+    ) -> TestNode {
+        TestNode::start_configured(id, listener, addresses, opened, stable_connections()).await
     }
 
     async fn start_configured(
@@ -147,7 +148,7 @@ impl Served {
         addresses: BTreeMap<u64, String>,
         opened: Opened<MemEngine>,
         config: Config,
-    ) -> Served {
+    ) -> TestNode {
         let address = addresses[&id].clone();
         let options = NodeOptions {
             id,
@@ -162,7 +163,7 @@ impl Served {
             replicas: None,
             config,
             config_warnings: Vec::new(),
-            program: String::new(),
+            build: String::new(),
         };
         options.check().unwrap();
         let metrics = Arc::new(ServerMetrics::new());
@@ -177,7 +178,7 @@ impl Served {
         let serving = tokio::spawn(node.serve(listener, async {
             let _ = stopped.await;
         }));
-        Served {
+        TestNode {
             address,
             cluster_id: cluster.cluster_id,
             cluster,
@@ -187,8 +188,8 @@ impl Served {
         }
     }
 
-    /// Three stores of a new cluster that have admitted each other.
-    async fn start_three() -> Vec<Served> {
+    /// Starts a new cluster of three stores, and waits until they have admitted each other.
+    async fn start_three() -> Vec<TestNode> {
         let ids = [1, 2, 3];
         let mut ports = Vec::new();
         for _ in ids {
@@ -201,10 +202,10 @@ impl Served {
         let mut nodes = Vec::new();
         for (id, (listener, _)) in (1..).zip(ports) {
             let dir = new_dir(&ids, id, id + 10);
-            nodes.push(Served::start_store(id, listener, addresses.clone(), dir).await);
+            nodes.push(TestNode::start_store(id, listener, addresses.clone(), dir).await);
         }
         for node in &nodes {
-            page_holds(node, "/healthz", "ok").await;
+            wait_for_page(node, "/healthz", "ok").await;
         }
         nodes
     }
@@ -229,7 +230,7 @@ impl Served {
     }
 }
 
-/// The context of the region that holds a raw v1 key, once it has a leader.
+/// Returns the context for the region that holds a raw v1 key, once the region has a leader.
 async fn context(pd: &mut PdClient<Channel>, key: &'static [u8]) -> Context {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -239,7 +240,7 @@ async fn context(pd: &mut PdClient<Channel>, key: &'static [u8]) -> Context {
         };
         if let Ok(response) = pd.get_region(request).await {
             let response = response.into_inner();
-            let header = response.header.expect("every answer has a header");
+            let header = response.header.expect("every response has a header");
             assert_eq!(header.error, None);
             let region = response.region.expect("the directory covers every key");
             assert_ne!(region.id, 1);
@@ -269,9 +270,9 @@ async fn until<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut() -> Result<T
     }
 }
 
-/// A new timestamp, once the node serves transactions.
-async fn timestamp(served: &Served) -> u64 {
-    page_holds(served, "/status", &format!("\"level\":{KNOWN_LEVEL}")).await;
+/// Returns a new timestamp, once the node serves transactions.
+async fn timestamp(served: &TestNode) -> u64 {
+    wait_for_page(served, "/status", &format!("\"level\":{KNOWN_LEVEL}")).await;
     let mut pd = PdClient::new(served.channel().await);
     let granted = until(async || {
         let request = tokio_stream::iter([TsoRequest {
@@ -284,15 +285,15 @@ async fn timestamp(served: &Served) -> u64 {
     strata_txn::Timestamp::compose(granted.physical as u64, granted.logical as u64).0
 }
 
-/// Waits until a page holds some words.
-async fn page_holds(served: &Served, path: &str, words: &str) {
+/// Waits until the page at `path` contains `text`.
+async fn wait_for_page(served: &TestNode, path: &str, text: &str) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let page = served.get_page(path).await;
-        if page.contains(words) {
+        if page.contains(text) {
             return;
         }
-        assert!(Instant::now() < deadline, "{path} without {words}: {page}");
+        assert!(Instant::now() < deadline, "{path} without {text}: {page}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Queues over real sockets of this machine: the test is the task, the threads that push, and the
-//! store at the other end, which reads frames and looks at the order of their messages.
+//! Tests of the queue over loopback sockets. The test acts as the sender task, the pushing threads,
+//! and the remote store, which reads frames and checks the order of their messages.
 
 use super::*;
 use bytes::Bytes;
@@ -46,7 +46,7 @@ fn ids<'a>(messages: impl IntoIterator<Item = &'a RaftMessage>) -> Vec<u64> {
         .collect()
 }
 
-/// Both ends of a connection.
+/// Returns both ends of a new connection.
 async fn connection() -> (Arc<WriteHalf>, FrameReader<ReadHalf>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap())
@@ -58,7 +58,7 @@ async fn connection() -> (Arc<WriteHalf>, FrameReader<ReadHalf>) {
     (Arc::new(write), FrameReader::new(read))
 }
 
-/// The same under TLS.
+/// Returns both ends of a new TLS connection.
 async fn secure_connection() -> (Arc<WriteHalf>, FrameReader<ReadHalf>) {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("test").unwrap();
@@ -82,14 +82,14 @@ async fn next(frames: &mut FrameReader<ReadHalf>) -> Vec<u64> {
     ids(&messages)
 }
 
-/// Attaches a socket and does all that the task has to do at first.
+/// Attaches a socket and performs the sender task's initial write.
 async fn attach(queue: &MessageQueue, socket: &Arc<WriteHalf>) {
     queue.attach(socket.clone());
-    told(queue).await;
+    notified(queue).await;
     write_all(queue, socket).await;
 }
 
-/// Takes the writer, as a thread does that stands still with it in its hand.
+/// Takes the writer, like a thread that stalls while holding it.
 fn hold(queue: &MessageQueue) -> Writer {
     match std::mem::replace(&mut queue.state.lock().role, Role::Writing) {
         Role::Idle(writer) => writer,
@@ -97,16 +97,16 @@ fn hold(queue: &MessageQueue) -> Writer {
     }
 }
 
-/// Waits until the task is told that it has something to write.
-async fn told(queue: &MessageQueue) {
-    let told = tokio::time::timeout(Duration::from_secs(60), queue.ready());
-    told.await.expect("the task is told");
+/// Waits until the sender task is notified that it has something to write.
+async fn notified(queue: &MessageQueue) {
+    let notified = tokio::time::timeout(Duration::from_secs(60), queue.ready());
+    notified.await.expect("the sender task is notified");
 }
 
-/// Writes as the task does, until all is written.
+/// Writes like the sender task until the queue is empty.
 async fn write_all(queue: &MessageQueue, socket: &WriteHalf) {
     loop {
-        match queue.write_on() {
+        match queue.write_pending() {
             Written::All => return,
             Written::Blocked => socket.writable().await.unwrap(),
             Written::More => tokio::task::yield_now().await,
@@ -116,7 +116,7 @@ async fn write_all(queue: &MessageQueue, socket: &WriteHalf) {
 }
 
 #[test]
-fn frames_keep_the_order_and_the_size() {
+fn frames_preserve_message_order_and_respect_the_size_limit() {
     let queue = queue(LIMITS);
     assert_eq!(queue.push((1..=5).map(|id| message(id, 100)).collect()), 0);
     let take = |bytes| {
@@ -125,14 +125,14 @@ fn frames_keep_the_order_and_the_size() {
         ids(frame.iter().map(|(message, _)| message))
     };
     assert_eq!(take(250), [1, 2]);
-    assert_eq!(take(1), [3], "one message always goes");
+    assert_eq!(take(1), [3], "a frame takes at least one message");
     assert_eq!(take(1 << 20), [4, 5]);
     assert!(take(1).is_empty());
     assert_eq!(queue.state.lock().bytes, 0);
 }
 
 #[test]
-fn what_finds_no_room_is_dropped_and_counted() {
+fn full_queue_drops_and_counts_new_messages() {
     let waiting = |queue: &MessageQueue| ids(queue.state.lock().messages.iter().map(|(m, _)| m));
     let few = queue(QueueLimits {
         messages: 3,
@@ -152,11 +152,15 @@ fn what_finds_no_room_is_dropped_and_counted() {
     assert_eq!(waiting(&small), [9]);
     assert_eq!(small.clear(), 1);
     let refused = message(9, 2000);
-    assert_eq!(small.push(vec![refused]), 1, "larger than a receiver takes");
+    assert_eq!(
+        small.push(vec![refused]),
+        1,
+        "larger than a receiver accepts"
+    );
 }
 
 #[tokio::test]
-async fn who_pushes_writes() {
+async fn pushing_thread_writes_small_messages_itself() {
     let queue = queue(LIMITS);
     assert_eq!(queue.push(vec![message(1, 10), message(2, 10)]), 0);
     let (socket, mut frames) = connection().await;
@@ -166,9 +170,9 @@ async fn who_pushes_writes() {
     assert_eq!(
         next(&mut frames).await,
         [1, 2, 3],
-        "what waited for the stream"
+        "messages queued before the stream was attached"
     );
-    // From here on no task has a part in it.
+    // From here on, the sender task is not involved.
     queue.push(vec![message(4, 10)]);
     assert_eq!(next(&mut frames).await, [4]);
     queue.push(vec![message(5, 10), message(6, 10)]);
@@ -177,14 +181,14 @@ async fn who_pushes_writes() {
 }
 
 #[tokio::test]
-async fn large_messages_are_left_to_the_task() {
+async fn large_messages_are_left_to_the_sender_task() {
     let queue = queue(LIMITS);
     let (socket, mut frames) = connection().await;
     attach(&queue, &socket).await;
     queue.push(vec![message(1, 10 << 20)]);
     queue.push(vec![message(2, 10)]);
-    assert_eq!(queue.frames.get(), 0, "nothing is written by who pushes");
-    told(&queue).await;
+    assert_eq!(queue.frames.get(), 0, "the pushing thread writes nothing");
+    notified(&queue).await;
     let write = write_all(&queue, &socket);
     let read = async {
         assert_eq!(next(&mut frames).await, [1]);
@@ -194,26 +198,26 @@ async fn large_messages_are_left_to_the_task() {
 }
 
 #[tokio::test]
-async fn a_socket_without_room_is_the_tasks() {
-    without_room(connection().await).await;
+async fn full_socket_is_left_to_the_sender_task() {
+    check_full_socket(connection().await).await;
 }
 
-/// What TLS could not send yet is left to the task, too.
+/// Data that TLS could not send yet is also left to the sender task.
 #[tokio::test]
-async fn a_socket_without_room_is_the_tasks_under_tls() {
-    without_room(secure_connection().await).await;
+async fn full_tls_socket_is_left_to_the_sender_task() {
+    check_full_socket(secure_connection().await).await;
 }
 
-async fn without_room((socket, mut frames): (Arc<WriteHalf>, FrameReader<ReadHalf>)) {
+async fn check_full_socket((socket, mut frames): (Arc<WriteHalf>, FrameReader<ReadHalf>)) {
     let queue = queue(LIMITS);
     attach(&queue, &socket).await;
     let mut pushed = 0;
     while matches!(queue.state.lock().role, Role::Idle(_)) {
         pushed += 1;
         queue.push(vec![message(pushed, 60_000)]);
-        assert!(pushed < 10_000, "a socket that nobody reads has an end");
+        assert!(pushed < 10_000, "an unread socket eventually fills up");
     }
-    told(&queue).await;
+    notified(&queue).await;
     queue.push(vec![message(pushed + 1, 10)]);
     let read = async {
         for id in 1..=pushed + 1 {
@@ -222,11 +226,11 @@ async fn without_room((socket, mut frames): (Arc<WriteHalf>, FrameReader<ReadHal
     };
     tokio::join!(write_all(&queue, &socket), read);
     queue.push(vec![message(7, 10)]);
-    assert_eq!(next(&mut frames).await, [7], "the part went back");
+    assert_eq!(next(&mut frames).await, [7], "pushing threads write again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_threads_push_in_order() {
+async fn messages_from_each_thread_stay_in_order() {
     const THREADS: u64 = 4;
     const MESSAGES: u64 = 2_000;
     let queue = Arc::new(queue(QueueLimits {
@@ -250,7 +254,7 @@ async fn many_threads_push_in_order() {
             std::thread::spawn(move || {
                 for count in 0..MESSAGES {
                     let id = thread * MESSAGES + count;
-                    // Some are the task's.
+                    // Some messages are large enough to be left to the sender task.
                     let bytes = if count % 100 == 0 { 100_000 } else { 10 };
                     assert_eq!(queue.push(vec![message(id, bytes)]), 0);
                 }
@@ -274,7 +278,7 @@ async fn many_threads_push_in_order() {
 }
 
 #[tokio::test]
-async fn pings_leave_first_and_a_failure_is_told_to_the_task() {
+async fn pings_are_sent_first_and_failures_wake_the_sender_task() {
     let queue = queue(LIMITS);
     let (socket, mut frames) = connection().await;
     attach(&queue, &socket).await;
@@ -298,9 +302,9 @@ async fn pings_leave_first_and_a_failure_is_told_to_the_task() {
     };
     let waited = tokio::time::timeout(Duration::from_secs(60), failed).await;
     assert!(waited.is_ok(), "the other end is gone");
-    told(&queue).await;
-    assert!(matches!(queue.write_on(), Written::Failed(_)));
-    // Without a stream messages wait; one that comes later has its own.
+    notified(&queue).await;
+    assert!(matches!(queue.write_pending(), Written::Failed(_)));
+    // Without a stream, messages stay queued until the next stream is attached.
     queue.detach();
     queue.clear();
     queue.push(vec![message(3, 10)]);
@@ -310,7 +314,7 @@ async fn pings_leave_first_and_a_failure_is_told_to_the_task() {
 }
 
 #[tokio::test]
-async fn a_writer_of_an_earlier_stream_takes_nothing_of_a_later_one() {
+async fn stale_writer_does_not_take_messages_of_a_newer_stream() {
     let queue = queue(LIMITS);
     let (old, mut old_frames) = connection().await;
     attach(&queue, &old).await;
@@ -326,11 +330,11 @@ async fn a_writer_of_an_earlier_stream_takes_nothing_of_a_later_one() {
     assert_eq!(next(&mut frames).await, [1]);
     drop(old);
     let rest = old_frames.next(usize::MAX).await;
-    assert!(rest.is_err(), "nothing went out by the old stream");
+    assert!(rest.is_err(), "nothing was sent on the old stream");
 }
 
 #[tokio::test]
-async fn what_came_meanwhile_and_is_large_is_left_to_the_task() {
+async fn large_message_queued_during_a_write_is_left_to_the_sender_task() {
     let queue = queue(LIMITS);
     let (socket, mut frames) = connection().await;
     attach(&queue, &socket).await;
