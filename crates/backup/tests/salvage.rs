@@ -116,7 +116,7 @@ fn all_stores_together_have_every_acknowledged_write() {
             ..Mix::none()
         };
         plan.length_ms = plan.length_ms.min(6000);
-        let mut cluster = plan.played();
+        let mut cluster = plan.run_unchecked();
         cluster.run_until(Duration::from_secs(1), is_installing);
         let ids = cluster.store_ids();
         let salvaged = salvage_stores(&mut cluster, &ids);
@@ -150,7 +150,7 @@ fn all_stores_together_have_only_whole_transactions() {
         let settings = plan.txn.as_mut().unwrap();
         (settings.v1, settings.v2) = (Some(TxnWorkload::Bank), Some(TxnWorkload::Bank));
         plan.length_ms = plan.length_ms.min(3000);
-        let mut cluster = plan.played();
+        let mut cluster = plan.run_unchecked();
         let ids = cluster.store_ids();
         let salvaged = salvage_stores(&mut cluster, &ids);
         for space in [Space::TxnV1, Space::TxnV2] {

@@ -1,8 +1,8 @@
 //! Measures the linearizability checker on long histories.
 //!
 //! The histories come from [`linearizability::bench`] and have 100,000 operations on 100 keys. The
-//! second and the third one contain operations on several keys, so that these keys must be searched
-//! together. The time is that of the check alone, on one thread.
+//! second and third contain multi-key operations, whose keys must be searched together. The
+//! reported time covers only the check, on one thread.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use strata_sim::linearizability::bench::{BenchOptions, history};
 use strata_sim::linearizability::check;
 
-/// Highest time for each history.
+/// Time limit for checking each history.
 const ALLOWED: Duration = Duration::from_secs(10);
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "an example that measures; the crate itself knows no clock"
+    reason = "this example measures time; the crate itself uses no clock"
 )]
 fn main() -> ExitCode {
     let mixes = [(0.0, 1), (0.05, 5), (0.2, 10)];
@@ -40,8 +40,8 @@ fn main() -> ExitCode {
                 checked.components,
                 took.as_secs_f64()
             ),
-            Err(fault) => {
-                eprintln!("a good history is refused: {fault}");
+            Err(error) => {
+                eprintln!("a good history is refused: {error}");
                 return ExitCode::FAILURE;
             }
         }

@@ -1,10 +1,11 @@
 //! Prints how many seeds it takes to find each planted fault.
 //!
-//! Each fault is played on several disjoint ranges of seeds, from the start of a range until a checker
-//! reports a violation. The table shows the median number of seeds, and how often each violation was found.
+//! Each fault is run on several disjoint ranges of seeds, from the start of a range until a checker
+//! reports a violation. The table shows the median number of seeds, and how often each violation
+//! was found.
 //!
-//! `planted_table [--ranges N] [--first SEED] [WORDS]`: a range has 1,000 seeds. With WORDS, only faults
-//! whose names contain them are played.
+//! `planted_table [--ranges N] [--first SEED] [WORDS]`: a range has 1,000 seeds. With WORDS, only
+//! the faults whose names contain these words are run.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -15,12 +16,12 @@ use strata_raft::planted::{Fault, plant};
 use strata_sim::Violation;
 use strata_sim::swarm::Plan;
 
-/// Seeds from one range to the next.
+/// Number of seeds between the starts of two consecutive ranges.
 const RANGE: u64 = 1_000;
-/// Seeds within which a fault must be found.
+/// A fault must be found within this many seeds.
 const SEEDS_MAX: u64 = 1_000;
 
-/// The result of one fault on one range.
+/// The result of searching one range of seeds for one fault.
 #[derive(Clone, Debug)]
 struct Found {
     /// Number of seeds until the fault was found; `None` if it was not found within [`SEEDS_MAX`].
@@ -29,7 +30,7 @@ struct Found {
     what: (String, String),
 }
 
-fn play(fault: Fault, first: u64) -> Found {
+fn run_range(fault: Fault, first: u64) -> Found {
     let _planting = plant(Some(fault));
     for count in 0..SEEDS_MAX {
         if let Err(failure) = Plan::draw_for(fault, first + count).run() {
@@ -84,15 +85,19 @@ fn main() -> ExitCode {
         for _ in 0..threads {
             scope.spawn(|| {
                 while let Some(&(fault, from)) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let one = play(faults[fault], from);
+                    let one = run_range(faults[fault], from);
                     eprintln!("{}: from {from}: {one:?}", faults[fault].name());
-                    let mut found = found.lock().expect("no thread panics with it");
+                    let mut found = found
+                        .lock()
+                        .expect("no thread panics while holding the lock");
                     found.insert((fault, from), one);
                 }
             });
         }
     });
-    let found = found.into_inner().expect("no thread panics with it");
+    let found = found
+        .into_inner()
+        .expect("no thread panics while holding the lock");
     println!("| fault | median seeds | most | found by |");
     println!("|---|---|---|---|");
     let mut all = true;

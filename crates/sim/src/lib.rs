@@ -1,22 +1,21 @@
 //! Simulates whole clusters in one thread: clocks, network and disks.
 //!
-//! Cluster    [`Cluster`] runs the production stores. Its [`Network`] loses, delays, duplicates
-//!            and reorders messages and cuts links; its [`Disk`]s keep what was synced; its
-//!            clocks drift apart. One seed decides everything.
-//! Clients    [`Workload`]s draw [`ClientOperation`]s. A [`history::History`] records each with
-//!            its outcome.
-//! Faults     [`Faults`] strike at random. Tests can also cut links, crash and pause stores.
-//! Checks     Checkers run with every event. [`Cluster::finish`] heals all faults, waits until
-//!            the replicas have converged, and checks the final state; [`linearizability`]
-//!            judges the history.
-//! Runs       [`Scenario`] describes a run in a few lines; [`swarm`] draws one from a seed.
-//! Txn        A transactional plan runs the production client and `strata-txn` on the stores;
-//!            [`txn_history`] judges its history.
+//! * Cluster: [`Cluster`] runs the production stores. Its [`Network`] drops, delays, duplicates and
+//!   reorders messages and cuts links. Its [`Disk`]s keep synced data across a crash, and its
+//!   clocks drift apart. One seed determines the whole run.
+//! * Clients: [`Workload`]s generate random [`ClientOperation`]s. A [`history::History`] records
+//!   each operation with its outcome.
+//! * Faults: [`Faults`] injects random faults. Tests can also cut links, and crash or pause stores.
+//! * Checks: checkers run on every event. [`Cluster::finish`] heals all faults, waits until the
+//!   replicas have converged, and checks the final state. [`linearizability`] checks the history.
+//! * Runs: [`Scenario`] describes a run in a few lines, and [`swarm`] generates a run from a seed.
+//! * Transactions: a transactional plan runs the production client and `strata-txn` on the stores,
+//!   and [`txn_history`] checks the resulting history.
 //!
-//! [`history`] and [`linearizability`] do not depend on stores: tests with real processes use
-//! them, too.
+//! [`history`] and [`linearizability`] do not depend on the simulated stores, so tests with real
+//! processes use them too.
 //!
-//! Invariant: equal seeds give equal runs, event by event ([`Trace::hash`]).
+//! Invariant: the same seed always produces the same sequence of events ([`Trace::hash`]).
 
 mod checks;
 mod clients;
@@ -53,6 +52,6 @@ pub use scenario::Scenario;
 pub use txn::{TikvBehaviors, TxnCounters, TxnSettings, TxnWorkload};
 pub use world::clock::{RATE_ONE, StoreClock};
 pub use world::disk::{Crash, Disk};
-pub use world::network::{Deliveries, Envelope, FilterId, Network, Verdict, Weather};
+pub use world::network::{Deliveries, Envelope, FilterId, Network, NetworkConditions, Verdict};
 pub use world::queue::EventQueue;
 pub use world::trace::Trace;

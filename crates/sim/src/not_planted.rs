@@ -1,10 +1,10 @@
-//! Replaces `planted.rs` in builds without the cargo feature `planted-faults`: the same functions, which
-//! change nothing.
+//! Replaces `planted.rs` in builds without the cargo feature `planted-faults`. It has the same
+//! functions, but they do nothing.
 
 use strata_raftstore::{ApplyWork, DataWrite, JobDone, ReadTask, RegionJob};
 use strata_storage::{Durability, EngineError, Engines, MemEngine};
 
-/// No planted faults.
+/// An empty set of planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
     _nothing: (),

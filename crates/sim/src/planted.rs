@@ -1,8 +1,8 @@
 //! Faults that are planted on purpose, to test the checkers.
 //!
-//! These faults need no code in the product. The simulator is its runtime, and drops or changes work on
-//! its way, as a runtime or a core with that fault would do. This module exists only with the cargo
-//! feature `planted-faults`; otherwise `not_planted.rs` replaces it.
+//! These faults need no code in the product. The simulator is the product's runtime, so it can drop
+//! or alter work in transit, as a faulty runtime or core would. This module is compiled only with
+//! the cargo feature `planted-faults`; otherwise `not_planted.rs` replaces it.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -18,7 +18,8 @@ use crate::checks::observers::states_written;
 use crate::swarm::Plan;
 
 impl Plan {
-    /// The plan of a seed, from the family whose clients exercise the rule that `fault` breaks.
+    /// Draws the plan for a seed: a transactional plan if `fault` affects transactions, and a raw
+    /// plan otherwise.
     #[must_use]
     pub fn draw_for(fault: Fault, seed: u64) -> Self {
         match (Fault::ChangesInAnotherTerm..=Fault::MaximumExpiresLiveLock).contains(&fault) {
@@ -31,39 +32,40 @@ impl Plan {
 /// The planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
-    /// Store and index: the store skips the commands of its first data entry after the index.
+    /// A store and an index. The store skips the commands of its first data entry after that index.
     pub skip_apply: Option<(u64, u64)>,
-    /// Syncs are reported but not done, and a power cut drops all unsynced batches.
+    /// Syncs report success without syncing, and a power cut drops all unsynced batches.
     pub lying_disks: bool,
     /// Snapshots are installed without their session table.
     pub no_sessions_installed: bool,
     /// Compacted entries are deleted before the truncated index is durable (breaks rule
     /// `truncate-before-delete`).
     pub early_log_deletion: bool,
-    /// Reads are served although the store has given up the region's data since they arrived.
-    pub reads_of_given_up_data: bool,
+    /// Reads are served although the store has discarded the region's data since they arrived.
+    pub reads_of_discarded_data: bool,
     /// Batches that write this region state are not synced (breaks rules `install-repeated` and
-    /// `tombstone-before-log`). `Applying` marks the start of an install, `Tombstone` the end of a peer.
+    /// `tombstone-before-log`). `Applying` marks the start of an install, and `Tombstone` the
+    /// destruction of a peer.
     pub unsynced_state: Option<PeerState>,
 }
 
 impl Planted {
-    /// True if disks lie.
+    /// Returns whether disks ignore syncs.
     pub(crate) fn disks_lie(&self) -> bool {
         self.lying_disks
     }
 
-    /// Applies `skip_apply` to a store's work; true if an entry was changed.
+    /// Applies `skip_apply` to a store's work. Returns whether an entry was changed.
     pub(crate) fn change_work(&mut self, store_id: u64, work: &mut ApplyWork) -> bool {
         let chosen = self.skip_apply.filter(|(at, _)| *at == store_id);
-        let skipped = chosen.is_some_and(|(_, behind)| empty_one_entry(work, behind));
+        let skipped = chosen.is_some_and(|(_, after)| empty_one_entry(work, after));
         if skipped {
             self.skip_apply = None;
         }
         skipped
     }
 
-    /// The durability with which a batch of an apply shard is written.
+    /// Returns the durability with which an apply shard's batch is written.
     pub(crate) fn durability(&self, write: &DataWrite) -> Durability {
         match self.unsynced_state {
             Some(state)
@@ -77,9 +79,9 @@ impl Planted {
         }
     }
 
-    /// Changes a read on its way to its reader.
+    /// Alters a read before it reaches its reader.
     pub(crate) fn change_read(&self, task: &mut ReadTask) {
-        if self.reads_of_given_up_data {
+        if self.reads_of_discarded_data {
             task.data_epoch = task.view.data_epoch();
         }
     }
@@ -99,8 +101,8 @@ impl Planted {
         engines.kv.write(&batch, Durability::Synced)
     }
 
-    /// Does a log deletion in place of the worker, and returns its answer. `None` if the worker has to
-    /// do the job.
+    /// Deletes log entries in place of the worker, and returns the job's result. Returns `None` if
+    /// the worker must run the job.
     pub(crate) fn delete_log(
         &self,
         engines: &Engines<MemEngine>,
@@ -128,7 +130,7 @@ impl Planted {
 }
 
 /// Removes the commands of the first data entry after an index.
-fn empty_one_entry(work: &mut ApplyWork, behind: u64) -> bool {
+fn empty_one_entry(work: &mut ApplyWork, after: u64) -> bool {
     for task in &mut work.tasks {
         let ApplyTask::Entries(task) = task else {
             continue;
@@ -136,7 +138,7 @@ fn empty_one_entry(work: &mut ApplyWork, behind: u64) -> bool {
         if task.region_id == SYSTEM_REGION_ID || !task.proposals.is_empty() {
             continue;
         }
-        for entry in task.entries.iter_mut().filter(|entry| entry.index > behind) {
+        for entry in task.entries.iter_mut().filter(|entry| entry.index > after) {
             let Ok(mut command) = EntryCommand::decode(entry.data.clone()) else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! Faults that are planted in the simulator itself, each found by the checkers of all runs.
+//! Faults that are planted in the simulator itself. The standard checkers must detect each of them.
 
 mod common;
 
@@ -12,14 +12,14 @@ use strata_sim::{
     Violation,
 };
 
-/// The first seed at which the checkers report a violation that `expected` accepts.
+/// Returns the first seed for which the checkers report a violation that `expected` accepts.
 fn found(
-    play: impl Fn(u64) -> Cluster,
+    run: impl Fn(u64) -> Cluster,
     expected: impl Fn(&Violation) -> bool,
 ) -> Result<u64, Vec<String>> {
     let mut others = Vec::new();
     for seed in 0..60 {
-        let mut cluster = play(seed);
+        let mut cluster = run(seed);
         match cluster.finish() {
             Ok(_) => {}
             Err(violations) => match violations.iter().find(|violation| expected(violation)) {
@@ -34,10 +34,10 @@ fn found(
     Err(others)
 }
 
-/// Writes are acknowledged before they are synced: disks report syncs and do none.
+/// Writes are acknowledged before they are synced, because the disks ignore syncs.
 #[test]
-fn planted_fault_stepped_cluster_harness_acknowledge_before_sync() {
-    let play = |seed| {
+fn planted_fault_stepped_cluster_harness_finds_unsynced_writes() {
+    let run = |seed| {
         let mut cluster = started(3, seed);
         cluster.planted.lying_disks = true;
         for number in 0..20 {
@@ -54,13 +54,13 @@ fn planted_fault_stepped_cluster_harness_acknowledge_before_sync() {
             Violation::AcknowledgedWriteLost { .. } | Violation::History(_)
         )
     };
-    found(play, expected).expect("lost writes were not found");
+    found(run, expected).expect("lost writes were not found");
 }
 
 /// One follower skips the commands of one entry.
 #[test]
-fn planted_fault_stepped_cluster_harness_skipped_command() {
-    let play = |seed| {
+fn planted_fault_stepped_cluster_harness_finds_skipped_command() {
+    let run = |seed| {
         let scenario = Scenario {
             stores: 3,
             mix: Mix {
@@ -72,7 +72,7 @@ fn planted_fault_stepped_cluster_harness_skipped_command() {
             round: SECOND,
             ..Scenario::new(seed)
         };
-        let mut cluster = scenario.play();
+        let mut cluster = scenario.run_rounds();
         cluster.planted = Planted {
             skip_apply: Some((2, 5)),
             ..Planted::default()
@@ -87,21 +87,21 @@ fn planted_fault_stepped_cluster_harness_skipped_command() {
         cluster
     };
     let expected = |violation: &Violation| matches!(violation, Violation::ReplicasDiffer { .. });
-    found(play, expected).expect("a replica that differs was not found");
+    found(run, expected).expect("a replica that differs was not found");
 }
 
 /// A leader serves reads under its lease while its clock is far slower than the allowed drift.
 #[test]
-fn planted_fault_stepped_cluster_harness_clock_beyond_drift() {
-    let play = |seed| {
+fn planted_fault_stepped_cluster_harness_finds_excess_clock_drift() {
+    let run = |seed| {
         let mut cluster = started(3, seed);
         move_leader(&mut cluster, "k", 1);
         cluster.put("k", "old");
-        // Long enough for a round of heartbeats, at which the lease begins.
+        // Wait for a round of heartbeats, which starts the lease.
         cluster.run_for(ms(500));
         let now = cluster.now();
         cluster.store_mut(1).clock.set_rate(now, RATE_ONE / 20);
-        // The slow leader is cut off; the others elect a leader, which takes a write.
+        // The slow leader is cut off. The other stores elect a new leader, which accepts a write.
         cluster.run_for(ms(60));
         cluster.network.isolate(1, &[1, 2, 3]);
         cluster.run_for(2 * SECOND);
@@ -111,18 +111,20 @@ fn planted_fault_stepped_cluster_harness_clock_beyond_drift() {
         cluster
     };
     let expected = |violation: &Violation| matches!(violation, Violation::History(_));
-    found(play, expected).expect("a stale read was not found");
+    found(run, expected).expect("a stale read was not found");
 }
 
-/// A client that takes store 1 for the leader reads there, and the history records the answer.
+/// Reads through a client that assumes store 1 is the leader, so that the history records the
+/// response.
 fn read_at_1(cluster: &mut Cluster) -> bool {
     cluster
         .execute_at(1, ClientOperation::Get("k".into()), SECOND)
         .is_some()
 }
 
-/// Clerks, short logs and power cuts: stores need snapshots, and read their logs at each start.
-fn play_short_logs(seed: u64, planted: Planted) -> Cluster {
+/// Runs clerks with short logs and power cuts, so that stores need snapshots and read their logs at
+/// each restart.
+fn run_short_logs(seed: u64, planted: Planted) -> Cluster {
     let scenario = Scenario {
         stores: 3,
         clerks: true,
@@ -132,15 +134,15 @@ fn play_short_logs(seed: u64, planted: Planted) -> Cluster {
         store: short_logs(5),
         ..Scenario::new(seed)
     };
-    scenario.play_with(|cluster| {
+    scenario.run_rounds_with(|cluster| {
         cluster.planted = planted;
         cluster.run_for(4 * SECOND);
     })
 }
 
-/// Peers are removed and return by snapshots, stores lose power, and reads at any replica wait long for
-/// their reader.
-fn play_membership_changes(seed: u64, planted: Planted) -> Cluster {
+/// Runs a scenario in which peers are removed and re-added through snapshots, stores lose power,
+/// and replica reads wait a long time for their reader.
+fn run_membership_changes(seed: u64, planted: Planted) -> Cluster {
     let scenario = Scenario {
         mix: Mix {
             get: 3,
@@ -157,7 +159,7 @@ fn play_membership_changes(seed: u64, planted: Planted) -> Cluster {
         ..Scenario::new(seed)
     };
     let mut new_ids = 1_000_000;
-    let mut cluster = scenario.play_with(|cluster| {
+    let mut cluster = scenario.run_rounds_with(|cluster| {
         cluster.planted = planted;
         cluster.options.membership_changes = true;
         for store in cluster.store_ids() {
@@ -171,7 +173,7 @@ fn play_membership_changes(seed: u64, planted: Planted) -> Cluster {
 
 /// A snapshot is installed without its sessions, so that a write may be executed twice.
 #[test]
-fn planted_fault_stepped_cluster_harness_snapshot_without_sessions() {
+fn planted_fault_stepped_cluster_harness_finds_lost_sessions() {
     let planted = Planted {
         no_sessions_installed: true,
         ..Planted::default()
@@ -182,49 +184,50 @@ fn planted_fault_stepped_cluster_harness_snapshot_without_sessions() {
             Violation::ReplicasDiffer { .. } | Violation::History(_)
         )
     };
-    found(|seed| play_short_logs(seed, planted), expected).expect("lost sessions were not found");
+    found(|seed| run_short_logs(seed, planted), expected).expect("lost sessions were not found");
 }
 
 /// Log entries are deleted before the truncated index is durable.
 #[test]
-fn planted_fault_stepped_cluster_harness_early_log_deletion() {
+fn planted_fault_stepped_cluster_harness_finds_early_log_deletion() {
     let planted = Planted {
         early_log_deletion: true,
         ..Planted::default()
     };
     let expected = |violation: &Violation| matches!(violation, Violation::StoreStopped { .. });
-    found(|seed| play_short_logs(seed, planted), expected).expect("a torn log was not found");
+    found(|seed| run_short_logs(seed, planted), expected).expect("a torn log was not found");
 }
 
 /// A read is served from a range that was cleared after the read arrived.
 #[test]
-fn planted_fault_stepped_cluster_harness_read_of_given_up_data() {
+fn planted_fault_stepped_cluster_harness_finds_read_of_cleared_data() {
     let planted = Planted {
-        reads_of_given_up_data: true,
+        reads_of_discarded_data: true,
         ..Planted::default()
     };
     let expected = |violation: &Violation| matches!(violation, Violation::History(_));
-    found(|seed| play_membership_changes(seed, planted), expected)
+    found(|seed| run_membership_changes(seed, planted), expected)
         .expect("a read of cleared data was not found");
 }
 
-/// A change of peers is answered and acted on before its commit index is synced.
+/// A membership change is acknowledged and acted on before its commit index is synced.
 #[test]
-fn planted_fault_stepped_cluster_harness_unsynced_conf_change() {
+fn planted_fault_stepped_cluster_harness_finds_unsynced_conf_change() {
     let _planting = plant(Some(Fault::ConfChangeNotSynced));
     let expected =
         |violation: &Violation| matches!(violation, Violation::MembershipTakenBack { .. });
     found(
-        |seed| play_membership_changes(seed, Planted::default()),
+        |seed| run_membership_changes(seed, Planted::default()),
         expected,
     )
     .expect("an unsynced change of peers was not found");
 }
 
-/// An install empties the log before its start is synced, and the store loses power soon after the start.
+/// A snapshot install clears the log before its `Applying` state is synced, and the store loses
+/// power soon afterwards.
 #[test]
-fn planted_fault_stepped_cluster_harness_unsynced_install() {
-    let play = |seed| {
+fn planted_fault_stepped_cluster_harness_finds_unsynced_install() {
+    let run = |seed| {
         let mut cluster = started_with(ClusterOptions {
             store: short_logs(10),
             ..ClusterOptions::new(3, seed)
@@ -250,13 +253,13 @@ fn planted_fault_stepped_cluster_harness_unsynced_install() {
         cluster
     };
     let expected = |violation: &Violation| matches!(violation, Violation::StoreStopped { .. });
-    found(play, expected).expect("an unsynced begin of an install was not found");
+    found(run, expected).expect("an unsynced start of an install was not found");
 }
 
 /// A peer's log is deleted before its tombstone is synced, and the store loses power soon after.
 #[test]
-fn planted_fault_stepped_cluster_harness_unsynced_tombstone() {
-    let play = |seed| {
+fn planted_fault_stepped_cluster_harness_finds_unsynced_tombstone() {
+    let run = |seed| {
         let mut cluster = started_with(ClusterOptions {
             membership_changes: true,
             ..ClusterOptions::new(3, seed)
@@ -280,12 +283,12 @@ fn planted_fault_stepped_cluster_harness_unsynced_tombstone() {
         cluster
     };
     let expected = |violation: &Violation| matches!(violation, Violation::StoreStopped { .. });
-    found(play, expected).expect("an unsynced tombstone was not found");
+    found(run, expected).expect("an unsynced tombstone was not found");
 }
 
 /// The same scenarios are clean without a planted fault.
 #[test]
-fn rows_without_planted_faults_are_clean() {
+fn scenarios_without_planted_faults_are_clean() {
     let mut cluster = started(3, 5);
     move_leader(&mut cluster, "k", 1);
     cluster.put("k", "old");
@@ -305,7 +308,7 @@ fn rows_without_planted_faults_are_clean() {
     assert!((1..=3).contains(&leader));
     cluster.finish_clean();
     for seed in 0..5 {
-        play_short_logs(seed, Planted::default()).finish_clean();
-        play_membership_changes(seed, Planted::default()).finish_clean();
+        run_short_logs(seed, Planted::default()).finish_clean();
+        run_membership_changes(seed, Planted::default()).finish_clean();
     }
 }

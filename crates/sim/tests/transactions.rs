@@ -1,11 +1,11 @@
-//! Runs fixed seeds of the transactional family. `strata sim --txn` runs more.
+//! Runs fixed transactional seeds. `strata sim --txn` runs more.
 
 use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 
 /// Number of fixed seeds.
 const SEEDS: u64 = 64;
-/// How often they must reach each counted situation.
+/// How often the fixed seeds together must reach each counted situation.
 const REACHED_MIN: u64 = 5;
 
 fn run(plan: &Plan) -> (RunReport, TxnCounters) {
@@ -42,7 +42,7 @@ fn transactional_seeds_are_clean_and_reach_rare_situations() {
 
 /// GC deletes a secondary key's commit record while a client recovers the async commit.
 #[test]
-fn async_commit_recovery_overlaps_with_gc() {
+fn async_commit_recovery_is_correct_during_gc() {
     let (_, counters) = run(&Plan::draw_txn(660));
     assert!(
         counters
@@ -65,7 +65,8 @@ fn equal_transactional_plans_give_equal_traces() {
     }
 }
 
-/// One client without faults, whose transactions all last longer than the GC life time and the TTL of their locks.
+/// Runs one client without faults, whose transactions all outlive the GC life time and the TTL of
+/// their locks.
 fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
     let mut plan = Plan::draw_txn(0);
     plan.strikes.clear();
@@ -87,11 +88,11 @@ fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
 }
 
 #[test]
-fn only_heartbeats_hold_the_safe_point_back() {
+fn only_transactions_with_heartbeats_hold_back_the_safe_point() {
     let with_heartbeats = long_transactions(100);
     assert!(with_heartbeats.long_commits >= 6, "{with_heartbeats:?}");
     assert_eq!(with_heartbeats.gc_resolved_locks, 0);
-    // An optimistic transaction sends none before its commit.
+    // An optimistic transaction sends no heartbeats before its commit.
     let without = long_transactions(0);
     assert_eq!(without.long_commits, 0, "{without:?}");
     assert!(without.too_old >= 6, "{without:?}");

@@ -1,11 +1,12 @@
 //! Checks that no acknowledged write is lost.
 //!
-//! A simple check beside the one for linearizability, which names the missing write at once. It uses the
-//! final value of each key, read after all clients have finished:
-//! * if all writes were appends, the value contains every acknowledged piece;
-//! * otherwise some write left the value, and no acknowledged write began after that one had returned.
+//! This simple check complements the linearizability check by naming the missing write directly. It
+//! uses the final value of each key, read after all clients have finished:
+//! * If all writes were appends, the value contains every acknowledged append.
+//! * Otherwise, some write stored the value, and no acknowledged write began after that write
+//!   returned.
 //!
-//! It is weaker than linearizability, and accepts every linearizable history.
+//! The check is weaker than linearizability, so it accepts every linearizable history.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +46,8 @@ fn missing(operations: &[Operation], value: Option<&Bytes>) -> Option<String> {
         .iter()
         .any(|o| matches!(o.first().action, Action::Append(_)));
     if mixed {
-        // The value after an append depends on the one before. Only the search can judge that.
+        // The result of an append depends on the previous value, so only the linearizability search
+        // can check it.
         return None;
     }
     missing_value(operations, value)
@@ -70,11 +72,11 @@ fn missing_piece(operations: &[Operation], value: Option<&Bytes>) -> Option<Stri
 fn missing_value(operations: &[Operation], value: Option<&Bytes>) -> Option<String> {
     let last_begun = operations
         .iter()
-        .filter(|operation| operation.returned.is_some() && wrote(operation).is_some())
+        .filter(|operation| operation.returned.is_some() && written_value(operation).is_some())
         .max_by_key(|operation| operation.invoked)?;
     let explained = operations.iter().any(|operation| {
-        let over = operation.returned.unwrap_or(u64::MAX);
-        wrote(operation) == Some(value) && over >= last_begun.invoked
+        let returned_at = operation.returned.unwrap_or(u64::MAX);
+        written_value(operation) == Some(value) && returned_at >= last_begun.invoked
     });
     (!explained).then(|| {
         format!(
@@ -83,8 +85,8 @@ fn missing_value(operations: &[Operation], value: Option<&Bytes>) -> Option<Stri
     })
 }
 
-/// The value that an operation has written, or may have written; `None` if it changed nothing.
-fn wrote(operation: &Operation) -> Option<Option<&Bytes>> {
+/// Returns the value that an operation wrote or may have written, or `None` if it changed nothing.
+fn written_value(operation: &Operation) -> Option<Option<&Bytes>> {
     match &operation.first().action {
         Action::Get | Action::Append(_) => None,
         Action::Put(value) => Some(Some(value)),
@@ -107,36 +109,36 @@ mod tests {
         check_acknowledged(history, &values).len()
     }
 
-    fn did(history: &mut History, action: Action) {
+    fn record(history: &mut History, action: Action) {
         let id = history.invoke(1, "k".into(), action, 0);
         history.complete(id, Outcome::Done, 0);
     }
 
     #[test]
-    fn lost_pieces_and_values_are_found() {
+    fn lost_appends_and_puts_are_detected() {
         let mut appended = History::new();
-        did(&mut appended, Action::Append("a;".into()));
-        did(&mut appended, Action::Append("b;".into()));
+        record(&mut appended, Action::Append("a;".into()));
+        record(&mut appended, Action::Append("b;".into()));
         assert_eq!(run(&appended, Some("a;b;")), 0);
         assert_eq!(run(&appended, Some("a;")), 1);
         assert_eq!(run(&appended, None), 1);
 
         let mut written = History::new();
-        did(&mut written, Action::Put("a".into()));
-        did(&mut written, Action::Put("b".into()));
+        record(&mut written, Action::Put("a".into()));
+        record(&mut written, Action::Put("b".into()));
         assert_eq!(run(&written, Some("b")), 0);
         assert_eq!(run(&written, Some("a")), 1);
         assert_eq!(run(&written, None), 1);
     }
 
     #[test]
-    fn unknown_writes_may_have_replaced_the_value() {
+    fn write_with_unknown_outcome_may_replace_the_value() {
         let mut history = History::new();
         history.invoke(1, "k".into(), Action::Put("late".into()), 0);
-        did(&mut history, Action::Put("a".into()));
+        record(&mut history, Action::Put("a".into()));
         assert_eq!(run(&history, Some("late")), 0);
         assert_eq!(run(&history, Some("a")), 0);
-        did(&mut history, Action::Delete);
+        record(&mut history, Action::Delete);
         assert_eq!(run(&history, None), 0);
         assert_eq!(run(&history, Some("a")), 1);
     }

@@ -1,16 +1,17 @@
 //! Checks each commit against the disks of the voters, when the leader first announces it.
 //!
-//! Forward  A leader's commit index never goes back within its term.
-//! Held     A committed entry is on the disks of a majority of the voters, or of both majorities in a joint
-//!          membership (Raft paper, 5.3).
-//! Own term A leader's commit index advances only to entries of its own term (5.4.2).
-//! Safe     No voter that lacks the entry could win an election with the logs on the disks (5.4). An entry
-//!          of an earlier term is not safe just because a majority holds it (figure 8).
+//! * A leader's commit index never decreases within its term.
+//! * A committed entry is on the disks of a majority of the voters, or of both majorities in a
+//!   joint membership (Raft paper, 5.3).
+//! * A leader's commit index advances only to entries of its own term (5.4.2).
+//! * No voter that lacks the entry could win an election, given the persisted logs (5.4). An entry
+//!   of an earlier term is not safe just because a majority holds it (figure 8).
 //!
-//! A wrong commit seldom leads to a loss that a client notices. This check finds it at once.
+//! An incorrect commit rarely causes a loss that a client notices. This check detects it
+//! immediately.
 //!
-//! It skips a commit if the membership has changed since the leader's last announcement: the voters of the
-//! earlier membership may have made it.
+//! A commit is not checked if the membership has changed since the leader's last announcement,
+//! because its quorum may have come from the earlier membership.
 
 use std::collections::BTreeMap;
 
@@ -35,10 +36,10 @@ struct LeaderCommit {
 /// Commit indices of leaders.
 #[derive(Debug, Default)]
 pub struct Commits {
-    /// By region and term.
+    /// The last announced commit index, by region and term.
     by_term: BTreeMap<(u64, u64), LeaderCommit>,
-    /// By region and receiving peer: term and commit index of the last append to it. Appends to different
-    /// peers need not leave in order.
+    /// Term and commit index of the last append, by region and receiving peer. Appends to different
+    /// peers may be sent out of order.
     sent: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
@@ -47,47 +48,48 @@ pub struct Commits {
 pub enum VoterDisk<'a> {
     /// The synced state of both engines.
     Present {
-        /// The raft engine.
+        /// The Raft engine.
         raft: MemDurable<'a>,
-        /// The kv engine.
+        /// The data engine.
         kv: MemDurable<'a>,
     },
-    /// The store has lost its folder.
+    /// The store has lost its data directory.
     Lost {
         /// Last index of the lost log.
         last_index: u64,
     },
 }
 
-/// The log of a voter, as its disk holds it.
+/// The persisted log of a voter.
 #[derive(Clone, Copy, Debug)]
 struct Voter {
     store_id: u64,
     role: PeerRole,
-    /// The last entry of its log.
+    /// The last entry of the log.
     last: EntryId,
-    /// Whether it has the committed entry.
+    /// Whether the log contains the committed entry.
     entry: Held,
 }
 
 /// Whether a log has an entry at an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Held {
-    /// There is none.
+    /// The log has no entry at the index.
     No,
-    /// There is one of this term.
+    /// The log has an entry with this term.
     Entry(u64),
-    /// It was applied, and is compacted or part of a snapshot.
+    /// The entry was applied, and has been compacted or is covered by a snapshot.
     Applied,
-    /// The voter has lost its log and will not vote again: its store has lost the folder, or has removed the
-    /// peer by a change of members that the leader has not applied yet.
+    /// The voter has lost its log and will not vote again. Its store has either lost the data
+    /// directory, or removed the peer in a membership change that the leader has not applied yet.
     Lost,
     /// The voter never had the entry, and will not vote again.
     Never,
 }
 
 impl Commits {
-    /// Checks that the commit index of an append is not lower than that of the last one to the same peer.
+    /// Checks that the commit index of an append is not lower than in the previous append to the
+    /// same peer.
     ///
     /// # Errors
     /// `CommitWentBack`.
@@ -114,17 +116,18 @@ impl Commits {
         Ok(())
     }
 
-    /// Returns the commit index of a leader's message if it has advanced and can be checked. `region` is the
-    /// region as the leader has it. The first append of a term holds the commit index with which the leader
-    /// was elected, and is not checked. Heartbeats are ignored, since their commit index is limited to the
-    /// follower's log.
+    /// Returns the commit index of a leader's message if it has advanced and can be checked.
+    /// `region` is the leader's version of the region. The first append of a term carries the
+    /// commit index that the leader had when it was elected, and is not checked. Heartbeats are
+    /// ignored, because their commit index is capped to the follower's log.
     pub fn on_send(&mut self, envelope: &RaftMessage, region: &Region) -> Option<u64> {
         let message = envelope.message.as_ref()?;
         if message.msg_type() != MessageType::MsgAppend {
             return None;
         }
         let conf_ver = region.region_epoch.unwrap_or_default().conf_ver;
-        // A leader that has removed itself does not publish that membership. Only its last messages show it.
+        // A leader that has removed itself does not publish the new membership, which appears only
+        // in its last messages.
         if envelope
             .region_epoch
             .is_some_and(|sent| sent.conf_ver > conf_ver)
@@ -146,8 +149,8 @@ impl Commits {
     }
 }
 
-/// Checks the commit of `index` by the leader of `term`. `disk` returns the disk of a store, or `None` if
-/// the store does not exist.
+/// Checks the commit of `index` by the leader of `term`. `disk` returns the disk of a store, or
+/// `None` if the store does not exist.
 ///
 /// # Errors
 /// `CommitNotHeld`, `CommitNotSafe`.
@@ -167,7 +170,8 @@ pub fn check_commit<'a>(
         Held::Entry(term) => Some(term),
         Held::No | Held::Applied | Held::Lost | Held::Never => None,
     });
-    // Some voters may have an entry of an earlier term at this index, but none can have a later one.
+    // Some voters may have an entry of an earlier term at this index, but none can have a later
+    // term.
     let entry_term = terms.max();
     let holds = |voter: &Voter| match voter.entry {
         Held::No | Held::Never => false,
@@ -235,7 +239,8 @@ impl Voter {
         });
         let end = log.map_or(0, |state| state.last_index);
         let last = term_at(&raft, region_id, end).map(|term| EntryId { term, index: end });
-        // An install writes the kv engine first. From then on the log begins with the snapshot.
+        // A snapshot install writes the data engine first. From then on, the log starts at the
+        // snapshot.
         let last = last.unwrap_or_default().max(truncated);
         let entry = match term_at(&raft, region_id, index) {
             _ if truncated.index >= index => Held::Applied,
@@ -246,7 +251,7 @@ impl Voter {
     }
 }
 
-/// True if a store has removed its peer in a later membership than that of `region`.
+/// Returns whether a store has removed its peer in a membership that is newer than `region`.
 fn was_removed(kv: &MemDurable<'_>, region: &Region) -> bool {
     let conf_ver = |region: &Region| region.region_epoch.unwrap_or_default().conf_ver;
     let state = read_region_state(kv, region.id).ok().flatten();
@@ -256,14 +261,14 @@ fn was_removed(kv: &MemDurable<'_>, region: &Region) -> bool {
     })
 }
 
-/// The term of the entry at an index.
+/// Returns the term of the entry at an index.
 fn term_at(raft: &MemDurable<'_>, region_id: u64, index: u64) -> Option<u64> {
     let stored = raft.get(Cf::RaftLog, &keys::raft_log(region_id, index));
     let entry = Entry::decode(stored.ok().flatten()?).ok()?;
     Some(entry.term)
 }
 
-/// The logs of the voters in one line.
+/// Formats the logs of the voters on one line.
 fn show(voters: &[Voter]) -> String {
     let one = |voter: &Voter| {
         let (store, last) = (voter.store_id, voter.last);
@@ -275,7 +280,8 @@ fn show(voters: &[Voter]) -> String {
     voters.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-/// True if `chosen` holds for a majority of the voters, or for both majorities in a joint membership.
+/// Returns whether `chosen` holds for a majority of the voters, or for both majorities in a joint
+/// membership.
 fn has_majority(voters: &[Voter], chosen: impl Fn(&Voter) -> bool) -> bool {
     let majority = |votes: &dyn Fn(PeerRole) -> bool| {
         let of = voters.iter().filter(|voter| votes(voter.role));
@@ -307,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_that_goes_back_is_found() {
+    fn decreasing_commit_index_is_detected() {
         let mut commits = Commits::default();
         let append = |term, commit| RaftMessage {
             region_id: 2,
@@ -320,7 +326,7 @@ mod tests {
             ..RaftMessage::default()
         };
         assert_eq!(commits.check_order(&append(6, 8)), Ok(()));
-        // Another leader may know less, and an old one is late.
+        // A new leader may have a lower commit index, and messages of an old leader are ignored.
         assert_eq!(commits.check_order(&append(7, 6)), Ok(()));
         assert_eq!(commits.check_order(&append(6, 5)), Ok(()));
         let back = commits.check_order(&append(7, 5));

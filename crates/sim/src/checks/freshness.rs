@@ -1,25 +1,26 @@
 //! Checks that reads are not stale: the replica that serves a read has applied every entry that any
 //! replica had applied when the read arrived.
 //!
-//! An entry that is applied on any replica may already have been seen by a client. This check finds a
-//! stale replica by any read from it. The history finds it only if the read is for a key that has changed.
+//! A client may already have seen an entry that is applied on any replica. This check detects a
+//! stale replica on any read, whereas the history reveals it only if the key that was read has
+//! changed.
 
 use std::collections::BTreeMap;
 
 use strata_proto::stratapb::RaftApplyState;
 use strata_storage::{Cf, Change, RecordKind, WriteBatch, keys, record};
 
-/// Applied indexes.
+/// Tracks the applied indexes of all replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// By region: the highest of all stores and lives.
+    /// The highest applied index of each region, across all stores and restarts.
     highest: BTreeMap<u64, u64>,
-    /// By store and region: the present one in the kv engine.
+    /// The current applied index in the data engine, by store and region.
     by_store: BTreeMap<(u64, u64), u64>,
 }
 
 impl Freshness {
-    /// Notes the applied indexes in a batch that a store has written. Returns them by region.
+    /// Records the applied indexes in a batch that a store has written, and returns them by region.
     pub(crate) fn on_write(&mut self, store: u64, batch: &WriteBatch) -> Vec<(u64, u64)> {
         let mut named = Vec::new();
         for change in batch.changes() {
@@ -38,23 +39,23 @@ impl Freshness {
         named
     }
 
-    /// Notes the applied index of a region with which a store starts.
+    /// Records the applied index that a store has recovered for a region at startup.
     pub(crate) fn on_start(&mut self, store: u64, region: u64, applied: u64) {
         self.by_store.insert((store, region), applied);
     }
 
-    /// The applied index that a read of a region needs if it arrives now.
+    /// Returns the minimum applied index for a read of the region that arrives now.
     pub(crate) fn required(&self, region: u64) -> u64 {
         self.highest.get(&region).copied().unwrap_or(0)
     }
 
-    /// The applied index of a region on a store.
+    /// Returns the applied index of a region on a store.
     pub(crate) fn applied(&self, store: u64, region: u64) -> u64 {
         self.by_store.get(&(store, region)).copied().unwrap_or(0)
     }
 }
 
-/// The region id in the key of an apply state.
+/// Parses the region ID from an apply state key.
 fn parse_apply_state(key: &[u8]) -> Option<u64> {
     let region = u64::from_be_bytes(key.get(2..10)?.try_into().ok()?);
     (*keys::apply_state(region) == *key).then_some(region)
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn applied_index_is_read_off_the_batches() {
+    fn applied_index_is_extracted_from_write_batches() {
         let mut freshness = Freshness::default();
         let mut batch = WriteBatch::new();
         let state = RaftApplyState {

@@ -1,11 +1,11 @@
 //! Checks that no leader is elected while another peer holds a lease.
 //!
-//! When a peer sends its first message as leader of a term, no other peer of the region may hold a lease
-//! of an earlier term. Otherwise that peer could serve a read that misses writes of the new leader. This
-//! finds the fault even if no client reads there.
+//! When a peer sends its first message as leader of a term, no other peer of the region may hold a
+//! lease of an earlier term. Otherwise that peer could serve a read that misses writes of the new
+//! leader. The check detects this even if no client sends such a read.
 //!
-//! A leader transfer may override a lease, but only if the leader of the term before has started it with
-//! a TimeoutNow.
+//! A leader transfer may override a lease, but only if the leader of the previous term started the
+//! transfer with a TimeoutNow.
 //!
 //! A paused process serves no reads. When it resumes, its clock shows that the lease has ended.
 
@@ -18,7 +18,7 @@ use strata_raft::CAMPAIGN_TRANSFER;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
-/// Terms with a leader, and leader transfers.
+/// Tracks the terms that had a leader, and the leader transfers.
 #[derive(Debug, Default)]
 pub(crate) struct LedTerms {
     /// Regions and terms in which a leader has sent a message.
@@ -28,7 +28,7 @@ pub(crate) struct LedTerms {
 }
 
 impl LedTerms {
-    /// Notes leader transfers, and checks the elections that claim to follow from them.
+    /// Records leader transfers, and checks that every transfer campaign follows a TimeoutNow.
     ///
     /// # Errors
     /// `ForcedElection`.
@@ -58,20 +58,21 @@ impl LedTerms {
         }
     }
 
-    /// Returns the term of a message if it is the first of a new leader.
+    /// Returns the term of a message if it is the first message of a new leader.
     pub(crate) fn on_send(&mut self, envelope: &RaftMessage) -> Option<u64> {
         let message = envelope.message.as_ref()?;
         let leads = matches!(
             message.msg_type(),
             MessageType::MsgAppend | MessageType::MsgHeartbeat
         );
-        let news = leads && self.seen.insert((envelope.region_id, message.term));
-        news.then_some(message.term)
+        let is_first = leads && self.seen.insert((envelope.region_id, message.term));
+        is_first.then_some(message.term)
     }
 }
 
 impl Cluster {
-    /// Checks that no lease of an earlier term is left when a store becomes leader in `term`.
+    /// Checks that no lease of an earlier term is still valid when a store becomes leader in
+    /// `term`.
     pub(crate) fn check_leases(&mut self, leader: u64, region_id: u64, term: u64) {
         let now = self.queue.now();
         let holders = self.stores.iter().filter_map(|(id, store)| {

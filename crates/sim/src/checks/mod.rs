@@ -1,21 +1,23 @@
 //! The checks at the end of every run.
 //!
-//! Leaders       After the faults have ended, every region has a leader within a bounded number of ticks.
-//! Convergence   After the clients have finished, every region has one leader, and every replica has
-//!               applied the leader's whole log.
-//! Answered      Stores that did not crash have answered every request.
-//! Acknowledged  Every key is read. Its value contains each acknowledged write, unless another write may
-//!               have replaced it.
-//! Linearizable  The history including these reads is linearizable, also for operations on several keys:
-//!               scans, batches and removals of ranges.
-//! Transactions  See `txn::finish`.
-//! Directory     The scheduler knows each region as its leader has it.
-//! Placement     With scheduling, each region is fully replicated (`store_changes`).
-//! Replicas      Replicas with the same applied index hold the same data, byte for byte.
-//! Logs          The logs of a region have no gaps, are equal on all replicas, and are within their limits.
-//! Released      Truncated entries and unneeded snapshot files are deleted.
+//! * Leaders: after the faults have ended, every region elects a leader within a bounded number of
+//!   ticks.
+//! * Convergence: after the clients have finished, every region has one leader, and every replica
+//!   has applied the leader's whole log.
+//! * Responses: stores that did not crash have responded to every request.
+//! * Acknowledged writes: every key is read. Its value contains each acknowledged write, unless
+//!   another write may have replaced it.
+//! * Linearizability: the history, including these reads, is linearizable. This also covers
+//!   multi-key operations: scans, batches and range deletes.
+//! * Transactions: see `txn::finish`.
+//! * Directory: the scheduler's record of each region matches the region's leader.
+//! * Placement: if scheduling is enabled, each region is fully replicated (`store_changes`).
+//! * Replicas: replicas with the same applied index hold the same data, byte for byte.
+//! * Logs: the logs of a region have no gaps, are equal on all replicas, and are within their
+//!   limits.
+//! * Cleanup: truncated entries and unneeded snapshot files are deleted.
 //!
-//! Violations that were found during the run (`online`) are added.
+//! The result also includes the violations that were found during the run (`online`).
 
 pub(crate) mod acknowledged;
 pub(crate) mod commits;
@@ -45,16 +47,17 @@ use crate::cluster::snapshots::LOG_GC_WAIT;
 use crate::linearizability;
 use crate::txn::TxnCounters;
 
-/// Ticks within which every region of a healed cluster has a leader: several election timeouts, since votes
-/// may be split, and no peer votes for one timeout after its start.
+/// Every region of a healed cluster must have a leader within this many ticks. The limit spans
+/// several election timeouts, because votes may be split and a restarted peer does not vote for one
+/// timeout.
 const LEADER_TICKS_MAX: u32 = 160;
-/// Snapshot files are checked only if the stores remove them at least this often.
+/// Snapshot files are checked only if the stores garbage-collect them at least this often.
 const FILES_INTERVAL_MAX: Duration = Duration::from_secs(3);
-/// Time in which the clients of a healed cluster must finish their last operations.
+/// Time limit for the clients of a healed cluster to finish their last operations.
 const CLIENTS_MAX: Duration = Duration::from_secs(30);
-/// Time in which the replicas of a healed cluster without clients must converge.
+/// Time limit for the replicas of a healed, idle cluster to converge.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(5);
-/// Time in which stores must answer the last requests: longer than any deadline.
+/// Time limit for the stores to respond to the last requests. It is longer than any deadline.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 
 /// Summary of a run without violations.
@@ -70,15 +73,15 @@ pub struct RunReport {
     pub acknowledged: u64,
     /// Number of Raft messages sent.
     pub messages: u64,
-    /// Number of terms with a leader, over all regions.
+    /// Number of terms that had a leader, summed over all regions.
     pub terms_led: usize,
     /// Number of installed snapshots.
     pub snapshots: u64,
-    /// Number of deletions of compacted entries.
+    /// Number of times that compacted entries were deleted.
     pub compactions: u64,
-    /// The rare situations that the run has reached.
+    /// Counts of the rare situations that the run reached.
     pub counters: Counters,
-    /// Those of transactions; `None` unless the run was transactional.
+    /// Counts of the rare transactional situations, or `None` if the run was not transactional.
     pub txn_counters: Option<TxnCounters>,
     /// Number of events in the trace.
     pub events: u64,
@@ -87,16 +90,17 @@ pub struct RunReport {
 }
 
 impl Cluster {
-    /// Heals all faults, stops the clients, waits until the replicas have converged, and checks everything.
+    /// Heals all faults, stops the clients, waits until the replicas have converged, and checks
+    /// everything.
     ///
     /// # Errors
-    /// All violations, those of the run before those of its end.
+    /// Returns all violations: first those found during the run, then those of the final checks.
     pub fn finish(&mut self) -> Result<RunReport, Vec<Violation>> {
         self.stop_clients();
         self.heal();
         let mut found = Vec::new();
         let leaders_max = self.options.store.tick_interval * LEADER_TICKS_MAX;
-        let leaderless = self.wait_out(leaders_max, Cluster::leaderless);
+        let leaderless = self.run_until_none(leaders_max, Cluster::leaderless);
         found.extend(leaderless.map(|region| {
             Violation::NoProgress(format!(
                 "region {region} has no leader {LEADER_TICKS_MAX} ticks after all faults \
@@ -114,46 +118,46 @@ impl Cluster {
             found.push(Violation::NoProgress("a split does not finish".to_owned()));
         }
         found.extend(self.finish_scheduling().map(Violation::Scheduling));
-        // The remaining checks need regions that stay where they are.
+        // The remaining checks require that regions no longer move.
         self.options.scheduling = None;
         let acknowledged = self.acknowledged();
         match self.read_everything() {
             Ok(values) => {
                 found.extend(check_acknowledged(&self.history, &values));
-                if let Err(fault) = linearizability::check(&self.history) {
-                    found.push(fault.into());
+                if let Err(error) = linearizability::check(&self.history) {
+                    found.push(error.into());
                 }
             }
             Err(violation) => found.push(violation),
         }
-        let unconverged = self.wait_out(CONVERGENCE_MAX, Cluster::why_unconverged);
+        let unconverged = self.run_until_none(CONVERGENCE_MAX, Cluster::why_unconverged);
         found.extend(unconverged.map(Violation::NoProgress));
-        if !self.run_until(RESPONSE_MAX, |cluster| cluster.unanswered.is_empty()) {
-            let never = self.unanswered.iter();
+        if !self.run_until(RESPONSE_MAX, |cluster| cluster.outstanding.is_empty()) {
+            let never = self.outstanding.iter();
             found.extend(never.map(|(call, store)| Violation::NeverAnswered {
                 store_id: *store,
                 call: *call,
             }));
         }
-        // Time for a round of heartbeats, from which leaders learn the state of their followers, and for a
-        // log gc tick, after which logs are compacted.
+        // Allow for a round of heartbeats, which updates the leaders' view of their followers, and
+        // for a log GC tick, which compacts the logs.
         let store = &self.options.store;
         let round =
             store.tick_interval * (store.heartbeat_ticks as u32 + 1) + store.log_gc_tick_interval;
-        // Twice, since the log gc worker may have put a deletion off.
+        // Wait twice as long, because the log GC worker may have postponed a deletion.
         self.run_for(round * 2 + LOG_GC_WAIT * 2);
-        let unconverged = self.wait_out(CONVERGENCE_MAX, Cluster::why_unconverged);
+        let unconverged = self.run_until_none(CONVERGENCE_MAX, Cluster::why_unconverged);
         found.extend(unconverged.map(Violation::NoProgress));
         if self.options.scheduler {
-            let fault = self.wait_out(CONVERGENCE_MAX, Cluster::directory_fault);
-            found.extend(fault.map(Violation::Directory));
+            let error = self.run_until_none(CONVERGENCE_MAX, Cluster::directory_error);
+            found.extend(error.map(Violation::Directory));
         }
         found.extend(check_log_limits(self));
         found.extend(check_replicas(self));
         found.extend(self.check_memberships());
         found.extend(check_logs(self));
         found.extend(self.check_all_released());
-        // Violations during the run are the cause of those at its end, so they come first.
+        // Violations found during the run usually cause the final ones, so they are listed first.
         found.splice(0..0, self.checker.violations().iter().cloned());
         if found.is_empty() {
             Ok(self.report(acknowledged))
@@ -162,13 +166,15 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass until `fault` finds nothing; returns what it still finds after `limit`.
-    fn wait_out<T>(&mut self, limit: Duration, fault: fn(&Cluster) -> Option<T>) -> Option<T> {
-        self.run_until(limit, |cluster| fault(cluster).is_none());
-        fault(self)
+    /// Runs until `find` returns `None`, or until `limit` has passed. Returns the last result of
+    /// `find`.
+    fn run_until_none<T>(&mut self, limit: Duration, find: fn(&Cluster) -> Option<T>) -> Option<T> {
+        self.run_until(limit, |cluster| find(cluster).is_none());
+        find(self)
     }
 
-    /// Gives the workers time to remove files, if they do so often enough, and checks the rest.
+    /// Checks that garbage was deleted. If snapshot GC runs often enough, first waits for it to
+    /// remove files; otherwise ignores snapshot files.
     fn check_all_released(&mut self) -> Vec<Violation> {
         let interval = self.options.store.snapshot_gc_interval;
         let mut left = check_released(self);
@@ -205,7 +211,7 @@ impl Cluster {
         }
     }
 
-    /// The counters of the run so far.
+    /// Returns the current counters of the run.
     #[must_use]
     pub fn counters(&self) -> Counters {
         let mut counters = self.counters;
@@ -216,10 +222,10 @@ impl Cluster {
         counters
     }
 
-    /// [`Cluster::finish`], for tests.
+    /// Calls [`Cluster::finish`] and expects no violations.
     ///
     /// # Panics
-    /// With all violations and the last events, if there is a violation.
+    /// If there is a violation. The message lists all violations and the last events.
     pub fn finish_clean(&mut self) -> RunReport {
         match self.finish() {
             Ok(report) => report,
@@ -259,8 +265,8 @@ impl Cluster {
         Ok(values)
     }
 
-    /// A region without a leader, if there is one. A leader must lead in the highest term that any member
-    /// knows, and a majority of the members must follow it.
+    /// Returns a region that has no leader, if any. A leader counts only if it is in the highest
+    /// term that any member knows, and a majority of the members follow it.
     fn leaderless(&self) -> Option<u64> {
         let led = |id: &u64| {
             let stores = self.stores.values().filter(|store| !store.wiped);
@@ -274,13 +280,13 @@ impl Cluster {
             let following = known
                 .filter(|numbers| Some(numbers.term) == highest && Some(numbers.leader) == leader)
                 .count();
-            leader.is_some() && following > self.present_region(*id).peers.len() / 2
+            leader.is_some() && following > self.current_region(*id).peers.len() / 2
         };
         let mut ids = self.regions.iter().map(|region| region.id);
         ids.find(|id| !led(id))
     }
 
-    /// What each store knows of a region, for the report of a violation.
+    /// Describes each store's view of a region, for a violation report.
     fn replicas_of(&self, region_id: u64) -> String {
         let replicas = self
             .stores
@@ -303,7 +309,7 @@ impl Cluster {
         Vec::from_iter(replicas).join("; ")
     }
 
-    /// The reason why the replicas of some region have not converged; `None` if all have.
+    /// Returns why the replicas of some region have not converged, or `None` if all have.
     #[must_use]
     pub fn why_unconverged(&self) -> Option<String> {
         self.regions
@@ -316,7 +322,7 @@ impl Cluster {
         let Some(leader) = self.leader_of(id) else {
             return Some(format!("region {id} has no leader"));
         };
-        let present = self.present_region(id);
+        let present = self.current_region(id);
         let joint = |peer: &Peer| !matches!(peer.role(), PeerRole::Voter | PeerRole::Learner);
         if present.peers.iter().any(joint) {
             return Some(format!("region {id} is in a joint membership"));

@@ -1,7 +1,7 @@
-//! Passes the events of the cluster to the checkers that run with it.
+//! Passes the cluster's events to the checkers that run during the simulation.
 //!
-//! Most checkers use messages and disks only. Leases, deadlines and reads of given up data need the state
-//! of the store itself.
+//! Most checkers use only messages and disks. The checks of leases, deadlines and reads of
+//! discarded data also need the store's in-memory state.
 //!
 //! | checker | checks |
 //! |---|---|
@@ -30,7 +30,7 @@ use crate::cluster::Cluster;
 use crate::cluster::store::SimStore;
 
 impl Cluster {
-    /// Checks the peers of a store after its start.
+    /// Checks the peers of a store that has just started.
     pub(crate) fn observe_start(&mut self, id: u64) {
         let store = &self.stores[&id];
         let mut found = Vec::new();
@@ -38,13 +38,13 @@ impl Cluster {
             let region_id = peer.region_id();
             let applied = peer.apply_state().applied_index;
             self.freshness.on_start(id, region_id, applied);
-            // A wiped store has lost what it promised, and for that reason is not admitted.
+            // A wiped store has lost its promised state, which is why it is not admitted.
             if store.options.admitted {
                 let names = (region_id, peer.raft().status().id);
                 let recovered = recovered_state(peer);
                 found.extend(
                     self.promises
-                        .on_start((id, store.life), names, &recovered)
+                        .on_start((id, store.generation), names, &recovered)
                         .err(),
                 );
             }
@@ -52,7 +52,7 @@ impl Cluster {
         self.checker.report_all(found);
     }
 
-    /// Checks the engines that a crash of a store has left.
+    /// Checks the state of a store's engines after a crash.
     pub(crate) fn observe_crash(&mut self, id: u64, engines: &Engines<MemEngine>) {
         self.checker.on_crash(id, engines);
         match self.promises.on_crash(id, engines) {
@@ -61,14 +61,14 @@ impl Cluster {
         }
     }
 
-    /// Checks a message that leaves a store.
+    /// Checks a message that a store sends.
     pub(crate) fn observe_message(&mut self, from: u64, message: &RaftMessage) {
         let store = &self.stores[&from];
         let region_id = message.region_id;
         let recovered = || find_peer(store, region_id).map(recovered_state);
         let kept = self
             .promises
-            .on_send((from, store.life), message, recovered);
+            .on_send((from, store.generation), message, recovered);
         let mut found: Vec<Violation> = kept.err().into_iter().collect();
         found.extend(self.led_terms.check_transfer(message).err());
         found.extend(self.commits.check_order(message).err());
@@ -96,15 +96,17 @@ impl Cluster {
         }
     }
 
-    /// Checks a batch of an apply shard that was written to the kv engine: the log must be synced up to its
-    /// applied indexes (rule `apply-after-sync`), as a crash may keep the batch.
+    /// Checks a batch that an apply shard has written to the data engine. The log must be synced up
+    /// to the batch's applied indexes (rule `apply-after-sync`), because the batch may survive a
+    /// crash.
     pub(crate) fn observe_apply(&mut self, id: u64, batch: &WriteBatch) {
         self.learn_regions(batch);
         self.observe_commits(batch);
         let named = self.freshness.on_write(id, batch);
         self.observe_locks(batch);
         let states = states_written(batch);
-        // The first batch of an install is ahead of the raft engine (rule `install-repeated`).
+        // The first batch of a snapshot install is ahead of the Raft engine (rule
+        // `install-repeated`).
         let installs = |region_id| states.contains(&(region_id, PeerState::Applying));
         for (region_id, applied) in named {
             if installs(region_id) {
@@ -117,8 +119,8 @@ impl Cluster {
         }
     }
 
-    /// Before a store handles events: notes the regions whose reads it must not serve any more, since their
-    /// peer is gone or installs a snapshot.
+    /// Records the regions from which a store must no longer serve reads, because their peer is
+    /// gone or is installing a snapshot. Called before the store handles `events`.
     pub(crate) fn observe_reads(&mut self, id: u64, events: &[StoreEvent]) {
         let store = &self.stores[&id];
         let gone = |region_id: &u64| {
@@ -130,11 +132,11 @@ impl Cluster {
             StoreEvent::Serve(task) => Some(task.region.id),
             _ => None,
         });
-        self.given_up = regions.filter(gone).collect();
+        self.discarded_regions = regions.filter(gone).collect();
     }
 
-    /// After a step of a store: checks that it has proposed no write after its deadline, and after a
-    /// tick, that no such write still waits.
+    /// Checks after each step that the store has not proposed a write past its deadline. After a
+    /// tick, also checks that no expired write is still queued.
     pub(crate) fn check_deadlines(&mut self, id: u64, ticked: bool) {
         if self.pending_writes.is_empty() {
             return;
@@ -147,7 +149,7 @@ impl Cluster {
             }
             let token = self.calls.get(call).is_some_and(Call::has_token);
             let waits = write.waiting.is_waiting(token);
-            let proposed = !waits && self.unanswered.contains_key(call);
+            let proposed = !waits && self.outstanding.contains_key(call);
             let passed = if waits {
                 write.deadline <= now && ticked
             } else {
@@ -167,7 +169,8 @@ impl Cluster {
         }
     }
 
-    /// At the end: checks that the Raft core of every replica has the membership of its region.
+    /// Checks at the end of a run that the Raft core of every replica has the same membership as
+    /// its region.
     pub(crate) fn check_memberships(&self) -> Vec<Violation> {
         let mut found = Vec::new();
         for (id, store) in &self.stores {
@@ -191,7 +194,7 @@ impl Cluster {
     }
 }
 
-/// The region states that a batch writes, by region.
+/// Returns the region states that a batch writes, by region.
 pub(crate) fn states_written(batch: &WriteBatch) -> Vec<(u64, PeerState)> {
     let states = region_states(batch);
     states
@@ -199,7 +202,7 @@ pub(crate) fn states_written(batch: &WriteBatch) -> Vec<(u64, PeerState)> {
         .collect()
 }
 
-/// The new and changed regions that a batch writes.
+/// Returns the new and changed regions that a batch writes.
 pub(crate) fn regions_written(batch: &WriteBatch) -> Vec<Region> {
     let states = region_states(batch).map(|(_, state)| state);
     let normal = states.filter(|state| state.state() == PeerState::Normal);
@@ -230,7 +233,8 @@ fn recovered_state(peer: &Peer<MemEngine>) -> RecoveredState {
     }
 }
 
-/// A membership in a form that can be compared: sorted, and without `auto_leave`, which no region stores.
+/// Normalizes a membership for comparison: sorts it and clears `auto_leave`, which regions do not
+/// store.
 fn sorted(mut state: ConfState) -> ConfState {
     state.voters.sort_unstable();
     state.voters_outgoing.sort_unstable();

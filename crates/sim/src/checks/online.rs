@@ -1,14 +1,15 @@
 //! Checks a cluster while it runs, and collects the violations of all checkers.
 //!
-//! Raft      Checks the safety properties with every message and applied entry
-//!           ([`raft_checker`](crate::checks::raft)).
-//! Leaders   A peer that sends appends, heartbeats, snapshots or leader transfers leads its term. There is
-//!           at most one in each term of a region.
-//! Crashes   After a crash the synced log reaches the applied index, unless a snapshot is being installed or
-//!           the peer is destroyed.
-//! Replicas  Replicas with the same applied index have the same checksum. They are compared regularly.
-//! Starts    A restarted peer has at least the epoch that it had published before. If not, its log must hold
-//!           the change of the region as committed (rule `change-committed-for-good`).
+//! * Raft: the safety properties are checked for every message and applied entry
+//!   ([`raft_checker`](crate::checks::raft)).
+//! * Leaders: a peer that sends appends, heartbeats, snapshots or leader transfers is the leader of
+//!   its term. A region has at most one leader per term.
+//! * Crashes: after a crash, the synced log reaches the applied index, unless a snapshot is being
+//!   installed or the peer is destroyed.
+//! * Replicas: replicas with the same applied index have the same checksum. They are compared
+//!   periodically.
+//! * Restarts: a restarted peer has at least the epoch that it published before. Otherwise, the
+//!   region change must be committed in its log (rule `change-committed-for-good`).
 
 use std::collections::BTreeMap;
 
@@ -28,30 +29,31 @@ use crate::checks::violation::Violation;
 use crate::cluster::counters::LeaderChanges;
 use crate::cluster::effects::INJECTED;
 
-/// The state of the checks, and the violations so far.
+/// The state of the checks, and the violations found so far.
 #[derive(Debug, Default)]
 pub struct OnlineChecker {
     /// Leader of each region and term.
     leaders: BTreeMap<(u64, u64), u64>,
     pub(crate) changes: LeaderChanges,
-    /// By store and region: the peer and the region's [`revision_of`] that the store had published at its
-    /// end.
+    /// The peer ID and the region's [`revision_of`] that a store had published when it stopped, by
+    /// store and region.
     shown: BTreeMap<(u64, u64), (u64, u64)>,
-    /// By store and region: changes that the store had published, and must apply again after its start.
+    /// Changes that a store had published and must reapply after its restart, by store and region.
     pending_changes: BTreeMap<(u64, u64), PendingChange>,
     raft: RaftChecker,
-    /// By region and applied index: the first store that was compared, and its checksum.
+    /// The first store that was compared and its checksum, by region and applied index.
     checksums: BTreeMap<u64, BTreeMap<u64, (u64, u32)>>,
     violations: Vec<Violation>,
 }
 
-/// A number that rises with every change of a region: the sum of its epoch.
+/// Returns the sum of a region's epoch fields, which increases with every change of the region.
 fn revision_of(region: &Region) -> u64 {
     let epoch = region.region_epoch.unwrap_or_default();
     epoch.conf_ver + epoch.version
 }
 
-/// The commit index on the disk, if the log holds a committed change of the region that is not applied.
+/// Returns the persisted commit index if the log holds a region change that is committed but not
+/// applied.
 fn unapplied_change(engines: &Engines<MemEngine>, region_id: u64) -> Option<u64> {
     let applied = read_apply_state(&engines.kv, region_id).ok().flatten();
     let log = read_raft_state(&engines.raft, region_id).ok().flatten();
@@ -63,28 +65,29 @@ fn unapplied_change(engines: &Engines<MemEngine>, region_id: u64) -> Option<u64>
         let entry = engines.raft.get(Cf::RaftLog, &key).ok().flatten();
         let entry = entry.and_then(|bytes| Entry::decode(bytes).ok());
         entry.is_some_and(|entry| {
-            // The entry of a split has a context.
+            // Split entries have a non-empty context.
             entry.entry_type() != EntryType::EntryNormal || !entry.context.is_empty()
         })
     });
     has_change.then_some(to)
 }
 
-/// A change of a region that a store has to apply again.
+/// A region change that a store must reapply.
 #[derive(Clone, Copy, Debug)]
 struct PendingChange {
     peer_id: u64,
     revision: u64,
-    /// The commit index on the disk at the start. The change is applied once the applied index reaches it.
+    /// The persisted commit index at startup. The change is applied once the applied index reaches
+    /// it.
     commit: u64,
 }
 
 impl OnlineChecker {
-    /// Notes a violation.
+    /// Records a violation.
     pub fn report(&mut self, violation: Violation) {
-        // One violation fails the run, and many would hide the first.
+        // One violation is enough to fail the run, and a long list would hide the first.
         const KEPT_MAX: usize = 16;
-        // Stops are counted alone, so that other violations before them do not hide them.
+        // Store stops have their own limit, so that earlier violations cannot crowd them out.
         let stop = matches!(violation, Violation::StoreStopped { .. });
         let same_sort = |one: &&Violation| matches!(one, Violation::StoreStopped { .. }) == stop;
         if self.violations.iter().filter(same_sort).count() < KEPT_MAX {
@@ -92,24 +95,24 @@ impl OnlineChecker {
         }
     }
 
-    /// Notes violations.
+    /// Records several violations.
     pub fn report_all(&mut self, violations: impl IntoIterator<Item = Violation>) {
         violations.into_iter().for_each(|one| self.report(one));
     }
 
-    /// The violations so far.
+    /// Returns the violations found so far.
     #[must_use]
     pub fn violations(&self) -> &[Violation] {
         &self.violations
     }
 
-    /// Number of terms with a leader, over all regions.
+    /// Returns the number of terms that had a leader, summed over all regions.
     #[must_use]
     pub fn terms_led(&self) -> usize {
         self.leaders.len()
     }
 
-    /// Checks a message that leaves a store.
+    /// Checks a message that a store sends.
     pub fn on_send(&mut self, envelope: &RaftMessage) {
         if let Some(violation) = self.raft.on_send(envelope) {
             self.report(violation);
@@ -117,8 +120,8 @@ impl OnlineChecker {
         self.check_leader(envelope);
     }
 
-    /// Checks work for an apply shard of a store. `term_of` returns the present term of a region's peer
-    /// there.
+    /// Checks the work that is passed to an apply shard. `term_of` returns the current term of the
+    /// store's peer of a region.
     pub fn on_apply(
         &mut self,
         store: (u64, u64),
@@ -128,7 +131,8 @@ impl OnlineChecker {
         for task in &work.tasks {
             match task {
                 ApplyTask::Entries(task) => {
-                    // A peer that is missing in the directory is about to be destroyed.
+                    // A peer that is missing from the store's local regions is about to be
+                    // destroyed.
                     let term = term_of(task.region_id).unwrap_or(u64::MAX);
                     let found = self
                         .raft
@@ -150,9 +154,10 @@ impl OnlineChecker {
         }
     }
 
-    /// Compares the checksum of a replica with those of others at the same applied index.
+    /// Compares the checksum of a replica with the other replicas' checksums at the same applied
+    /// index.
     pub fn on_checksum(&mut self, region_id: u64, store_id: u64, index: u64, sum: u32) {
-        /// Indexes that are kept for a region: replicas are seldom farther apart.
+        /// Number of indexes kept per region. Replicas are rarely further apart.
         const KEPT_MAX: usize = 64;
         let checksums = self.checksums.entry(region_id).or_default();
         let (first, expected) = *checksums.entry(index).or_insert((store_id, sum));
@@ -201,7 +206,7 @@ impl OnlineChecker {
         }
     }
 
-    /// Checks the engines that a crash has left.
+    /// Checks the state of a store's engines after a crash.
     pub fn on_crash(&mut self, store_id: u64, engines: &Engines<MemEngine>) {
         let states = match read_all_region_states(&engines.kv) {
             Ok(states) => states,
@@ -209,8 +214,9 @@ impl OnlineChecker {
         };
         for region_id in states
             .iter()
-            // Between the two batches of an install the kv engine is ahead (rule `install-repeated`),
-            // and the data of a destroyed peer is cleared after its log (rule `tombstone-before-log`).
+            // Between the two batches of an install, the data engine is ahead (rule
+            // `install-repeated`), and the data of a destroyed peer is cleared after its log (rule
+            // `tombstone-before-log`).
             .filter(|state| state.state() == PeerState::Normal)
             .filter_map(|state| state.region.as_ref())
             .map(|r| r.id)
@@ -228,10 +234,11 @@ impl OnlineChecker {
         }
     }
 
-    /// Checks that a store has synced the log of a region, which ends at `last`, up to the applied
-    /// index (rule `apply-after-sync`).
+    /// Checks that a region's synced log, which ends at `last`, reaches the applied index (rule
+    /// `apply-after-sync`).
     pub fn check_applied(&mut self, store_id: u64, region_id: u64, applied: u64, last: u64) {
-        // The log of a region that was created by a split begins after this index, and is empty at first.
+        // The log of a region that was created by a split is initially empty, and starts after this
+        // index.
         let last = last.max(BOOTSTRAP_INDEX);
         if applied > last {
             self.report(Violation::AppliedBeyondLog {
@@ -243,7 +250,8 @@ impl OnlineChecker {
         }
     }
 
-    /// Notes the regions that a store has published when it ends. `engines` are those before the crash.
+    /// Records the regions that a store has published when it stops. `engines` is the state before
+    /// the crash.
     pub fn on_end(
         &mut self,
         store_id: u64,
@@ -294,13 +302,14 @@ impl OnlineChecker {
         }
     }
 
-    /// Forgets the published regions of a store that has lost its folder.
+    /// Forgets the published regions of a store that has lost its data directory.
     pub fn forget(&mut self, store_id: u64) {
         self.shown.retain(|(id, _), _| *id != store_id);
         self.pending_changes.retain(|(id, _), _| *id != store_id);
     }
 
-    /// Compares the regions with which a store starts with those that it had published before.
+    /// Compares the regions of a restarted store with the regions that it published before the
+    /// restart.
     pub fn on_start(
         &mut self,
         store_id: u64,
@@ -314,12 +323,12 @@ impl OnlineChecker {
             .collect();
         for (region_id, (peer_id, revision)) in shown {
             let found = match local_regions.get(region_id) {
-                // A later peer has replaced the published one.
+                // A newer peer has replaced the published peer.
                 Some(entry) if entry.peer.id != peer_id => continue,
                 Some(entry) => revision_of(&entry.region),
                 None => match read_region_state(&engines.kv, region_id) {
                     Ok(Some(state)) if state.state() == PeerState::Tombstone => continue,
-                    // A split creates the region again when its entry is applied.
+                    // The region will be recreated when its split entry is reapplied.
                     Ok(None) if region_id >= FIRST_ALLOCATED_ID => continue,
                     Ok(_) => 0,
                     Err(error) => return self.report_unreadable(store_id, &error),
@@ -346,7 +355,7 @@ impl OnlineChecker {
         }
     }
 
-    /// Notes that the disk of a store cannot be read.
+    /// Reports that the disk of a store cannot be read.
     pub fn report_unreadable(&mut self, store_id: u64, error: &strata_storage::Error) {
         let reason = error.to_string();
         // An injected error that was meant for the store may hit the checker.

@@ -1,16 +1,18 @@
 //! Checks that peers keep their promises across crashes: term, vote and acknowledged entries.
 //!
-//! A Raft message can promise that something is on its sender's disk (Raft paper, figure 2): the term in
-//! which it was sent, a vote, acknowledged entries. It may leave only when that is synced, so that no
-//! crash can break the promise.
+//! A Raft message can promise that its sender has persisted some state (Raft paper, figure 2): the
+//! current term, a vote, or acknowledged entries. The message may be sent only after that state is
+//! synced, so that no crash can break the promise.
 //!
-//! Send     Every message adds to the promises of its sender. This also finds two votes of a peer in one
-//!          term, even if the store has crashed or was wiped between them.
-//! Crash    The disk must hold term, vote and log as promised.
-//! Start    A peer must have recovered them. Loaded peers are checked at the start; those that are created
-//!          later, or whose store was wiped, with their first message.
+//! * On send, the message's promises are recorded for its sender. This also detects a peer that
+//!   votes twice in one term, even if the store crashed or was wiped between the votes.
+//! * After a crash, the disk must hold the promised term, vote and log.
+//! * After a restart, the peer must have recovered them. Peers that are loaded from disk are
+//!   checked at startup. Peers that are created later, or whose store was wiped, are checked on
+//!   their first message.
 //!
-//! Acknowledged entries must be kept only within their term: a later leader may replace them.
+//! An acknowledgement binds a peer only within its term, because a later leader may replace the
+//! entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +25,12 @@ use crate::checks::violation::Violation;
 /// The promises of a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Promise {
-    /// Life of the store in which the peer was last seen.
-    life: u64,
+    /// The store's process generation in which the peer was last seen.
+    generation: u64,
     term: u64,
-    /// The peer that it voted for in that term; 0: unknown.
+    /// The candidate that the peer voted for in `term`, or 0 if unknown.
     vote: u64,
-    /// Last index that it acknowledged to the leader of that term.
+    /// The last index that the peer acknowledged to the leader of `term`.
     acknowledged: u64,
 }
 
@@ -37,42 +39,42 @@ struct Promise {
 pub struct RecoveredState {
     /// Term and vote.
     pub hard_state: HardState,
-    /// Last index of its log.
+    /// Last index of the peer's log.
     pub last_index: u64,
 }
 
 /// All promises of a cluster.
 #[derive(Debug, Default)]
 pub struct Promises {
-    /// By store, region and peer.
+    /// The promises, by store, region and peer.
     by_peer: BTreeMap<(u64, u64, u64), Promise>,
-    /// By region, peer and term: the candidate that the peer voted for.
+    /// The candidate that received the vote, by region, voting peer and term.
     votes: BTreeMap<(u64, u64, u64), u64>,
-    /// Stores that have lost their folder, and with it all promised state.
+    /// Stores that have lost their data directory, and with it all promised state.
     wiped: BTreeSet<u64>,
 }
 
 impl Promise {
-    /// Notes the life of the store in which the peer is seen; true if it is a new one.
-    fn begin_life(&mut self, life: u64) -> bool {
+    /// Records the process generation in which the peer is seen, and returns whether it is new.
+    fn enter_generation(&mut self, generation: u64) -> bool {
         assert!(
-            life >= self.life,
-            "a peer was seen in life {} of its store, and then in life {life}",
-            self.life
+            generation >= self.generation,
+            "a peer was seen in process generation {}, and then in generation {generation}",
+            self.generation
         );
-        std::mem::replace(&mut self.life, life) != life
+        std::mem::replace(&mut self.generation, generation) != generation
     }
 }
 
 impl Promises {
-    /// Adds the promises of a message that leaves a store in one of its lives. `recovered` returns the
-    /// state of its sender, and is called with the first message after a restart.
+    /// Records the promises of a message that a store sends. `recovered` returns the state of the
+    /// sender, and is called for the first message after a restart.
     ///
     /// # Errors
     /// `VotedTwice`, `PromiseBroken`.
     pub fn on_send(
         &mut self,
-        (store_id, life): (u64, u64),
+        (store_id, generation): (u64, u64),
         envelope: &RaftMessage,
         recovered: impl FnOnce() -> Option<RecoveredState>,
     ) -> Result<(), Violation> {
@@ -94,17 +96,17 @@ impl Promises {
         }
         let key = (store_id, envelope.region_id, message.from);
         let promise = self.by_peer.entry(key).or_insert(Promise {
-            life,
+            generation,
             ..Promise::default()
         });
-        if promise.begin_life(life)
+        if promise.enter_generation(generation)
             && let Some(recovered) = recovered()
         {
             check(key, promise, &recovered)?;
         }
         if message.term > promise.term {
             *promise = Promise {
-                life,
+                generation,
                 term: message.term,
                 vote,
                 acknowledged,
@@ -137,12 +139,12 @@ impl Promises {
         })
     }
 
-    /// A store has lost its folder.
+    /// Records that a store has lost its data directory.
     pub fn on_wipe(&mut self, store_id: u64) {
         self.wiped.insert(store_id);
     }
 
-    /// Checks the promises of all peers of a store against the engines that a crash has left.
+    /// Checks the promises of all peers of a store against the state of its engines after a crash.
     ///
     /// # Errors
     /// If a record cannot be read.
@@ -161,7 +163,8 @@ impl Promises {
             let Some(state) = read_region_state(&engines.kv, region_id)? else {
                 continue;
             };
-            // The log of a destroyed peer is deleted after its tombstone (rule `tombstone-before-log`).
+            // The log of a destroyed peer is deleted after its tombstone (rule
+            // `tombstone-before-log`).
             let peers = state.region.iter().flat_map(|region| &region.peers);
             let present = state.state() != PeerState::Tombstone
                 && peers.into_iter().any(|peer| peer.id == peer_id);
@@ -178,13 +181,13 @@ impl Promises {
         Ok(found)
     }
 
-    /// Checks a peer that a store has loaded at its start.
+    /// Checks a peer that a store has loaded at startup.
     ///
     /// # Errors
     /// `PromiseBroken`.
     pub fn on_start(
         &mut self,
-        (store_id, life): (u64, u64),
+        (store_id, generation): (u64, u64),
         (region_id, peer_id): (u64, u64),
         recovered: &RecoveredState,
     ) -> Result<(), Violation> {
@@ -192,7 +195,7 @@ impl Promises {
         let Some(promise) = self.by_peer.get_mut(&key) else {
             return Ok(());
         };
-        promise.begin_life(life);
+        promise.enter_generation(generation);
         check(key, promise, recovered)
     }
 }
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_must_be_remembered() {
+    fn restarted_peer_must_recover_its_term_vote_and_acknowledged_log() {
         let mut promises = Promises::default();
         let vote = message_of(MessageType::MsgRequestVoteResponse, 6, 8, 0);
         promises.on_send((1, 1), &vote, || None).unwrap();
@@ -294,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn second_vote_in_a_term_is_found() {
+    fn second_vote_in_a_term_is_detected() {
         let mut promises = Promises::default();
         let vote = |to, term| message_of(MessageType::MsgRequestVoteResponse, term, to, 0);
         promises.on_send((1, 1), &vote(8, 6), || None).unwrap();
@@ -302,19 +305,19 @@ mod tests {
         promises.on_send((1, 1), &vote(9, 7), || None).unwrap();
         let twice = promises.on_send((1, 1), &vote(8, 7), || None);
         assert!(matches!(twice, Err(Violation::VotedTwice { peer: 7, .. })));
-        // Votes of different terms may leave in any order.
+        // Votes of different terms may be sent in any order.
         promises.on_send((1, 1), &vote(8, 5), || None).unwrap();
         // A candidate votes for itself.
         let own = message_of(MessageType::MsgRequestVote, 8, 9, 0);
         promises.on_send((1, 1), &own, || None).unwrap();
         assert!(promises.on_send((1, 1), &vote(9, 8), || None).is_err());
-        // A store with a new folder has the same peers.
+        // A wiped store keeps its peer IDs, so its earlier votes still count.
         promises.on_wipe(1);
         assert!(promises.on_send((1, 2), &vote(8, 7), || None).is_err());
     }
 
     #[test]
-    fn peer_that_is_created_anew_is_asked_with_its_first_message() {
+    fn recreated_peer_is_checked_on_its_first_message() {
         let mut promises = Promises::default();
         let vote = message_of(MessageType::MsgRequestVoteResponse, 6, 8, 0);
         promises.on_send((1, 1), &vote, || None).unwrap();

@@ -1,17 +1,17 @@
-//! Checks the safety properties of Raft (figure 3 of the paper) with every message and applied entry.
+//! Checks the safety properties of Raft (figure 3 of the paper) on every message and applied entry.
 //!
-//! Log matching          Entries with the same index and term are equal on all peers, and so are the terms
-//!                       of the entries before them.
-//! Leader completeness   An entry that was applied in some term is in the logs of the leaders of all later
-//!                       terms.
-//! State machine safety  No two peers apply different entries at the same index, and no peer skips an index
-//!                       or applies one twice.
+//! * Log matching: entries with the same index and term are equal on all peers, and so are the
+//!   terms of the preceding entries.
+//! * Leader completeness: an entry that was applied in some term is in the logs of the leaders of
+//!   all later terms.
+//! * State machine safety: no two peers apply different entries at the same index, and no peer
+//!   skips an index or applies an index twice.
 //!
-//! It sees every append that leaves a store and every entry that an apply shard gets, and keeps a hash and
-//! a few numbers of each.
+//! The checker sees every append that a store sends and every entry that an apply shard receives.
+//! For each entry, it keeps a hash and a few numbers.
 //!
-//! Elsewhere: leaders (`online`), votes and acknowledgements (`promises`), commit indices
-//! (`commits`).
+//! Other modules check leaders (`online`), votes and acknowledgements (`promises`), and commit
+//! indexes (`commits`).
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::checks::violation::Violation;
 #[derive(Debug, Default)]
 pub(crate) struct RaftChecker {
     logs: BTreeMap<u64, Log>,
-    /// By store and region: the store's life, and the last applied index.
+    /// The process generation and the last applied index, by store and region.
     applied: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
@@ -38,7 +38,7 @@ struct Log {
 
 #[derive(Clone, Debug, Default)]
 struct Slot {
-    /// Entries at this index, one for each term; mostly a single one.
+    /// The entries sent at this index, one per term. Usually there is only one.
     sent: Vec<Sent>,
     applied: Option<Applied>,
 }
@@ -55,8 +55,8 @@ struct Sent {
 struct Applied {
     term: u64,
     hash: u32,
-    /// Term of the first peer that applied it, at that time. The entry was committed in that term at the
-    /// latest.
+    /// The term that the first peer to apply the entry was in at the time. The entry was committed
+    /// in this term or earlier.
     peer_term: u64,
     store_id: u64,
 }
@@ -92,7 +92,7 @@ fn hash(entry: &Entry) -> u32 {
 }
 
 impl RaftChecker {
-    /// Checks a message that leaves a store.
+    /// Checks a message that a store sends.
     pub fn on_send(&mut self, envelope: &RaftMessage) -> Option<Violation> {
         let message = envelope.message.as_ref()?;
         match message.msg_type() {
@@ -144,7 +144,8 @@ impl RaftChecker {
         found
     }
 
-    /// Checks entries that an apply shard of a store gets. `term` is the present term of the store's peer.
+    /// Checks the entries that an apply shard receives. `term` is the current term of the store's
+    /// peer.
     pub fn on_apply(
         &mut self,
         store: (u64, u64),
@@ -152,14 +153,14 @@ impl RaftChecker {
         term: u64,
         entries: &[Entry],
     ) -> Option<Violation> {
-        let (store_id, life) = store;
+        let (store_id, generation) = store;
         let mut found = None;
         for entry in entries {
             let last = self
                 .applied
-                .insert((store_id, region_id), (life, entry.index));
+                .insert((store_id, region_id), (generation, entry.index));
             if let Some((before, last)) = last
-                && before == life
+                && before == generation
                 && entry.index != last + 1
             {
                 found = found.or(Some(Violation::AppliedOutOfOrder {
@@ -189,8 +190,8 @@ impl RaftChecker {
         found
     }
 
-    /// The state of a region on a store is replaced: a snapshot is installed, or a peer is created or
-    /// destroyed.
+    /// Records that a store has replaced its state of a region: it installed a snapshot, or created
+    /// or destroyed a peer.
     pub fn on_replaced(&mut self, store_id: u64, region_id: u64) {
         self.applied.remove(&(store_id, region_id));
     }
@@ -223,7 +224,7 @@ mod tests {
         }
     }
 
-    /// A leader's append behind index 5 of term 5.
+    /// Builds a leader's append whose previous entry has index 5 and term 5.
     fn append(leader: u64, term: u64, commit: u64, entries: &[Entry]) -> RaftMessage {
         envelope(Message {
             msg_type: MessageType::MsgAppend.into(),
@@ -238,20 +239,20 @@ mod tests {
     }
 
     #[test]
-    fn logs_that_differ_at_one_index_and_term_are_found() {
+    fn different_entries_with_the_same_index_and_term_are_detected() {
         let mut checker = RaftChecker::default();
         let first = [entry(6, 6, "a"), entry(7, 6, "b")];
         assert_eq!(checker.on_send(&append(1, 6, 5, &first)), None);
         assert_eq!(checker.on_send(&append(1, 6, 6, &first)), None);
-        // Another entry of a later term may stand there.
+        // The same index may hold a different entry with a later term.
         assert_eq!(checker.on_send(&append(2, 7, 5, &[entry(6, 7, "c")])), None);
         let other = checker.on_send(&append(2, 7, 5, &[entry(6, 6, "x")]));
         assert!(matches!(
             other,
             Some(Violation::LogsDiffer { index: 6, .. })
         ));
-        let behind = [entry(6, 7, "c"), entry(7, 6, "b")];
-        let before = checker.on_send(&append(2, 7, 5, &behind));
+        let other_prefix = [entry(6, 7, "c"), entry(7, 6, "b")];
+        let before = checker.on_send(&append(2, 7, 5, &other_prefix));
         assert!(matches!(
             before,
             Some(Violation::LogsDiffer { index: 7, .. })
@@ -259,10 +260,10 @@ mod tests {
     }
 
     #[test]
-    fn leader_that_lacks_what_was_applied_is_found() {
+    fn leader_that_lacks_an_applied_entry_is_detected() {
         let mut checker = RaftChecker::default();
         assert_eq!(checker.on_apply((1, 1), 2, 7, &[entry(6, 6, "a")]), None);
-        // A leader of the term in which it was known, or of an earlier one, may be of old.
+        // A leader of the term in which the entry was applied, or of an earlier term, may be stale.
         assert_eq!(checker.on_send(&append(3, 7, 5, &[entry(6, 5, "z")])), None);
         assert_eq!(checker.on_send(&append(2, 8, 5, &[entry(6, 6, "a")])), None);
         let lacking = checker.on_send(&append(3, 9, 5, &[entry(6, 9, "")]));
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn applied_entries_that_differ_or_leave_one_out_are_found() {
+    fn diverging_or_skipped_applied_entries_are_detected() {
         let mut checker = RaftChecker::default();
         let two = [entry(6, 6, "a"), entry(7, 6, "b")];
         assert_eq!(checker.on_apply((1, 1), 2, 6, &two), None);
@@ -296,7 +297,7 @@ mod tests {
                 ..
             })
         ));
-        // Another life begins where its disk says, and a snapshot anywhere.
+        // After a restart or a snapshot, applying may resume at any index.
         assert_eq!(checker.on_apply((1, 3), 2, 6, &two), None);
         checker.on_replaced(1, 2);
         assert_eq!(checker.on_apply((1, 3), 2, 6, &[entry(12, 6, "e")]), None);

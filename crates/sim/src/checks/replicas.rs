@@ -1,8 +1,8 @@
 //! Compares replicas and logs byte for byte.
 //!
-//! Replicas with the same applied index must hold the same data, the same region and the same clock. Logs
-//! must have no gap after their truncated index, must be equal as far as both are committed, and must be
-//! within their limits.
+//! Replicas with the same applied index must hold the same data, region metadata and region clock.
+//! Logs must have no gap after their truncated index, must be equal where both are committed, and
+//! must be within their limits.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -25,8 +25,8 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::cluster::store::SimStore;
 
-/// A follower's log may be longer than its leader's by this multiple of the limit, as a snapshot that is
-/// being sent may hold it back.
+/// A follower's log may exceed its leader's by this multiple of the limit, because a snapshot in
+/// flight may delay compaction.
 const FOLLOWER_LIMITS: u64 = 4;
 
 /// All records and data of a replica, without its log.
@@ -36,7 +36,7 @@ type Content = BTreeMap<(Cf, Bytes), Bytes>;
 #[must_use]
 pub fn check_replicas(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
-    for region in &cluster.present_regions() {
+    for region in &cluster.current_regions() {
         // First store seen at each applied index.
         let mut seen: BTreeMap<u64, (u64, Content)> = BTreeMap::new();
         for peer in &region.peers {
@@ -75,7 +75,8 @@ fn content(region: &Region, engines: &Engines<MemEngine>) -> Result<(u64, Conten
     Ok((index, content))
 }
 
-/// Applied index and checksum of a replica; `None` if the store has none, or replaces it.
+/// Returns the applied index and checksum of a replica, or `None` if the store has no replica or is
+/// replacing it.
 pub(crate) fn replica_checksum(
     region: &Region,
     engines: &Engines<MemEngine>,
@@ -94,18 +95,19 @@ pub(crate) fn replica_checksum(
     Ok(Some((index, sum.finalize())))
 }
 
-/// Takes a column family, a key and its value.
+/// A callback that receives a column family, a key and its value.
 type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
 
-/// Visits all records and data of a replica, without its log, in a fixed order. Returns the applied index.
+/// Visits all records and data of a replica, without its log, in a fixed order. Returns the applied
+/// index.
 fn visit_content(
     region: &Region,
     engines: &Engines<MemEngine>,
     visit: &mut Visit<'_>,
 ) -> Result<u64, String> {
-    let say = |error: strata_storage::Error| error.to_string();
+    let describe = |error: strata_storage::Error| error.to_string();
     let applied = read_apply_state(&engines.kv, region.id)
-        .map_err(say)?
+        .map_err(describe)?
         .ok_or_else(|| format!("region {} has no apply state", region.id))?;
     // Truncated indexes may differ: a replica that has installed a snapshot has a shorter log.
     let comparable = RaftApplyState {
@@ -114,9 +116,9 @@ fn visit_content(
         ..applied
     };
     let state = read_region_state(&engines.kv, region.id)
-        .map_err(say)?
+        .map_err(describe)?
         .ok_or_else(|| format!("region {} has no region state", region.id))?;
-    // Use the range as this replica has it: others may have applied a split.
+    // Use this replica's own range, because other replicas may already have applied a split.
     let region = state.region.as_ref().unwrap_or(region);
     visit(
         Cf::Raft,
@@ -183,7 +185,7 @@ fn difference(one: &Content, other: &Content) -> Option<String> {
 #[must_use]
 pub fn check_logs(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
-    for region in &cluster.present_regions() {
+    for region in &cluster.current_regions() {
         let mut longest: Option<(u64, BTreeMap<u64, Bytes>)> = None;
         for peer in &region.peers {
             let store_id = peer.store_id;
@@ -213,19 +215,20 @@ pub fn check_logs(cluster: &Cluster) -> Vec<Violation> {
     found
 }
 
-/// Checks that every log is within its limits, in a cluster that has converged and run for some log gc
-/// ticks. The leader decides on a compaction by its own log alone. If that began with a snapshot, the longer
-/// logs of the others stay until it has grown again.
+/// Checks that every log is within its limits. The cluster must have converged and run for a few
+/// log GC ticks. A leader decides on compaction based only on its own log. If that log starts at a
+/// recent snapshot, the longer logs of the followers remain until it has grown again.
 #[must_use]
 pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
-    for region in &cluster.present_regions() {
+    for region in &cluster.current_regions() {
         let leader = cluster.leader_of(region.id);
-        let members = &cluster.present_region(region.id).peers;
+        let members = &cluster.current_region(region.id).peers;
         let has_wiped = members
             .iter()
             .any(|peer| cluster.store(peer.store_id).is_wiped());
-        // For a minute the leader keeps the log after a snapshot for its receiver, even if that was wiped.
+        // After sending a snapshot, the leader retains its log for a minute, even if the receiver
+        // was wiped.
         let is_held = cluster
             .leader_entry(region.id)
             .is_some_and(|entry| !entry.view.log_hold().held_for.is_empty());
@@ -235,8 +238,8 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         for peer in &region.peers {
             let store = cluster.store(peer.store_id);
             let options = &store.options;
-            // The last compaction itself adds one entry. For a wiped member, which acknowledges nothing, the
-            // leader keeps as many entries as the limit allows.
+            // The last compaction itself adds one entry. A wiped member acknowledges nothing, so
+            // the leader keeps as many entries as the limit allows.
             let own = if has_wiped {
                 options.log_gc_count_limit + 1
             } else {
@@ -263,9 +266,9 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
     found
 }
 
-/// Checks that truncated log entries and unneeded snapshot files are deleted, in a cluster that has
-/// converged and run for some log gc ticks and four `snapshot_gc_interval`s. The latest snapshot that a
-/// leader has made of each region stays for `snapshot_keep_time`.
+/// Checks that truncated log entries and unneeded snapshot files are deleted. The cluster must have
+/// converged and run for a few log GC ticks and four `snapshot_gc_interval`s. The latest snapshot
+/// that a leader has generated for each region is kept for `snapshot_keep_time`.
 #[must_use]
 pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -298,10 +301,12 @@ pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
             let own = snapshots
                 .iter()
                 .filter(|info| info.key.region_id == region.id);
-            let (made, received): (Vec<_>, Vec<_>) =
+            let (generated, received): (Vec<_>, Vec<_>) =
                 own.partition(|info| info.key.origin == Origin::Generated);
-            let newest = made.iter().map(|info| info.key.index).max();
-            let older = made.iter().filter(|info| Some(info.key.index) != newest);
+            let newest = generated.iter().map(|info| info.key.index).max();
+            let older = generated
+                .iter()
+                .filter(|info| Some(info.key.index) != newest);
             let applied = received
                 .iter()
                 .filter(|info| info.key.index <= state.applied_index);
@@ -318,7 +323,7 @@ pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
     found
 }
 
-/// Entry caches of a store's peers that exceed their limit or hold truncated entries, as lines of text.
+/// Describes each entry cache of a store that exceeds its limit or holds truncated entries.
 fn oversized_caches(store: &SimStore) -> impl Iterator<Item = String> {
     let bytes_max = PeerStorageOptions::default().entry_cache_bytes_max;
     store.peers().filter_map(move |peer| {
@@ -336,17 +341,17 @@ fn oversized_caches(store: &SimStore) -> impl Iterator<Item = String> {
     })
 }
 
-/// The committed entries of a replica by index, encoded; an error if the log has a gap.
+/// Returns the encoded committed entries of a replica by index, or an error if the log has a gap.
 fn committed_log(
     region_id: u64,
     engines: &Engines<MemEngine>,
 ) -> Result<BTreeMap<u64, Bytes>, String> {
-    let say = |error: strata_storage::Error| error.to_string();
+    let describe = |error: strata_storage::Error| error.to_string();
     let state = read_raft_state(&engines.raft, region_id)
-        .map_err(say)?
+        .map_err(describe)?
         .ok_or("there is no raft state")?;
     let applied = read_apply_state(&engines.kv, region_id)
-        .map_err(say)?
+        .map_err(describe)?
         .ok_or("there is no apply state")?;
     let truncated = applied.truncated_index;
     if truncated < BOOTSTRAP_INDEX || truncated > applied.applied_index {
@@ -369,11 +374,11 @@ fn committed_log(
     Ok(log)
 }
 
-/// All entries of a replica's log by index, encoded.
+/// Returns all encoded entries of a replica's log by index.
 fn whole_log(region_id: u64, engines: &Engines<MemEngine>) -> Result<BTreeMap<u64, Bytes>, String> {
     let (start, end) = keys::raft_log_range(region_id);
     let mut log = BTreeMap::new();
-    let mut fault = None;
+    let mut error = None;
     let mut visit = |key: &[u8], value: &[u8]| {
         let index = keys::parse_raft_log(key).map(|(_, index)| index);
         let entry = Entry::decode(value)
@@ -385,7 +390,7 @@ fn whole_log(region_id: u64, engines: &Engines<MemEngine>) -> Result<BTreeMap<u6
                 ControlFlow::Continue(())
             }
             None => {
-                fault = Some(format!(
+                error = Some(format!(
                     "the entry stored at {index:?} has a different index"
                 ));
                 ControlFlow::Break(())
@@ -402,8 +407,8 @@ fn whole_log(region_id: u64, engines: &Engines<MemEngine>) -> Result<BTreeMap<u6
             &mut visit,
         )
         .map_err(|error| error.to_string())?;
-    if let Some(fault) = fault {
-        return Err(fault);
+    if let Some(error) = error {
+        return Err(error);
     }
     Ok(log)
 }

@@ -8,7 +8,7 @@ use crate::txn_history::Anomaly;
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Violation {
-    /// The history is not linearizable, or the search was given up.
+    /// The history is not linearizable, or the search was abandoned.
     #[error("{0}")]
     History(#[from] linearizability::Fault),
     /// The history of transactions violates snapshot isolation.
@@ -17,18 +17,19 @@ pub enum Violation {
     /// A lock is older than the GC safe point, or garbage is not deleted.
     #[error("garbage collection: {0}")]
     GarbageCollection(String),
-    /// Garbage collection has rolled back a transaction that is unexpired and started after the safe point.
+    /// Garbage collection has rolled back a transaction that has not expired and started after the
+    /// safe point.
     #[error("a live transaction is aborted: {0}")]
     LiveTransactionAborted(String),
-    /// A request got its lock although its transaction's rollback had arrived while it waited.
+    /// A waiting request acquired its lock although its transaction's rollback had already arrived.
     #[error("transaction {start_ts} got the lock on {keys:?} after its wait was rolled back")]
     CancelledWaiterLocked {
-        /// The transaction.
+        /// Start timestamp of the transaction.
         start_ts: u64,
         /// The keys of the request.
         keys: Vec<Bytes>,
     },
-    /// An acknowledged write is missing in the final value.
+    /// An acknowledged write is missing from the final value.
     #[error("key \"{}\": acknowledged write is lost: {detail}", .key.escape_ascii())]
     AcknowledgedWriteLost {
         /// The key.
@@ -39,97 +40,98 @@ pub enum Violation {
     /// Replicas that have applied the same index hold different data.
     #[error("region {region_id}: stores {first} and {second} differ at index {index}: {detail}")]
     ReplicasDiffer {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// One store.
+        /// ID of the first store.
         first: u64,
-        /// The other store.
+        /// ID of the second store.
         second: u64,
-        /// Applied index of both.
+        /// Applied index of both replicas.
         index: u64,
-        /// What differs.
+        /// Description of the difference.
         detail: String,
     },
     /// A log has a gap or is longer than allowed, or the committed parts of two logs differ.
     #[error("region {region_id} on store {store_id}: log: {detail}")]
     Log {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// What is wrong.
+        /// Description of the problem.
         detail: String,
     },
-    /// Two peers led in the same term.
+    /// Two peers were leader in the same term.
     #[error("region {region_id}: peers {first} and {second} both led in term {term}")]
     TwoLeaders {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// The term.
         term: u64,
         /// The peer that was seen first.
         first: u64,
-        /// The other one.
+        /// The peer that was seen second.
         second: u64,
     },
     /// The applied index is higher than the last synced index of the log (rule `apply-after-sync`).
     #[error("region {region_id} on store {store_id}: applied {applied}, synced log ends at {last}")]
     AppliedBeyondLog {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// Applied index in the kv engine.
+        /// Applied index in the data engine.
         applied: u64,
-        /// Last synced index in the raft engine.
+        /// Last synced index in the Raft engine.
         last: u64,
     },
-    /// A crash has permanently reverted a change of a region that the store had already published
-    /// (rule `change-committed-for-good`).
+    /// A crash has permanently reverted a region change that the store had already published (rule
+    /// `change-committed-for-good`).
     #[error(
         "region {region_id} on store {store_id}: published conf_ver {shown}, but \
          restarted with {found}"
     )]
     MembershipTakenBack {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// Sum of the published epoch.
+        /// Sum of the published epoch's fields.
         shown: u64,
-        /// Sum of the epoch after the crash; 0 if the region is missing.
+        /// Sum of the epoch's fields after the crash, or 0 if the region is missing.
         found: u64,
     },
     /// A peer voted for two candidates in a term.
     #[error("region {region_id}: peer {peer} voted for {first} and for {second} in term {term}")]
     VotedTwice {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// The peer that voted.
         peer: u64,
         /// The term.
         term: u64,
-        /// The candidate that it voted for first.
+        /// The candidate that received the first vote.
         first: u64,
-        /// The other one.
+        /// The candidate that received the second vote.
         second: u64,
     },
     /// A leader sent a lower commit index than before.
     #[error("region {region_id}: commit index of term {term} went from {from} back to {to}")]
     CommitWentBack {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// The leader's term.
         term: u64,
         /// The earlier commit index.
         from: u64,
-        /// The later one.
+        /// The later, lower commit index.
         to: u64,
     },
-    /// Two entries with the same index and term differ, or the terms before them do.
+    /// Two entries with the same index and term differ, or their preceding entries have different
+    /// terms.
     #[error("region {region_id}: two logs differ at index {index} of term {term}")]
     LogsDiffer {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// Index of the entries.
         index: u64,
@@ -142,13 +144,13 @@ pub enum Violation {
          {term} at index {index}, where one of term {applied} was applied"
     )]
     LeaderIncomplete {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The leader.
+        /// Peer ID of the leader.
         leader: u64,
-        /// Its term.
+        /// The leader's term.
         leader_term: u64,
-        /// The index.
+        /// Index of the missing entry.
         index: u64,
         /// Term of the leader's entry.
         term: u64,
@@ -160,47 +162,48 @@ pub enum Violation {
         "region {region_id}: entries {first:?} and {second:?} (store, term) applied at {index}"
     )]
     AppliedDiffer {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The index.
+        /// Index of the entries.
         index: u64,
-        /// The first store that applied there, and the term of its entry.
+        /// The first store that applied this index, and the term of its entry.
         first: (u64, u64),
-        /// The other one.
+        /// The second store, and the term of its entry.
         second: (u64, u64),
     },
     /// A store skipped an index, or applied one twice.
     #[error("region {region_id} on store {store_id}: applied {last}, then {next}")]
     AppliedOutOfOrder {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
         /// The last applied index.
         last: u64,
-        /// The index applied after it.
+        /// The index that was applied next.
         next: u64,
     },
     /// A store still holds data that it should have released.
     #[error("store {store_id} still holds {what}")]
     NotReleased {
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// The data.
+        /// Description of the data.
         what: String,
-        /// True for the files of a snapshot.
+        /// Whether the data is a snapshot's files.
         file: bool,
     },
-    /// A peer has lost a term, a vote or log entries that its messages had promised (Raft paper, figure 2).
+    /// A peer has lost a term, a vote or log entries that its messages had promised (Raft paper,
+    /// figure 2).
     #[error("region {region_id} on store {store_id}: peer {peer_id} lost durable state: {detail}")]
     PromiseBroken {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// The peer.
+        /// ID of the peer.
         peer_id: u64,
-        /// The promise, and the present state.
+        /// The promised state and the actual state.
         detail: String,
     },
     /// A leader committed an entry that is not on the disks of a majority.
@@ -208,19 +211,19 @@ pub enum Violation {
         "region {region_id}: entry {index} is committed in term {term}, but the voters have {disks}"
     )]
     CommitNotHeld {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// Term of the leader.
         term: u64,
         /// Index of the entry.
         index: u64,
-        /// What the voters have on their disks, by store.
+        /// The persisted log of each voter, by store.
         disks: String,
     },
     /// A leader's commit index has moved to an entry of an earlier term (Raft paper, 5.4.2).
     #[error("region {region_id}: entry {index} of term {entry_term} is committed in term {term}")]
     CommitOfEarlierTerm {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// Term of the leader.
         term: u64,
@@ -235,7 +238,7 @@ pub enum Violation {
          can be elected without it; the voters have {disks}"
     )]
     CommitNotSafe {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// Term of the leader.
         term: u64,
@@ -243,16 +246,16 @@ pub enum Violation {
         index: u64,
         /// The store that can be elected without the entry.
         store_id: u64,
-        /// What the voters have on their disks, by store.
+        /// The persisted log of each voter, by store.
         disks: String,
     },
-    /// A peer became leader while another one held a lease.
+    /// A peer became leader while another peer held a lease.
     #[error(
         "region {region_id}: store {leader} leads term {term} while store {holder} holds the \
          lease of term {holder_term}"
     )]
     LeaseBroken {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
         /// The store with the lease.
         holder: u64,
@@ -260,17 +263,18 @@ pub enum Violation {
         holder_term: u64,
         /// The store that was elected.
         leader: u64,
-        /// Its term.
+        /// Term of the new leader.
         term: u64,
     },
-    /// A peer asks for votes that override the lease, but no leader has transferred its leadership to it.
+    /// A peer requests votes that override the lease, but no leader has transferred leadership to
+    /// it.
     #[error("region {region_id}: peer {peer_id} forces an election in term {term}")]
     ForcedElection {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The peer.
+        /// ID of the peer.
         peer_id: u64,
-        /// The term that it asks for.
+        /// The term in which the peer campaigns.
         term: u64,
     },
     /// A read missed entries that some replica had applied before the read arrived.
@@ -279,99 +283,100 @@ pub enum Violation {
          was already applied"
     )]
     StaleRead {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
         /// Applied index of the store.
         applied: u64,
         /// Highest applied index of all replicas when the read arrived.
         required: u64,
     },
-    /// A read was served although the peer was destroyed before, or was installing a snapshot.
+    /// A read was served although the peer had been destroyed or was installing a snapshot.
     #[error("region {region_id}: store {store_id} serves a read from discarded data")]
     ReadOfGivenUpData {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
     },
-    /// A write still waits to be proposed after its deadline.
+    /// A write is still waiting to be proposed after its deadline.
     #[error("store {store_id} still holds call {call} after its deadline")]
     KeptPastDeadline {
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// Number of the call.
+        /// ID of the call.
         call: u64,
     },
     /// A write was proposed after its deadline.
     #[error("store {store_id} proposed call {call} after its deadline")]
     ProposedPastDeadline {
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// Number of the call.
+        /// ID of the call.
         call: u64,
     },
-    /// The Raft core of a replica has another membership than its region.
+    /// The membership in a replica's Raft core differs from its region metadata.
     #[error("region {region_id} on store {store_id}: membership: {detail}")]
     MembershipDiffers {
-        /// The region.
+        /// ID of the region.
         region_id: u64,
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// Both memberships.
+        /// The two memberships that differ.
         detail: String,
     },
     /// Two regions of a store overlap.
     #[error("store {store_id}: regions {first} and {second} overlap")]
     RangesOverlap {
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// One region.
+        /// ID of the first region.
         first: u64,
-        /// The other one.
+        /// ID of the second region.
         second: u64,
     },
-    /// The scheduler's directory has a hole, or differs from the regions.
+    /// The scheduler's region directory has a gap, or differs from the actual regions.
     #[error("the scheduler's directory: {0}")]
     Directory(String),
-    /// A step of the scheduler is unsafe, or the replicas do not end where they belong.
+    /// A scheduling step is unsafe, or the final placement of replicas is wrong.
     #[error("scheduling: {0}")]
     Scheduling(String),
-    /// A timestamp was repeated, or is lower than one that was given out before it was requested.
+    /// A timestamp was repeated, or is lower than a timestamp that was allocated before it was
+    /// requested.
     #[error("timestamps: {0}")]
     Timestamps(String),
     /// Peers of two regions can both serve reads of the same key under a lease.
     #[error("stores and regions {first:?} and {second:?} serve the same keys")]
     ServedTwice {
-        /// Store and region.
+        /// Store and region of the first peer.
         first: (u64, u64),
-        /// The others.
+        /// Store and region of the second peer.
         second: (u64, u64),
     },
     /// A store stopped itself, or could not start from its disk.
     #[error("store {store_id} stopped: {reason}")]
     StoreStopped {
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// The reason that it gave.
+        /// The reason that the store reported.
         reason: String,
     },
     /// The cluster did not converge in time after all faults were healed.
     #[error("no progress: {0}")]
     NoProgress(String),
-    /// A store received a request and never answered it.
+    /// A store received a request and never responded.
     #[error("store {store_id} never responded to call {call}")]
     NeverAnswered {
-        /// The store.
+        /// ID of the store.
         store_id: u64,
-        /// Number of the call.
+        /// ID of the call.
         call: u64,
     },
     /// The simulator itself panicked.
     #[error("the run stopped: {0}")]
     RunStopped(String),
-    /// A client got an answer that a correct store never gives.
+    /// A client received a response that a correct store never sends.
     #[error("unexpected response: {0}")]
     UnexpectedResponse(String),
 }

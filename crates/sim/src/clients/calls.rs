@@ -1,10 +1,10 @@
 //! Requests from clients to stores.
 //!
 //! A call is one attempt: a request travels to the store and through the production gate, and its
-//! result travels back. Either may be lost. When a store crashes, the clients of its calls see a broken
-//! connection, and the outcome is unknown.
+//! result travels back. Either may be lost. When a store crashes, the clients with calls in flight
+//! see a broken connection, and the outcome is unknown.
 //!
-//! Tests can also send calls themselves ([`Cluster::call`]) and get the plain result.
+//! Tests can also send calls directly ([`Cluster::call`]) and receive the raw result.
 
 use std::sync::MutexGuard;
 use std::time::Duration;
@@ -21,44 +21,46 @@ use crate::clients::client::{AttemptResult, ClientId};
 use crate::cluster::{Cluster, Event, Mailbox};
 
 /// Latency between clients and stores.
-const TRAVEL: (Duration, Duration) = (Duration::from_micros(50), Duration::from_micros(600));
+const CLIENT_LATENCY: (Duration, Duration) =
+    (Duration::from_micros(50), Duration::from_micros(600));
 /// Timeout of requests with a short deadline.
 const SHORT_DEADLINE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
 
-/// One attempt.
+/// One attempt of a request.
 #[derive(Debug)]
 pub(crate) struct Call {
-    /// `None`: sent by the test itself.
+    /// The sending client, or `None` if the test sent the call directly.
     client: Option<ClientId>,
     store: u64,
     /// Time from the arrival of the request to its deadline.
     timeout: Duration,
-    /// The request until it arrives.
+    /// The request, until it arrives at the store.
     request: Option<Request>,
-    /// For a read of the system region: the key of the record. The value is read from the store's view
-    /// before the answer leaves, as the store may crash afterwards.
+    /// The key of the record, for a read of the system region. The value is read from the store's
+    /// view before the response is sent, because the store may crash afterwards.
     record: Option<Bytes>,
     /// Cancels the request when it is dropped.
     token: Option<RequestToken>,
     region_id: u64,
-    /// For a read: highest index that any replica had applied when the request arrived.
+    /// For a read, the highest index that any replica had applied when the request arrived.
     required: Option<u64>,
-    /// For a change of peers that names an epoch: the one that its success must lead to.
+    /// For a membership change that specifies an epoch, the epoch that the region must have if it
+    /// succeeds.
     next_epoch: Option<RegionEpoch>,
-    /// True if the sender does not want the result.
+    /// Whether the sender ignores the result.
     result_ignored: bool,
-    /// True if its client stopped waiting before the request arrived.
+    /// Whether the client stopped waiting before the request arrived.
     abandoned: bool,
     /// Time at which the request reached the store.
     arrived_at: Option<Duration>,
-    /// True once the store has delivered the result.
-    answered: bool,
+    /// Whether the store has delivered the result.
+    responded: bool,
     /// The result for the test that sent the call.
     result: Option<AttemptResult>,
 }
 
 impl Call {
-    /// True while the sender waits and has not cancelled the request.
+    /// Returns whether the sender is still waiting and has not cancelled the request.
     pub(crate) fn has_token(&self) -> bool {
         self.token.is_some()
     }
@@ -68,7 +70,7 @@ impl Call {
 #[derive(Debug)]
 pub(crate) struct PendingWrite {
     pub store: u64,
-    /// By the store's monotonic clock.
+    /// The deadline, on the store's monotonic clock.
     pub deadline: Duration,
     pub waiting: RequestWatch,
 }
@@ -77,12 +79,12 @@ pub(crate) struct PendingWrite {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(u64);
 
-/// Options of a test's own call.
+/// Options for a call that a test sends directly.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
     /// Time from the arrival of the request to its deadline.
     pub timeout: Duration,
-    /// True if any replica may serve the read.
+    /// Whether any replica may serve the read.
     pub replica_read: bool,
 }
 
@@ -143,7 +145,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the result of a call; `None` until there is one.
+    /// Takes the result of a call, or returns `None` if it has not arrived yet.
     pub fn take_result(&mut self, call: CallId) -> Option<AttemptResult> {
         let result = self.calls.get_mut(&call.0)?.result.take();
         if result.is_some() {
@@ -152,10 +154,10 @@ impl Cluster {
         result
     }
 
-    /// Lets time pass until a call has its result.
+    /// Runs the cluster until a call has completed, and returns its result.
     ///
     /// # Panics
-    /// If there is none within 30 s.
+    /// If there is no result within 30 s.
     pub fn wait_for(&mut self, call: CallId) -> AttemptResult {
         let has = |cluster: &Cluster| {
             cluster
@@ -210,12 +212,12 @@ impl Cluster {
             result_ignored: false,
             abandoned: false,
             arrived_at: None,
-            answered: false,
+            responded: false,
             result: None,
         };
         self.calls.insert(id, call);
         if client.is_none() || !self.draw_loss() {
-            let delay = self.draw_time(TRAVEL) + hold;
+            let delay = self.draw_time(CLIENT_LATENCY) + hold;
             self.queue.push(delay, Event::Request { call: id });
         } else if let Some(call) = self.calls.get_mut(&id) {
             call.request = None;
@@ -226,8 +228,8 @@ impl Cluster {
         id
     }
 
-    /// Extra network delay of a request, and its remaining timeout at the arrival: a proxy may deduct the
-    /// delay, a slow network does not.
+    /// Draws an extra network delay for a request, and returns it with the timeout that remains on
+    /// arrival. A proxy may deduct the delay from the timeout, but a slow network does not.
     fn draw_hold(&mut self, timeout: Duration) -> (Duration, Duration) {
         let short = self.options.short_deadlines;
         let timeout = if short > 0.0 && self.rng.random_bool(short) {
@@ -250,7 +252,7 @@ impl Cluster {
         }
     }
 
-    /// The store to which a pending call was sent.
+    /// Returns the store to which a pending call was sent.
     pub(crate) fn store_of_call(&self, id: u64) -> Option<u64> {
         self.calls.get(&id).map(|call| call.store)
     }
@@ -262,9 +264,9 @@ impl Cluster {
         lost
     }
 
-    /// True if some link between two members of a region is cut.
+    /// Returns whether any link between two members of a region is cut.
     fn is_cut_within(&self, region_id: u64) -> bool {
-        let region = self.present_region(region_id);
+        let region = self.current_region(region_id);
         let stores = || region.peers.iter().map(|peer| peer.store_id);
         stores().any(|from| stores().any(|to| self.network.is_cut(from, to)))
     }
@@ -278,7 +280,8 @@ impl Cluster {
         let Some(mut request) = call.request.take() else {
             return;
         };
-        // After a forged message a store may have named a leader on a store that does not exist.
+        // After a forged message, a store may have reported a leader on a store that does not
+        // exist.
         let Some(store) = self.stores.get(&store_id).filter(|store| store.is_up()) else {
             return self.finish_call(id, AttemptResult::Unreachable);
         };
@@ -296,7 +299,7 @@ impl Cluster {
         };
         let mailbox = self.mailbox.clone();
         let reply = Reply::new(move |result| lock(&mailbox).push((id, result)));
-        let taken_by = self.unanswered.insert(id, store_id);
+        let taken_by = self.outstanding.insert(id, store_id);
         assert!(
             taken_by.is_none(),
             "call {id} arrives at store {store_id} after {taken_by:?}"
@@ -319,29 +322,29 @@ impl Cluster {
         }
         match self.calls.get_mut(&id) {
             Some(call) if !call.abandoned => call.token = Some(token),
-            // The request of a client that has stopped waiting still runs.
+            // The request is still executed even though its client has stopped waiting.
             _ => token.detach(),
         }
         self.trace
             .note(now, "request", [id, store_id, effects.len() as u64, 0]);
-        self.carry_out(store_id, effects);
+        self.execute_effects(store_id, effects);
         self.schedule_step(store_id);
     }
 
-    /// Sends the results that stores have delivered to the clients.
+    /// Forwards the results that the stores have delivered to their clients.
     pub(crate) fn empty_mailbox(&mut self) {
         let results = std::mem::take(&mut *lock(&self.mailbox));
         let mut failed = Vec::new();
         for (id, result) in results {
-            self.unanswered.remove(&id);
+            self.outstanding.remove(&id);
             let arrived_at = self.calls.get(&id).and_then(|call| call.arrived_at);
             let waited = arrived_at.is_none_or(|at| at < self.queue.now());
             self.counters.add_response(&result, waited);
             let Some(call) = self.calls.get_mut(&id) else {
                 continue;
             };
-            assert!(!call.answered, "call {id} got two responses");
-            call.answered = true;
+            assert!(!call.responded, "call {id} got two responses");
+            call.responded = true;
             if let (Some(epoch), Ok(RegionResponse::Region(region))) = (call.next_epoch, &result)
                 && region.region_epoch != Some(epoch)
             {
@@ -351,12 +354,12 @@ impl Cluster {
             if let Some(required) = call.required.filter(|_| result.is_ok()) {
                 let (region_id, store_id) = (call.region_id, call.store);
                 let applied = self.freshness.applied(store_id, region_id);
-                if self.given_up.contains(&region_id) {
-                    let given_up = Violation::ReadOfGivenUpData {
+                if self.discarded_regions.contains(&region_id) {
+                    let violation = Violation::ReadOfGivenUpData {
                         region_id,
                         store_id,
                     };
-                    self.checker.report(given_up);
+                    self.checker.report(violation);
                 }
                 if applied < required {
                     self.checker.report(Violation::StaleRead {
@@ -371,8 +374,8 @@ impl Cluster {
                 (Some(record), Ok(RegionResponse::System(view))) => match view.get(record) {
                     Ok(value) => Ok(RegionResponse::Value(value)),
                     Err(error) => {
-                        // The store ends before it has sent an answer.
-                        call.answered = false;
+                        // The store fails before it sends a response.
+                        call.responded = false;
                         failed.push((call.store, error.to_string()));
                         continue;
                     }
@@ -381,7 +384,7 @@ impl Cluster {
             };
             let to_test = call.client.is_none();
             if to_test || !self.draw_loss() {
-                let delay = self.draw_time(TRAVEL);
+                let delay = self.draw_time(CLIENT_LATENCY);
                 let result = Box::new(result);
                 self.queue
                     .push(delay, Event::RegionResponse { call: id, result });
@@ -394,16 +397,17 @@ impl Cluster {
         }
     }
 
-    /// Ends the pending calls of a crashed store with unknown outcome.
+    /// Completes the pending calls of a crashed store with an unknown outcome.
     pub(crate) fn fail_calls_of(&mut self, store: u64) {
-        // Replies that are dropped with the core deliver "stopping", which no store has sent.
+        // Dropping the core completes its pending replies with "stopping". A crashed store would
+        // not send these.
         lock(&self.mailbox).clear();
-        self.unanswered.retain(|_, taken_by| *taken_by != store);
+        self.outstanding.retain(|_, taken_by| *taken_by != store);
         self.pending_writes.retain(|_, write| write.store != store);
         let lost: Vec<u64> = self
             .calls
             .iter()
-            .filter(|(_, call)| call.store == store && call.arrived_at.is_some() && !call.answered)
+            .filter(|(_, call)| call.store == store && call.arrived_at.is_some() && !call.responded)
             .map(|(id, _)| *id)
             .collect();
         for id in lost {
@@ -429,7 +433,7 @@ impl Cluster {
     }
 
     pub(crate) fn on_cancel(&mut self, id: u64) {
-        // A cancelled write is not proposed any more.
+        // A cancelled write will no longer be proposed.
         self.pending_writes.remove(&id);
         if let Some(call) = self.calls.get_mut(&id) {
             call.token = None;
@@ -442,7 +446,7 @@ impl Cluster {
         };
         if call.abandoned || call.result_ignored {
             let region_id = call.region_id;
-            let moved = matches!(result, AttemptResult::Answered(RegionResponse::Region(_)));
+            let moved = matches!(result, AttemptResult::Responded(RegionResponse::Region(_)));
             let cut = moved && self.is_cut_within(region_id);
             self.counters.conf_changes_in_partition += u64::from(cut);
             if let Some(token) = self.calls.remove(&id).and_then(|call| call.token) {
@@ -456,10 +460,10 @@ impl Cluster {
             Some(client) => {
                 let store = call.store;
                 if call.request.is_some() && matches!(result, AttemptResult::Unknown(_)) {
-                    // The network still delays the request, which arrives later.
+                    // The request is still delayed in the network, and will arrive later.
                     call.abandoned = true;
                 } else if let Some(token) = self.calls.remove(&id).and_then(|call| call.token) {
-                    // The request of a client that has stopped waiting still runs.
+                    // The request is still executed even though its client has stopped waiting.
                     token.detach();
                 }
                 self.on_attempt_result(client, id, store, &result);

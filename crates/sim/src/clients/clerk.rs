@@ -1,8 +1,9 @@
 //! Clerks: clients whose writes are executed exactly once, however often they are sent.
 //!
-//! The production clerk ([`strata_client`]) decides what to send; this module sends it. All attempts of a
-//! write are one operation in the history. So a write that was executed twice makes the history not
-//! linearizable. A write whose outcome the clerk reports as unknown stays unfinished there.
+//! The production clerk ([`strata_client`]) decides what to send, and this module sends it. All
+//! attempts of a write form one operation in the history, so a write that is executed twice
+//! violates linearizability. If the clerk reports an unknown outcome, the write stays incomplete in
+//! the history.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::clients::workload::Workload;
 use crate::cluster::{Cluster, Event};
 
 impl Cluster {
-    /// Adds a clerk. With a workload it starts at once, without one it waits for [`Cluster::order`].
+    /// Adds a clerk. It starts immediately if it has a workload, and otherwise waits for
+    /// [`Cluster::order`].
     pub fn add_clerk(&mut self, workload: Option<Workload>) -> ClientId {
         let mut client = self.new_client(workload);
         client.clerk = Some(Default::default());
@@ -37,22 +39,22 @@ impl Cluster {
         self.queue.push(Duration::ZERO, Event::Client { client });
     }
 
-    /// True if a client has finished all queued operations.
+    /// Returns whether a client has finished all queued operations.
     ///
     /// # Panics
     /// If there is no such client.
     #[must_use]
-    pub fn has_done_all(&self, client: ClientId) -> bool {
+    pub fn has_finished(&self, client: ClientId) -> bool {
         self.clients[&client].is_idle()
     }
 
-    /// The answer to the last acknowledged operation of a client.
+    /// Returns the response to the last acknowledged operation of a client.
     ///
     /// # Panics
     /// If there is no such client.
     #[must_use]
-    pub fn last_answer(&self, client: ClientId) -> Option<&RegionResponse> {
-        self.clients[&client].last_answer.as_ref()
+    pub fn last_response(&self, client: ClientId) -> Option<&RegionResponse> {
+        self.clients[&client].last_response.as_ref()
     }
 
     /// Handles the result of a clerk's attempt.
@@ -65,7 +67,7 @@ impl Cluster {
         result: &AttemptResult,
     ) -> Next {
         if let AttemptResult::Refused(error) = result
-            && self.is_surprising(error)
+            && self.is_unexpected(error)
         {
             let detail = format!("clerk {}: {operation:?}: {error}", client.id);
             self.checker.report(Violation::UnexpectedResponse(detail));
@@ -74,14 +76,14 @@ impl Cluster {
         // A clerk follows leaders and backs off as other clients do.
         let pause = match client.decide(region_id, store, result, &mut self.rng) {
             Next::Retry(pause) => pause,
-            Next::Done | Next::GiveUp => Duration::ZERO,
+            Next::Done | Next::Abandon => Duration::ZERO,
         };
         let sessions = client
             .clerk
             .as_mut()
             .expect("only a clerk has attempts in sessions");
         if attempt.step == Some(Step::Open) {
-            if let AttemptResult::Answered(RegionResponse::Written(outcomes)) = result
+            if let AttemptResult::Responded(RegionResponse::Written(outcomes)) = result
                 && let [CommandOutcome::SessionOpened(id)] = &outcomes[..]
             {
                 sessions.on_opened(region_id, id.clone());
@@ -89,7 +91,7 @@ impl Cluster {
             client.entry = Some(attempt.entry);
             return Next::Retry(pause);
         }
-        match sessions.on_met(met(result)) {
+        match sessions.on_met(classify(result)) {
             Course::Done => {
                 self.record(client, operation, &attempt, result);
                 Next::Done
@@ -98,16 +100,16 @@ impl Cluster {
                 client.entry = Some(attempt.entry);
                 Next::Retry(pause)
             }
-            Course::Unknown => Next::GiveUp,
+            Course::Unknown => Next::Abandon,
             Course::Broken => {
                 let detail = format!("clerk {}: {operation:?}: {result:?}", client.id);
                 self.checker.report(Violation::UnexpectedResponse(detail));
-                Next::GiveUp
+                Next::Abandon
             }
         }
     }
 
-    /// The clerk's next request for an operation, with its history entry.
+    /// Returns the clerk's next request for an operation, with its history entry.
     pub(crate) fn prepare_clerk_attempt(
         &mut self,
         client: &mut Client,
@@ -116,7 +118,7 @@ impl Cluster {
         let region = self.region_for(operation).clone();
         let entry = match client.entry.take() {
             Some(entry) => entry,
-            None => self.enter_into_history(client.id, operation, &region),
+            None => self.add_to_history(client.id, operation, &region),
         };
         let sessions = client.clerk.as_mut().expect("called for a clerk");
         if client.tries == 1 {
@@ -144,7 +146,7 @@ impl Cluster {
     }
 }
 
-/// True for operations that a clerk executes in a session.
+/// Returns whether a clerk executes the operation in a session.
 pub(crate) fn needs_session(operation: &ClientOperation) -> bool {
     !operation.reads()
         && !matches!(
@@ -164,14 +166,14 @@ fn in_session(body: RequestBody, operation: SessionOperation) -> RequestBody {
     }
 }
 
-fn met(result: &AttemptResult) -> Met {
+fn classify(result: &AttemptResult) -> Met {
     match result {
-        AttemptResult::Answered(RegionResponse::Written(outcomes)) => match &outcomes[..] {
+        AttemptResult::Responded(RegionResponse::Written(outcomes)) => match &outcomes[..] {
             [CommandOutcome::SessionExpired] => Met::Expired,
             [CommandOutcome::SequenceMismatch { .. }] => Met::OutOfOrder,
             _ => Met::Executed,
         },
-        AttemptResult::Answered(_) => Met::Executed,
+        AttemptResult::Responded(_) => Met::Executed,
         AttemptResult::Refused(_) | AttemptResult::Unreachable => Met::Refused,
         AttemptResult::Unknown(_) => Met::Lost,
     }

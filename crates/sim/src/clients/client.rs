@@ -1,12 +1,13 @@
-//! A simulated client: how it chooses a store, and how it reacts to answers.
+//! A simulated client: how it chooses a store, and how it reacts to responses.
 //!
-//! It behaves as client libraries do. It remembers the leader of each region and follows the leader that
-//! a refusal names; without one it tries another store. It backs off when the server is busy, and gives
-//! an attempt up when no answer comes. Each attempt is an operation of its own in the history, since
-//! without a session a retry may take effect a second time. All attempts of a clerk in a session are one
-//! operation ([`clerk`](crate::clients::clerk)).
+//! The client behaves like a real client library. It caches the leader of each region and follows
+//! the leader hint in a refusal, or tries another store if there is no hint. It backs off when the
+//! server is busy, and times out if no response arrives. Each attempt is a separate operation in
+//! the history, because without a session a retry may take effect a second time. For a clerk, all
+//! attempts in a session form one operation ([`clerk`](crate::clients::clerk)).
 //!
-//! This module only decides; the cluster sends, waits and records (`client_loop`).
+//! This module only makes decisions. The cluster sends requests, waits and records outcomes
+//! (`client_loop`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -31,22 +32,22 @@ pub type ClientId = u64;
 /// The result of an attempt.
 #[derive(Clone, Debug)]
 pub enum AttemptResult {
-    /// The store answered.
-    Answered(RegionResponse),
-    /// The store refused. The request has no effect, now or later.
+    /// The store responded.
+    Responded(RegionResponse),
+    /// The store refused the request, which will never take effect.
     Refused(Error),
-    /// The store was down. The request has no effect, now or later.
+    /// The store was down, so the request will never take effect.
     Unreachable,
-    /// The outcome is unknown: the store said so, or did not answer.
+    /// The outcome is unknown: the store reported it as undetermined, or did not respond.
     Unknown(Option<Error>),
 }
 
 impl AttemptResult {
-    /// The result that a store's reply means.
+    /// Classifies a store's reply.
     #[must_use]
     pub fn of(result: Result<RegionResponse, Error>) -> Self {
         match result {
-            Ok(response) => AttemptResult::Answered(response),
+            Ok(response) => AttemptResult::Responded(response),
             Err(error @ Error::Undetermined { .. }) => AttemptResult::Unknown(Some(error)),
             Err(error) => AttemptResult::Refused(error),
         }
@@ -56,57 +57,57 @@ impl AttemptResult {
 /// What a client does after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The operation is done. The next one follows after a pause.
+    /// The operation is complete. The next operation starts after a pause.
     Done,
-    /// The client retries the operation after this time.
+    /// The client retries the operation after this delay.
     Retry(Duration),
-    /// The client gives the operation up, with unknown outcome.
-    GiveUp,
+    /// The client abandons the operation, whose outcome stays unknown.
+    Abandon,
 }
 
 /// An attempt's operations in the history.
 #[derive(Debug)]
 pub(crate) struct HistoryEntry {
-    /// The keys that it touches, in the order of [`ClientOperation::actions`].
+    /// The keys that the attempt touches, in the order of [`ClientOperation::actions`].
     pub keys: Vec<bytes::Bytes>,
-    /// `None` if it touches no key that the history records.
+    /// The operation, or `None` if it touches no key that the history records.
     pub operation: Option<OperationId>,
-    /// The later removal of a value that expires.
+    /// For a value with a TTL, the operation that represents its expiry.
     pub expiry: Option<OperationId>,
 }
 
-/// An attempt that waits for its answer.
+/// An attempt that is waiting for its response.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub call: u64,
     pub region_id: u64,
     pub entry: HistoryEntry,
-    /// The step of a clerk's session that it does.
+    /// For a clerk, the session step that this attempt performs.
     pub step: Option<Step>,
 }
 
-/// A client and its present operation.
+/// A client and its current operation.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub id: ClientId,
-    /// Operations to be done before those of the workload.
+    /// Operations that are executed before the workload's operations.
     pub queue: VecDeque<ClientOperation>,
     /// The source of further operations.
     pub workload: Option<Workload>,
-    /// The present operation.
+    /// The current operation.
     pub operation: Option<ClientOperation>,
     pub attempt: Option<Attempt>,
-    /// Attempts of the operation so far.
+    /// Number of attempts of the current operation so far.
     pub tries: u32,
-    /// By region: the store of the last known leader.
+    /// The store of the last known leader, by region.
     pub leaders: BTreeMap<u64, u64>,
     /// Number of acknowledged operations.
     pub acknowledged: u64,
-    /// Answer to the last acknowledged operation.
-    pub last_answer: Option<RegionResponse>,
-    /// True: gives up half of the operations with unknown outcome. False: retries every operation until it
-    /// is acknowledged.
-    pub gives_up: bool,
+    /// Response to the last acknowledged operation.
+    pub last_response: Option<RegionResponse>,
+    /// If true, the client abandons half of the operations whose outcome is unknown. Otherwise, it
+    /// retries every operation until it is acknowledged.
+    pub may_abandon: bool,
     /// The sessions of a clerk; `None` for other clients.
     pub clerk: Option<Sessions>,
     /// The history entry of a clerk's operation, between two attempts.
@@ -125,19 +126,20 @@ impl Client {
             tries: 0,
             leaders: BTreeMap::new(),
             acknowledged: 0,
-            last_answer: None,
-            gives_up: workload_given,
+            last_response: None,
+            may_abandon: workload_given,
             clerk: None,
             entry: None,
         }
     }
 
-    /// True if the client has no operation, and its queue and workload have ended.
+    /// Returns whether the client has no current or queued operation, and its workload has ended.
     pub(crate) fn is_idle(&self) -> bool {
         self.operation.is_none() && self.queue.is_empty() && self.workload.is_none()
     }
 
-    /// The store to ask: the known leader of the region, or a random one of `stores`.
+    /// Chooses the store for a request: the known leader of the region, or a random store from
+    /// `stores`.
     pub(crate) fn target(
         &self,
         region: &Region,
@@ -153,7 +155,7 @@ impl Client {
         known.unwrap_or_else(|| stores[rng.random_range(0..stores.len())])
     }
 
-    /// Updates the known leader from a result, and decides what follows.
+    /// Updates the known leader from a result, and decides what to do next.
     pub(crate) fn decide(
         &mut self,
         region_id: u64,
@@ -163,7 +165,7 @@ impl Client {
     ) -> Next {
         let backoff = crate::world::network::between(rng, LEADERLESS_BACKOFF);
         match result {
-            AttemptResult::Answered(_) => {
+            AttemptResult::Responded(_) => {
                 self.leaders.entry(region_id).or_insert(asked);
                 Next::Done
             }
@@ -173,8 +175,8 @@ impl Client {
             }
             AttemptResult::Unknown(_) => {
                 self.forget(region_id, asked);
-                if self.gives_up && rng.random() {
-                    Next::GiveUp
+                if self.may_abandon && rng.random() {
+                    Next::Abandon
                 } else {
                     Next::Retry(backoff)
                 }

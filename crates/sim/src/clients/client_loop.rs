@@ -1,11 +1,11 @@
 //! The loop of each client: choose an operation, send attempts, record the outcome.
 //!
-//! Attempt  The client takes an operation from its queue or workload, adds it to the history and sends a
-//!          request.
-//! Answer   The outcome is added to the history, and the client decides how to continue
-//!          ([`client`](crate::clients::client)).
+//! 1. The client takes an operation from its queue or workload, adds it to the history and sends a
+//!    request.
+//! 2. The outcome is added to the history, and the client decides how to continue
+//!    ([`client`](crate::clients::client)).
 //!
-//! Tests execute single operations in the same way, through clients of their own.
+//! Tests execute single operations in the same way, each through a new client.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::clients::workload::Workload;
 use crate::cluster::{Cluster, Event};
 
 impl Cluster {
-    /// Adds a client with a workload, which starts at once.
+    /// Adds a client with a workload, and starts it immediately.
     pub fn add_client(&mut self, workload: Workload) -> ClientId {
         let client = self.new_client(Some(workload));
         self.start_client(client)
@@ -35,7 +35,7 @@ impl Cluster {
         Client::new(self.clients.len() as u64 + 1, workload)
     }
 
-    /// Adds a client, which starts at once, and the keys of its workload.
+    /// Registers a client and the keys of its workload, and starts the client immediately.
     pub(crate) fn start_client(&mut self, client: Client) -> ClientId {
         if let Some(workload) = &client.workload {
             self.history_keys.extend(workload.history_keys());
@@ -49,20 +49,20 @@ impl Cluster {
         id
     }
 
-    /// Ends all workloads. Clients still finish their present operations.
+    /// Ends all workloads. Clients still finish their current operations.
     pub fn stop_clients(&mut self) {
         for client in self.clients.values_mut() {
             client.workload = None;
         }
     }
 
-    /// True if all clients have finished.
+    /// Returns whether all clients have finished.
     #[must_use]
     pub fn clients_are_idle(&self) -> bool {
         self.clients.values().all(Client::is_idle)
     }
 
-    /// Operations that were acknowledged, over all clients.
+    /// Returns the number of acknowledged operations of all clients.
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.clients
@@ -71,8 +71,8 @@ impl Cluster {
             .sum()
     }
 
-    /// Executes one operation through a client of its own, with retries, until it is
-    /// acknowledged. `None` if it was not within `limit`.
+    /// Executes one operation through a new client, retrying until it is acknowledged. Returns
+    /// `None` if it is not acknowledged within `limit`.
     pub fn execute(
         &mut self,
         operation: ClientOperation,
@@ -82,7 +82,7 @@ impl Cluster {
         self.execute_by(client, operation, limit)
     }
 
-    /// As [`Cluster::execute`], by a client that takes `store` for the leader of the
+    /// Like [`Cluster::execute`], but the client initially assumes that `store` leads the
     /// operation's region.
     pub fn execute_at(
         &mut self,
@@ -111,13 +111,13 @@ impl Cluster {
             client.operation = None;
             client.attempt = None;
         }
-        client.last_answer.take().filter(|_| finished)
+        client.last_response.take().filter(|_| finished)
     }
 
     /// Puts a value, with retries for up to 20 s.
     ///
     /// # Panics
-    /// If it was not acknowledged.
+    /// If the put was not acknowledged.
     pub fn put(&mut self, key: &str, value: &str) {
         let (key, value) = (key.to_owned().into(), value.to_owned().into());
         self.must(ClientOperation::Put(key, value));
@@ -126,7 +126,7 @@ impl Cluster {
     /// Gets a value, with retries for up to 20 s.
     ///
     /// # Panics
-    /// If there was no answer.
+    /// If there was no response.
     pub fn get(&mut self, key: &str) -> Option<Bytes> {
         match self.must(ClientOperation::Get(key.to_owned().into())) {
             RegionResponse::Value(value) => value,
@@ -137,14 +137,14 @@ impl Cluster {
     /// Executes an operation, with retries for up to 20 s.
     ///
     /// # Panics
-    /// If it was not acknowledged.
+    /// If the operation was not acknowledged.
     pub fn must(&mut self, operation: ClientOperation) -> RegionResponse {
         let shown = format!("{operation:?}");
         self.execute(operation, Duration::from_secs(20))
             .unwrap_or_else(|| panic!("{shown} was not acknowledged\n{}", self.trace))
     }
 
-    /// A client starts its next attempt, unless it waits for an answer or has nothing to do.
+    /// Starts a client's next attempt, unless it is waiting for a response or has nothing to do.
     pub(crate) fn on_client(&mut self, id: ClientId) {
         let Some(mut client) = self.clients.remove(&id) else {
             return;
@@ -188,7 +188,7 @@ impl Cluster {
             peer: region
                 .peers
                 .iter()
-                // Where members change, the ids of the layout's peers may be outdated.
+                // If membership can change, the peer IDs in the layout may be stale.
                 .find(|peer| peer.store_id == store && !membership_changes)
                 .cloned(),
             epoch: region.region_epoch,
@@ -215,7 +215,7 @@ impl Cluster {
         }
     }
 
-    /// The request of the next attempt, with its history entry.
+    /// Returns the request of the next attempt, with its history entry.
     fn prepare_attempt(
         &mut self,
         client: &mut Client,
@@ -226,12 +226,12 @@ impl Cluster {
             let (step, body, entry) = self.prepare_clerk_attempt(client, operation);
             return (Some(step), body, entry);
         }
-        let entry = self.enter_into_history(client.id, operation, region);
+        let entry = self.add_to_history(client.id, operation, region);
         (None, operation.body(self.options.space), entry)
     }
 
     /// Adds an attempt to the history, as one atomic step on all its keys.
-    pub(crate) fn enter_into_history(
+    pub(crate) fn add_to_history(
         &mut self,
         client: ClientId,
         operation: &ClientOperation,
@@ -241,7 +241,7 @@ impl Cluster {
         let actions = operation.actions(self.options.space, region, &self.history_keys);
         let keys = actions.iter().map(|(key, _)| key.clone()).collect();
         let entry = (!actions.is_empty()).then(|| self.history.invoke_all(client, actions, now));
-        // No client is told when a value expires, so the outcome of its removal stays unknown.
+        // No client observes when a value expires, so the outcome of the expiry stays unknown.
         let expiry = operation
             .expiry()
             .map(|(key, action)| self.history.invoke(client, key, action, now));
@@ -302,13 +302,13 @@ impl Cluster {
     ) {
         let delay = match next {
             Next::Retry(delay) => delay,
-            Next::Done | Next::GiveUp => {
+            Next::Done | Next::Abandon => {
                 client.operation = None;
                 if next == Next::Done
-                    && let AttemptResult::Answered(response) = result
+                    && let AttemptResult::Responded(response) = result
                 {
                     client.acknowledged += 1;
-                    client.last_answer = Some(response.clone());
+                    client.last_response = Some(response.clone());
                 }
                 let pause = client.workload.as_ref().map(|w| w.pause(&mut self.rng));
                 pause.unwrap_or(Duration::ZERO)
@@ -317,7 +317,7 @@ impl Cluster {
         if let (
             Some(workload),
             ClientOperation::Get(key),
-            AttemptResult::Answered(RegionResponse::Value(value)),
+            AttemptResult::Responded(RegionResponse::Value(value)),
         ) = (&mut client.workload, operation, result)
         {
             workload.seen = Some((key.clone(), value.clone()));
@@ -336,7 +336,7 @@ impl Cluster {
         let now = self.queue.now().as_micros() as u64;
         let entry = &attempt.entry;
         match result {
-            AttemptResult::Answered(response) => match operation.outcomes(&entry.keys, response) {
+            AttemptResult::Responded(response) => match operation.outcomes(&entry.keys, response) {
                 Ok(outcomes) => {
                     if let Some(id) = entry.operation {
                         self.history.complete_all(id, outcomes, now);
@@ -348,14 +348,15 @@ impl Cluster {
                 }
             },
             AttemptResult::Refused(error) => {
-                if self.is_surprising(error) {
+                if self.is_unexpected(error) {
                     let detail = format!("client {}: {operation:?}: {error}", client.id);
                     self.checker.report(Violation::UnexpectedResponse(detail));
                 }
                 self.retract(entry);
             }
             AttemptResult::Unreachable => self.retract(entry),
-            // Writes stay in the history with unknown outcome; reads without an answer show nothing.
+            // Writes stay in the history with an unknown outcome. A read without a response proves
+            // nothing.
             AttemptResult::Unknown(_) if operation.reads() => self.retract(entry),
             AttemptResult::Unknown(_) => {}
         }
@@ -369,8 +370,8 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// True for refusals that no client should get in this run.
-    pub(crate) fn is_surprising(&self, error: &Error) -> bool {
+    /// Returns whether a refusal is unexpected in this run.
+    pub(crate) fn is_unexpected(&self, error: &Error) -> bool {
         let moved =
             matches!(error, Error::RegionNotFound { .. }) && self.options.membership_changes;
         let splits = matches!(
@@ -379,12 +380,12 @@ impl Cluster {
                 | Error::EpochNotMatch { .. }
                 | Error::KeyNotInRegion { .. }
         );
-        is_surprising(error) && !moved && !(splits && self.counters.splits > 0)
+        is_unexpected(error) && !moved && !(splits && self.counters.splits > 0)
     }
 }
 
-/// True for refusals that a client which knows the regions and their members should never get.
-fn is_surprising(error: &Error) -> bool {
+/// Returns whether a refusal is unexpected for a client that knows the regions and their members.
+fn is_unexpected(error: &Error) -> bool {
     match error {
         Error::NotLeader { .. }
         | Error::StaleCommand { .. }

@@ -1,11 +1,12 @@
-//! Operations of simulated clients: their requests, and the meaning of the answers.
+//! Operations of simulated clients: how they map to requests, and how responses map to outcomes.
 //!
-//! An operation touches one region. It becomes a request, and one operation in the history: an atomic
-//! step on all keys that it reads or writes. The answer becomes an outcome for each key.
+//! An operation touches one region. It becomes one request, and one operation in the history: an
+//! atomic step on all keys that it reads or writes. The response is converted into an outcome for
+//! each key.
 //!
-//! A value that expires is a write, followed by a removal of exactly that value at some time or never. So
-//! an expired value never appears again. Records of the system region have a prefix of their own in the
-//! history.
+//! A value with a TTL is modelled as a write, followed by a delete of exactly that value, which may
+//! take effect at any time or never. An expired value must therefore never reappear. Records of the
+//! system region have their own prefix in the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -41,35 +42,35 @@ pub enum ClientOperation {
     Delete(Bytes),
     /// Appends to a key.
     Append(Bytes, Bytes),
-    /// Replaces a value by `new` if it is `expected`.
+    /// Replaces the value with `new` if it equals `expected`.
     CompareAndSwap {
         /// The key.
         key: Bytes,
-        /// `None`: there must be no value.
+        /// The expected value, or `None` if the key must not exist.
         expected: Option<Bytes>,
-        /// `None`: the value is removed.
+        /// The new value, or `None` to delete the key.
         new: Option<Bytes>,
     },
-    /// Reads keys of one region in one step.
+    /// Atomically reads several keys of one region.
     BatchGet(Vec<Bytes>),
-    /// Writes keys of one region in one step.
+    /// Atomically writes several keys of one region.
     BatchPut(Vec<(Bytes, Bytes)>),
-    /// Reads `[start, end)` as far as it lies in the region of `start`.
+    /// Reads the part of `[start, end)` that lies in the region of `start`.
     Scan {
         /// First key.
         start: Bytes,
-        /// Exclusive; empty: unbounded.
+        /// Exclusive end key, or empty for no bound.
         end: Bytes,
-        /// Highest number of pairs.
+        /// Maximum number of pairs.
         limit: u32,
-        /// True: begins with the last pair.
+        /// Whether to scan in reverse order.
         reverse: bool,
     },
-    /// Removes `[start, end)` as far as it lies in the region of `start`.
+    /// Deletes the part of `[start, end)` that lies in the region of `start`.
     DeleteRange {
         /// First key.
         start: Bytes,
-        /// Exclusive; empty: unbounded.
+        /// Exclusive end key, or empty for no bound.
         end: Bytes,
     },
     /// Writes a record of the system region.
@@ -79,7 +80,7 @@ pub enum ClientOperation {
 }
 
 impl ClientOperation {
-    /// A key in the region of the operation; `None` for the system region.
+    /// Returns a key in the operation's region, or `None` for the system region.
     #[must_use]
     pub fn anchor(&self) -> Option<&Bytes> {
         match self {
@@ -96,13 +97,13 @@ impl ClientOperation {
         }
     }
 
-    /// True if any replica may serve it.
+    /// Returns whether the operation is a read that any replica may serve.
     #[must_use]
     pub fn reads(&self) -> bool {
         matches!(self, Self::Get(_) | Self::BatchGet(_) | Self::Scan { .. })
     }
 
-    /// The request.
+    /// Builds the request body.
     #[must_use]
     pub fn body(&self, space: RawSpace) -> RequestBody {
         let write = |mutations| write(space, mutations);
@@ -163,8 +164,9 @@ impl ClientOperation {
         }
     }
 
-    /// The action on each key, for the history. Scans and removals touch all keys of `history_keys`, the
-    /// keys that clients may write, in their range; so the result may be empty.
+    /// Returns the action on each key, for the history. `history_keys` are the keys that clients
+    /// may write. Scans and range deletes touch all such keys in their range, so the result may be
+    /// empty.
     #[must_use]
     pub fn actions(
         &self,
@@ -201,7 +203,8 @@ impl ClientOperation {
         }
     }
 
-    /// The removal of a value that expires, some time after the operation or never.
+    /// For a put with a TTL, returns the action that models the expiry, which may happen at any
+    /// later time or never.
     #[must_use]
     pub fn expiry(&self) -> Option<(Bytes, Action)> {
         match self {
@@ -216,11 +219,12 @@ impl ClientOperation {
         }
     }
 
-    /// The outcome of an answer for each of the `keys` of [`ClientOperation::actions`]; `None` for a key
-    /// that the answer does not cover.
+    /// Converts a response into an outcome for each of the `keys` from
+    /// [`ClientOperation::actions`]. The outcome is `None` for a key that the response does not
+    /// cover.
     ///
     /// # Errors
-    /// The answer does not fit the operation, or holds a key that no client writes.
+    /// If the response does not match the operation, or contains a key that no client writes.
     pub fn outcomes(
         &self,
         keys: &[Bytes],
@@ -307,7 +311,7 @@ fn command(body: Body) -> RequestBody {
     }])
 }
 
-/// The keys in `[start, end)` that lie in the region.
+/// Returns the keys in `[start, end)` that lie in the region.
 fn covered<'a>(
     space: RawSpace,
     region: &'a Region,
@@ -325,14 +329,15 @@ fn covered<'a>(
         .filter(move |key| region_holds(space, region, key))
 }
 
-/// True if a key lies in a region.
+/// Returns whether a key lies in a region.
 #[must_use]
 pub fn region_holds(space: RawSpace, region: &Region, key: &[u8]) -> bool {
     let compared = keys::compared_form(space, key);
     keys::range_contains(&region.start_key, &region.end_key, &compared)
 }
 
-/// The values of `keys` by the pairs of an answer, for those keys that it covers.
+/// Looks up each of `keys` in the pairs of a response. Keys that the response does not cover yield
+/// `None`.
 fn seen(
     keys: &[Bytes],
     pairs: &[(Bytes, Bytes)],

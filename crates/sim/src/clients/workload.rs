@@ -14,7 +14,7 @@ use crate::clients::client::ClientId;
 use crate::clients::operation::{ClientOperation, EXPIRING_SUFFIX};
 use crate::world::network::between;
 
-/// Weights of the operations: how often each is chosen.
+/// Relative weights that determine how often each kind of operation is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mix {
@@ -22,7 +22,7 @@ pub struct Mix {
     pub get: u32,
     /// Single writes.
     pub put: u32,
-    /// Single removals.
+    /// Single deletes.
     pub delete: u32,
     /// Appends.
     pub append: u32,
@@ -34,16 +34,16 @@ pub struct Mix {
     pub batch_get: u32,
     /// Batch writes.
     pub batch_put: u32,
-    /// Removals of ranges.
+    /// Range deletes.
     pub delete_range: u32,
-    /// Writes of values that expire, and reads of them.
+    /// Writes and reads of values with a TTL.
     pub expiring: u32,
     /// Writes and reads of the system region.
     pub system: u32,
 }
 
 impl Mix {
-    /// Half appends, half scans, as in the generic tests of the TinyKV course.
+    /// Returns a mix of half appends and half scans, as in the generic tests of the TinyKV course.
     #[must_use]
     pub fn append_and_scan() -> Self {
         Mix {
@@ -53,7 +53,7 @@ impl Mix {
         }
     }
 
-    /// All operations.
+    /// Returns a mix of all operations.
     #[must_use]
     pub fn all() -> Self {
         Mix {
@@ -71,7 +71,7 @@ impl Mix {
         }
     }
 
-    /// No operations, as a base for other mixes.
+    /// Returns a mix with all weights zero, as a base for other mixes.
     #[must_use]
     pub fn none() -> Self {
         Mix {
@@ -89,8 +89,8 @@ impl Mix {
         }
     }
 
-    /// True if some weight is positive, and none is out of bounds.
-    pub(crate) fn is_possible(&self) -> bool {
+    /// Returns whether at least one weight is positive and all are within bounds.
+    pub(crate) fn is_valid(&self) -> bool {
         let weights = self.weights();
         weights.iter().all(|weight| *weight <= 1_000) && weights.iter().any(|weight| *weight > 0)
     }
@@ -115,28 +115,28 @@ impl Mix {
 /// A client's source of operations.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// The keys in groups. Each group lies in one region.
+    /// The keys, divided into groups. Each group lies in one region.
     pub groups: Vec<Vec<Bytes>>,
-    /// The operations.
+    /// Weights of the operations.
     pub mix: Mix,
     /// Pause between operations.
     pub pause: (Duration, Duration),
-    /// Share of reads that go to any replica.
+    /// Fraction of reads that are sent to a random replica.
     pub replica_reads: f64,
-    /// Share of attempts that the client cancels within milliseconds.
+    /// Fraction of attempts that the client cancels within a few milliseconds.
     pub cancelled: f64,
-    /// True: a batch write sets all keys of its group to the same value.
+    /// Whether a batch write sets all keys of its group to the same value.
     pub whole_batches: bool,
-    /// Number of operations left; `None`: unlimited.
+    /// Number of remaining operations, or `None` for no limit.
     pub left: Option<u64>,
-    /// Number of the last value.
+    /// Sequence number of the last generated value.
     pub values: u64,
-    /// The last read key and its value, which the next compare-and-swap expects.
+    /// The last key that was read and its value, which the next compare-and-swap expects.
     pub seen: Option<(Bytes, Option<Bytes>)>,
 }
 
 impl Workload {
-    /// A workload over groups of keys, with pauses of a few milliseconds.
+    /// Creates a workload over groups of keys, with pauses of a few milliseconds.
     #[must_use]
     pub fn new(groups: Vec<Vec<Bytes>>, mix: Mix) -> Self {
         Workload {
@@ -152,14 +152,14 @@ impl Workload {
         }
     }
 
-    /// The last key of each group.
+    /// Returns the last key of each group.
     pub(crate) fn group_ends(&self) -> impl Iterator<Item = Bytes> {
         self.groups
             .iter()
             .filter_map(|group| group.iter().max().cloned())
     }
 
-    /// All keys that the workload may write.
+    /// Returns all keys that the workload may write.
     #[must_use]
     pub fn history_keys(&self) -> BTreeSet<Bytes> {
         let keys = self.groups.iter().flatten();
@@ -169,7 +169,7 @@ impl Workload {
         keys.flat_map(|key| [key.clone(), expiring(key)]).collect()
     }
 
-    /// The next operation; `None` when the workload has ended.
+    /// Returns the next operation, or `None` if the workload has ended.
     pub fn next(&mut self, client: ClientId, rng: &mut ChaCha8Rng) -> Option<ClientOperation> {
         if let Some(left) = &mut self.left {
             *left = left.checked_sub(1)?;
@@ -190,14 +190,14 @@ impl Workload {
             Some(3) => ClientOperation::Append(key, self.value(client)),
             Some(4) => self.swap(key, client, rng),
             Some(5) => self.scan(group, rng),
-            Some(6) => ClientOperation::BatchGet(self.some(group, rng)),
+            Some(6) => ClientOperation::BatchGet(self.pick_several(group, rng)),
             Some(7) if self.whole_batches => {
                 let value = self.value(client);
                 let keys = self.groups[group].iter().cloned();
                 ClientOperation::BatchPut(keys.map(|key| (key, value.clone())).collect())
             }
             Some(7) => {
-                let keys = self.some(group, rng);
+                let keys = self.pick_several(group, rng);
                 let pairs = keys.into_iter().map(|key| (key, self.value(client)));
                 ClientOperation::BatchPut(pairs.collect())
             }
@@ -227,7 +227,7 @@ impl Workload {
         })
     }
 
-    /// The pause before the next operation.
+    /// Draws the pause before the next operation.
     pub fn pause(&self, rng: &mut ChaCha8Rng) -> Duration {
         between(rng, self.pause)
     }
@@ -242,8 +242,8 @@ impl Workload {
         keys[rng.random_range(0..keys.len())].clone()
     }
 
-    /// Up to four different keys of a group, in a random order.
-    fn some(&self, group: usize, rng: &mut ChaCha8Rng) -> Vec<Bytes> {
+    /// Picks up to four distinct keys of a group, in random order.
+    fn pick_several(&self, group: usize, rng: &mut ChaCha8Rng) -> Vec<Bytes> {
         let mut keys = self.groups[group].clone();
         let count = rng.random_range(1..=keys.len().min(4));
         for place in 0..count {
@@ -290,7 +290,7 @@ impl Workload {
     }
 }
 
-/// The key that belongs to this one and whose values expire.
+/// Returns the companion key of `key` that holds values with a TTL.
 fn expiring(key: &[u8]) -> Bytes {
     [key, EXPIRING_SUFFIX].concat().into()
 }

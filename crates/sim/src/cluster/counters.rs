@@ -1,7 +1,8 @@
-//! Counts the rare situations that a run has reached: a swarm that never loses a leader proves little.
+//! Counts the rare situations that a run has reached, because a run that never reaches them proves
+//! little.
 //!
-//! Most counters come from the metrics of the stores, read when their processes end. The simulator itself
-//! counts the others, by answers, crashes and messages of leaders.
+//! Most counters come from the stores' metrics, which are read when their processes end. The
+//! simulator derives the rest from responses, crashes and the leaders' messages.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +18,13 @@ macro_rules! counters {
         }
 
         impl $type {
-            /// Words and value of every counter, in a fixed order.
+            /// Returns the label and value of every counter, in a fixed order.
             #[must_use]
             pub fn rows(&self) -> Vec<(&'static str, u64)> {
                 vec![$(($words, self.$name),)*]
             }
 
-            /// Adds another run's.
+            /// Adds the counters of another run.
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
             }
@@ -35,7 +36,7 @@ pub(crate) use counters;
 
 counters! {
     Counters:
-    /// Regions that were led by another peer than in the term before.
+    /// Elections won by a different peer than the previous leader.
     leader_changes "leader changes",
     /// Reads served under a lease.
     lease_reads "lease reads",
@@ -49,46 +50,45 @@ counters! {
     quiet_syncs "synced logs that no shard waited for",
     /// Snapshots installed.
     snapshots_installed "snapshots installed",
-    /// Snapshot streams that resumed where an earlier one had broken.
+    /// Snapshot streams that resumed where an earlier stream had broken.
     snapshots_resumed "snapshots resumed",
     /// Crashes of a store that was installing a snapshot.
     crash_while_installing "crashes while installing a snapshot",
     /// Power cuts after which applied entries must be replayed from the log.
     crash_kv_behind "crashes with kv behind",
-    /// Power cuts that left a higher applied index in the kv engine than the commit index in the raft
-    /// engine.
+    /// Power cuts that left the data engine's applied index above the Raft engine's commit index.
     crash_kv_ahead "crashes with kv ahead of the raft engine's tail",
-    /// Repeated operations of sessions that were not executed again, counted on each replica.
+    /// Duplicate session operations that were not executed again, counted on each replica.
     duplicates_suppressed "duplicates suppressed by a session",
-    /// Sessions that expired by the region's clock, counted on each replica.
+    /// Sessions that expired according to the region clock, counted on each replica.
     sessions_expired "session expired",
     /// Sessions that were removed because a region had too many, counted on each replica.
     sessions_evicted "sessions evicted by their number",
-    /// Changes of members that were acknowledged while a link between members was cut.
+    /// Membership changes that were acknowledged while a link between members was cut.
     conf_changes_in_partition "conf changes during a partition",
-    /// Splits of regions.
+    /// Region splits.
     splits "splits",
     /// Operators that have changed the replicas of a region.
     operators "replica operators finished",
-    /// Batches of timestamps that were given out and checked.
+    /// Timestamp batches that were allocated and checked.
     timestamps "timestamp batches",
     /// Requests that a store dropped because their deadline passed while they waited.
     deadline_drops "requests dropped at their deadline",
-    /// Compare-and-swaps that found another value than the expected one.
+    /// Compare-and-swaps that failed because the value was not the expected one.
     swaps_failed "CAS failed",
-    /// Compactions by a leader that deleted entries which another member, not on a wiped store, still
-    /// lacked.
+    /// Compactions in which a leader deleted entries that another member still lacked. Members on
+    /// wiped stores do not count.
     compacted_past_follower "log compacted past a follower",
     /// Vote requests that were ignored because a leader may hold a lease.
     votes_withheld "votes withheld by a lease",
-    /// Requests and answers that were lost between clients and stores.
+    /// Requests and responses that were lost between clients and stores.
     lost_to_clients "requests and answers lost",
-    /// Faults that had an effect, without leader transfers, splits and changes of members.
+    /// Faults that took effect, excluding leader transfers, splits and membership changes.
     faults "faults",
 }
 
 impl Counters {
-    /// Adds the metrics of one life of a store.
+    /// Adds the metrics of one store process.
     pub(crate) fn add_metrics(&mut self, metrics: &[(&'static str, &'static str, u64)]) {
         let mut replica_reads = 0;
         for (name, _, value) in metrics {
@@ -117,7 +117,7 @@ impl Counters {
         self.read_index_reads -= replica_reads;
     }
 
-    /// Counts an answer. `waited`: the request arrived earlier than now.
+    /// Counts a response. `waited` is true if time has passed since the request arrived.
     pub(crate) fn add_response(&mut self, result: &Result<RegionResponse, Error>, waited: bool) {
         match result {
             Err(Error::DeadlineExceeded) => self.deadline_drops += u64::from(waited),
@@ -137,16 +137,16 @@ impl Counters {
         }
     }
 
-    /// Counts a power cut by the engines that it has left. `shown` holds the applied index of each region
-    /// before it.
-    pub(crate) fn add_crash(&mut self, engines: &Engines<MemEngine>, shown: &[(u64, u64)]) {
+    /// Classifies a power cut by the state of the engines afterwards. `published` holds the applied
+    /// index of each region before the power cut.
+    pub(crate) fn add_crash(&mut self, engines: &Engines<MemEngine>, published: &[(u64, u64)]) {
         let (mut behind, mut ahead) = (false, false);
-        for (region_id, shown) in shown {
+        for (region_id, published) in published {
             let applied = read_apply_state(&engines.kv, *region_id).ok().flatten();
             let log = read_raft_state(&engines.raft, *region_id).ok().flatten();
             let applied = applied.map_or(0, |state| state.applied_index);
             let log = log.and_then(|state| state.hard_state);
-            behind |= applied < *shown;
+            behind |= applied < *published;
             ahead |= log.is_some_and(|hard_state| applied > hard_state.commit);
         }
         self.crash_kv_behind += u64::from(behind);
@@ -154,7 +154,7 @@ impl Counters {
     }
 }
 
-/// The applied index of each region of a store.
+/// Returns the applied index of each region of a store.
 pub(crate) fn applied_indexes(local_regions: &LocalRegions) -> Vec<(u64, u64)> {
     let applied = |entry: &std::sync::Arc<strata_raftstore::LocalRegion>| {
         (entry.region.id, entry.view.numbers().applied)
@@ -162,16 +162,16 @@ pub(crate) fn applied_indexes(local_regions: &LocalRegions) -> Vec<(u64, u64)> {
     local_regions.iter().map(applied).collect()
 }
 
-/// Counts changes of leaders.
+/// Counts leader changes.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderChanges {
-    /// By region: the last term with a leader, and that leader.
+    /// The last term that had a leader, and that leader, by region.
     last: BTreeMap<u64, (u64, u64)>,
     pub(crate) count: u64,
 }
 
 impl LeaderChanges {
-    /// Notes the first message of a leader in its term.
+    /// Records the first message of a leader in its term.
     pub(crate) fn on_leader(&mut self, region_id: u64, term: u64, peer_id: u64) {
         let last = self.last.entry(region_id).or_insert((term, peer_id));
         if term > last.0 {

@@ -1,11 +1,11 @@
 //! The runtime of a simulated store: executes the effects that its core returns.
 //!
-//! Work that a thread would do in a node becomes an event with a random delay: the end of a sync, the
-//! work of an apply shard, a read, the arrival of a message. Anything can happen before it, such as a
-//! crash.
+//! Work that a real node does on a thread becomes an event with a random delay: the completion of a
+//! sync, the work of an apply shard, a read, or the arrival of a message. Anything, including a
+//! crash, can happen during that delay.
 //!
-//! Difference to a node: a node notifies a shard of a synced log only if the shard waits for it. Here the
-//! shard is always notified, and one that did not wait must have nothing to do.
+//! A real node notifies a shard of a synced log only if the shard is waiting for it. The simulator
+//! always notifies the shard, and asserts that a shard that was not waiting has nothing to do.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::world::disk::Crash;
 use crate::world::network::Envelope;
 
-/// Longest time until a store drains its inbox.
+/// Maximum delay before a store drains its inbox.
 const STEP_DELAY_MAX: Duration = Duration::from_micros(300);
-/// Part of the text of every injected disk error.
+/// A substring of every injected disk error's message.
 pub(crate) const INJECTED: &str = "injected failure";
 
 impl Cluster {
@@ -40,7 +40,7 @@ impl Cluster {
         let delay = self.draw_time((Duration::ZERO, STEP_DELAY_MAX));
         let now = self.queue.now();
         let store = self.store_mut(id);
-        // The last effect may have ended the store.
+        // The last effect may have stopped the store.
         if store.step_scheduled || !store.is_up() {
             return;
         }
@@ -67,7 +67,7 @@ impl Cluster {
         self.counters.quiet_syncs += u64::from(quiet);
         self.observe_reads(id, &events);
         let Some(effects) = self.step_core(id, |core, local| core.handle_all(local, events)) else {
-            self.given_up.clear();
+            self.discarded_regions.clear();
             return;
         };
         assert!(
@@ -76,16 +76,16 @@ impl Cluster {
         );
         self.trace
             .note(now, "step", [id, count, effects.len() as u64, 0]);
-        self.carry_out(id, effects);
-        self.given_up.clear();
+        self.execute_effects(id, effects);
+        self.discarded_regions.clear();
         self.check_ranges(id);
         if ticked {
             self.check_deadlines(id, true);
         }
     }
 
-    /// True if the only event is a synced log batch for which no shard waits. A node would deliver it
-    /// together with the next event.
+    /// Returns whether the only event is a log sync that no shard is waiting for. A real node would
+    /// deliver it together with the next event.
     fn is_unneeded_sync(&self, id: u64, events: &[StoreEvent]) -> bool {
         let [StoreEvent::LogPersisted { .. }] = events else {
             return false;
@@ -94,12 +94,12 @@ impl Cluster {
         core.is_some_and(|core| core.shards().iter().all(|s| !s.waits_for_log()))
     }
 
-    /// Executes effects in their order.
-    pub(crate) fn carry_out(&mut self, id: u64, effects: Vec<StoreEffect>) {
-        let life = self.store(id).life;
+    /// Executes effects in order.
+    pub(crate) fn execute_effects(&mut self, id: u64, effects: Vec<StoreEffect>) {
+        let generation = self.store(id).generation;
         for effect in effects {
             // A fault may have stopped the store halfway.
-            if !self.is_live(id, life) {
+            if !self.is_live(id, generation) {
                 break;
             }
             match effect {
@@ -153,12 +153,13 @@ impl Cluster {
             }
         }
         self.empty_mailbox();
-        if self.is_live(id, life) {
+        if self.is_live(id, generation) {
             self.check_deadlines(id, false);
         }
     }
 
-    /// Steps a store's core at the store's own time. `None` if it panicked, which ends the store.
+    /// Steps a store's core at the store's local time. If the core panics, stops the store and
+    /// returns `None`.
     pub(crate) fn step_core<T>(
         &mut self,
         id: u64,
@@ -177,8 +178,8 @@ impl Cluster {
         }
     }
 
-    /// Handles an error with which a store must not continue. After an injected disk error that is
-    /// correct: the process ends and restarts. Otherwise it is a violation.
+    /// Handles a fatal error of a store. After an injected disk error, stopping is correct, and the
+    /// process restarts. Any other fatal error is a violation.
     pub(crate) fn store_failed(&mut self, store_id: u64, reason: String) {
         if was_injected(&reason) {
             return self.end_process(store_id, Crash::Kill);
@@ -231,8 +232,8 @@ impl Cluster {
             .note(now, "send", [place, message.region_id, summary, copies]);
     }
 
-    /// Starts to write the waiting batches of an idle log lane. Their changes reach the engine when the
-    /// write ends; after a crash, perhaps a part of them.
+    /// Starts writing the queued batches of an idle log lane. The changes reach the engine when the
+    /// write completes. If the store crashes first, only some of them may survive.
     fn maybe_write_log(&mut self, id: u64, lane: usize) {
         let store = self.store_mut(id);
         if store.logs[lane].writing.is_some() {
@@ -255,7 +256,7 @@ impl Cluster {
         let now = self.queue.now();
         let lying = self.planted.disks_lie();
         let store = self.store_mut(id);
-        let life = store.life;
+        let generation = store.generation;
         let batch = store.logs[lane].writing.take();
         let batch = batch.expect("a batch is being written");
         let written = match lying {
@@ -275,8 +276,8 @@ impl Cluster {
         for (to_store_id, messages) in messages {
             self.send(id, to_store_id, messages);
         }
-        // Sending may have ended the store.
-        if !self.is_live(id, life) {
+        // Sending may have stopped the store.
+        if !self.is_live(id, generation) {
             return;
         }
         self.enqueue(
@@ -305,20 +306,21 @@ impl Cluster {
             .stores
             .get_mut(&id)
             .unwrap_or_else(|| panic!("no store {id}"));
-        let life = store.life;
+        let generation = store.generation;
         let mut work = store.applies[lane]
             .waiting
             .pop_front()
             .expect("work is waiting");
         let term_of = |region_id| store.entry(region_id).map(|entry| entry.view.term());
-        self.checker.on_apply((id, life), &work, term_of);
+        self.checker.on_apply((id, generation), &work, term_of);
         let skipped = self.planted.change_work(id, &mut work);
         let entries = |task: &ApplyTask| match task {
             ApplyTask::Entries(task) => task.entries.len(),
             _ => 0,
         };
         let entries: usize = work.tasks.iter().map(entries).sum();
-        // In a node the shard's own task applies small work, unless an apply thread is busy for it.
+        // In a real node, the shard task applies small batches inline unless its apply thread is
+        // busy.
         let quick = self.rng.random_bool(0.5);
         let event = match quick {
             true => StoreEvent::ApplyQuick(work),
@@ -333,15 +335,15 @@ impl Cluster {
             "apply",
             [id, lane as u64, entries as u64, u64::from(skipped)],
         );
-        self.carry_out(id, effects);
+        self.execute_effects(id, effects);
         if quick {
-            self.write_at_once(id, life, lane);
+            self.write_at_once(id, generation, lane);
         }
     }
 
-    /// Writes the batch of an apply shard at once if the engine can take it without waiting.
-    fn write_at_once(&mut self, id: u64, life: u64, lane: usize) {
-        if !self.is_live(id, life) {
+    /// Writes an apply shard's batch immediately if the engine can accept it without blocking.
+    fn write_at_once(&mut self, id: u64, generation: u64, lane: usize) {
+        if !self.is_live(id, generation) {
             return;
         }
         let store = self.store_mut(id);
@@ -350,7 +352,7 @@ impl Cluster {
         };
         match write.write_at_once(&store.engines.kv) {
             Ok(true) => self.data_written(id, lane),
-            // Its `ApplyWrite` event writes it, as a thread would.
+            // The `ApplyWrite` event will write the batch, as the apply thread would.
             Ok(false) => {}
             Err(error) => self.engine_failed(id, &error),
         }
@@ -360,7 +362,7 @@ impl Cluster {
         let planted = self.planted;
         let store = self.store_mut(id);
         let Some(write) = &store.applies[lane].write else {
-            // It was written at once.
+            // The batch was already written inline.
             return;
         };
         let durability = planted.durability(write);
@@ -374,14 +376,14 @@ impl Cluster {
         let store = self.store_mut(id);
         let write = store.applies[lane].write.take();
         let write = write.expect("a batch is written");
-        // The rest of this work comes before other work.
+        // The remainder of this work item runs before any other work.
         store.applies[lane].busy = write.has_rest();
         self.observe_apply(id, write.batch());
         self.enqueue(id, StoreEvent::DataWritten(write));
         self.maybe_start_apply(id, lane);
     }
 
-    /// A write to an engine failed: the process ends (rule `failed-write-ends-the-process`).
+    /// Ends the process after a failed engine write (rule `failed-write-ends-the-process`).
     pub(crate) fn engine_failed(&mut self, id: u64, error: &EngineError) {
         assert!(
             error.is_fatal(),
@@ -409,19 +411,20 @@ impl Cluster {
             .remove(&id)
             .unwrap_or_else(|| panic!("no store {id}"));
         assert!(store.is_up(), "store {id} crashes while it is down");
-        let mut shown = Vec::new();
+        let mut published = Vec::new();
         if let Some(core) = &store.core {
             let local_regions = core.local_regions().load();
             self.checker.on_end(id, &local_regions, &store.engines);
             self.counters.add_metrics(&core.metrics().snapshot());
             let installing = local_regions.iter().any(|entry| entry.view.is_installing());
             self.counters.crash_while_installing += u64::from(installing);
-            shown = applied_indexes(&local_regions);
+            published = applied_indexes(&local_regions);
         }
-        // Batches that were being written are unsynced: a power cut may leave a part of them.
+        // Batches that were being written are unsynced, so only some of their data may survive a
+        // power cut.
         let writing = store.logs.iter_mut().filter_map(|lane| lane.writing.take());
         for batch in writing {
-            // This fails if a failed write is the reason for the crash.
+            // Ignore errors: this write fails too if a failed write caused the crash.
             let _ = write_unsynced(&store.engines.raft, batch);
         }
         let engines = crate::world::disk::after_crash(
@@ -434,7 +437,8 @@ impl Cluster {
             Crash::Kill => store.files.kill(),
             Crash::Power => store.files.crash(&mut self.rng),
         };
-        // Requests still arrive and find the store down. All other held events are dropped with the process.
+        // Requests still arrive and find the store down. All other deferred events are dropped with
+        // the process.
         for event in std::mem::take(&mut store.held) {
             if matches!(event, Event::Request { .. }) {
                 self.queue.push(Duration::ZERO, event);
@@ -445,17 +449,17 @@ impl Cluster {
         store.files = files;
         self.observe_crash(id, &store.engines);
         if crash == Crash::Power {
-            self.counters.add_crash(&store.engines, &shown);
+            self.counters.add_crash(&store.engines, &published);
         }
         self.trace
-            .note(now, "crash", [id, store.life, crash as u64, 0]);
+            .note(now, "crash", [id, store.generation, crash as u64, 0]);
         self.stores.insert(id, store);
         self.end_node(id);
         self.break_streams_of(id);
         self.fail_calls_of(id);
     }
 
-    /// Pauses a store's process for a time, as when its virtual machine is stopped.
+    /// Pauses a store's process for the given time, as if its virtual machine were suspended.
     pub fn pause_store(&mut self, id: u64, length: Duration) {
         let until = self.queue.now() + length;
         let store: &mut SimStore = self.store_mut(id);
@@ -463,30 +467,36 @@ impl Cluster {
             return;
         }
         store.paused_until = store.paused_until.max(until);
-        let life = store.life;
+        let generation = store.generation;
         self.last_pause_ends = self.last_pause_ends.max(until);
-        self.queue.push(length, Event::Resume { store: id, life });
+        self.queue.push(
+            length,
+            Event::Resume {
+                store: id,
+                generation,
+            },
+        );
     }
 
-    /// Stalls a store's Raft shards for a time, while its other threads run.
+    /// Stalls a store's Raft shards for the given time, while its other threads keep running.
     pub fn stall_shards(&mut self, id: u64, length: Duration) {
         let until = self.queue.now() + length;
         let store = self.store_mut(id);
         store.stalled_until = store.stalled_until.max(until);
     }
 
-    /// Ends a pause: the process handles the events that were held back.
-    pub(crate) fn on_resume(&mut self, id: u64, life: u64) {
+    /// Resumes a paused process, which then handles the deferred events.
+    pub(crate) fn on_resume(&mut self, id: u64, generation: u64) {
         let now = self.queue.now();
         let store = self.store_mut(id);
-        if store.life == life && store.paused_until <= now {
+        if store.generation == generation && store.paused_until <= now {
             for event in std::mem::take(&mut store.held) {
                 self.queue.push(Duration::ZERO, event);
             }
         }
     }
 
-    /// The store whose process handles an event, if one does.
+    /// Returns the store whose process handles an event, if any.
     fn handled_by(&self, event: &Event) -> Option<u64> {
         match event {
             Event::Deliver { to, .. } => Some(*to),
@@ -511,7 +521,7 @@ impl Cluster {
         }
     }
 
-    /// Holds an event back if its process is paused; otherwise returns it.
+    /// Defers an event if its process is paused. Otherwise, returns the event.
     pub(crate) fn hold_if_paused(&mut self, event: Event) -> Option<Event> {
         let now = self.queue.now();
         if self.last_pause_ends <= now {
@@ -530,7 +540,7 @@ impl Cluster {
     }
 }
 
-/// Writes a batch without a sync, as a disk does that lies about syncs.
+/// Writes a batch without syncing it, like a disk that ignores syncs.
 fn write_unsynced(raft: &MemEngine, batch: LogBatch) -> Result<LogWritten, EngineError> {
     raft.write(&batch.batch, Durability::Unsynced)?;
     Ok(LogWritten {
@@ -540,8 +550,8 @@ fn write_unsynced(raft: &MemEngine, batch: LogBatch) -> Result<LogWritten, Engin
     })
 }
 
-/// True if a store stopped because of an injected disk error. False if it takes the error for damaged
-/// data, which is a violation.
+/// Returns whether a store stopped because of an injected disk error. Returns false if the store
+/// misreported the error as corruption, which is a violation.
 pub(crate) fn was_injected(reason: &str) -> bool {
     let wrong = ["corrupt", "damaged"];
     reason.contains(INJECTED) && !wrong.iter().any(|word| reason.contains(word))

@@ -1,15 +1,16 @@
 //! Catches panics of production code.
 //!
-//! In a node a broken invariant panics and ends the process. Here only the simulated store ends
-//! ([`Cluster::store_failed`](crate::Cluster)); the run continues and reports the panic with its seed
-//! and events. So the panic's message and location are kept for that report instead of printed.
+//! In a real node, a broken invariant panics and ends the process. Here, only the simulated store
+//! stops ([`Cluster::store_failed`](crate::Cluster)). The run continues, and reports the panic with
+//! its seed and events. The panic's message and location are therefore saved for that report
+//! instead of being printed.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::Once;
 
 thread_local! {
-    /// Depth of nested [`guarded`] calls on this thread, and the last panic in them.
+    /// Depth of nested [`guarded`] calls on this thread, and the last panic that they caught.
     static GUARDED: RefCell<(usize, Option<String>)> = const { RefCell::new((0, None)) };
 }
 
@@ -18,7 +19,7 @@ static HOOK: Once = Once::new();
 /// Runs `act` and catches its panic.
 ///
 /// # Errors
-/// Message and location of the panic.
+/// Returns the message and location of the panic.
 pub(crate) fn guarded<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     HOOK.call_once(install_hook);
     GUARDED.with_borrow_mut(|state| state.0 += 1);
@@ -31,7 +32,8 @@ pub(crate) fn guarded<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|_| message.unwrap_or_else(|| "a panic without a message".to_owned()))
 }
 
-/// Installs a panic hook that keeps panics of guarded code and passes on all others.
+/// Installs a panic hook that records panics in guarded code, and forwards all others to the
+/// previous hook.
 fn install_hook() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -65,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_becomes_an_error_with_message_and_place() {
+    fn panic_becomes_an_error_with_message_and_location() {
         assert_eq!(guarded(|| 3), Ok(3));
         let error = guarded(|| panic!("term {} -> {}", 4, 3)).map(|()| 0);
         let error = error.unwrap_err();

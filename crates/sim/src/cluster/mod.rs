@@ -1,14 +1,15 @@
 //! A whole cluster in one thread, driven by one seed.
 //!
-//! A discrete event simulation: one queue holds all future events, such as arriving messages, ticks,
-//! finished writes, requests and answers. The cluster takes the next event, lets its store or client
-//! handle it, and schedules the events that follow, each after a random delay. The stores run the
-//! production core ([`strata_raftstore::StoreCore`]); the cluster is their runtime.
+//! This is a discrete event simulation. One queue holds all future events, such as message
+//! arrivals, ticks, completed writes, requests and responses. The cluster takes the next event,
+//! passes it to its store or client, and schedules the resulting events, each after a random delay.
+//! The stores run the production core ([`strata_raftstore::StoreCore`]), and the cluster acts as
+//! their runtime.
 //!
-//! Elsewhere: effects of stores (`effects`), requests (`calls`), faults (`faults`), final checks
-//! (`checks`).
+//! Other modules handle the effects of stores (`effects`), requests (`calls`), faults (`faults`)
+//! and the final checks (`checks`).
 //!
-//! Invariant: only the seed, the options and the calls of the test decide what happens.
+//! Invariant: a run depends only on the seed, the options and the test's calls.
 
 pub(crate) mod counters;
 pub(crate) mod effects;
@@ -69,44 +70,45 @@ use crate::world::trace::Trace;
 /// How often [`Cluster::run_until`] checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Ticks of all stores from one comparison of a region's replicas to the next: about three comparisons
-/// a second with five stores.
+/// Number of ticks, summed over all stores, between two replica comparisons. With five stores, this
+/// gives about three comparisons per second.
 const TICKS_BETWEEN_CHECKSUMS: u64 = 32;
 
-/// Peers that are added without the scheduler have ids above this, which region 1 never reaches in a run.
+/// Peers that are added without the scheduler get IDs above this value, which region 1's allocator
+/// never reaches in a run.
 const FIRST_NEW_ID: u64 = 1 << 40;
 
 /// An event in the queue.
 pub(crate) enum Event {
     /// Raft messages arrive.
     Deliver { to: u64, messages: Vec<RaftMessage> },
-    /// A store's process continues its own work, unless it has ended.
+    /// Internal work of a store's process. It is dropped if the process has ended.
     Process {
         store: u64,
-        life: u64,
+        generation: u64,
         event: ProcessEvent,
     },
     /// A request arrives at its store.
     Request { call: u64 },
-    /// An answer arrives at its client.
+    /// A response arrives at its client.
     RegionResponse {
         call: u64,
         result: Box<Result<RegionResponse, Error>>,
     },
     /// A client starts its next attempt.
     Client { client: ClientId },
-    /// A client stops waiting for an answer.
+    /// A client stops waiting for a response.
     ResponseTimeout { call: u64 },
     /// A client cancels a request.
     Cancel { call: u64 },
     /// A store restarts, unless it already has.
-    Restart { store: u64, life: u64 },
+    Restart { store: u64, generation: u64 },
     /// A frame of a snapshot arrives at its receiver.
     SnapshotFrame {
         stream: u64,
         frame: Box<SnapshotFrame>,
     },
-    /// A receiver's answer arrives at its sender.
+    /// A snapshot receiver's response arrives at the sender.
     SnapshotReply {
         stream: u64,
         reply: Box<SnapshotReply>,
@@ -114,35 +116,35 @@ pub(crate) enum Event {
     /// Both ends notice that a snapshot stream is broken.
     StreamBroken { stream: u64 },
     /// A paused process resumes.
-    Resume { store: u64, life: u64 },
-    /// A fault of a plan is repaired.
+    Resume { store: u64, generation: u64 },
+    /// A fault that a plan injected is repaired.
     Repair { repair: Box<Repair> },
-    /// A store loses power, if it is still in that life.
-    PowerCut { store: u64, life: u64 },
-    /// A fault of a plan strikes.
+    /// A store loses power, unless its process generation has changed.
+    PowerCut { store: u64, generation: u64 },
+    /// A fault from a plan is injected.
     Strike { strike: Strike },
     /// One step of a combined fault.
     FaultStep { step: FaultStep },
-    /// A random fault of [`Faults`](crate::Faults) strikes.
+    /// [`Faults`](crate::Faults) injects a random fault.
     Faults { round: u64 },
-    /// All nodes do the scheduler's work.
+    /// All nodes run one round of scheduler work.
     Scheduler,
     /// A timer or a message of a transactional run.
     Job(Job),
 }
 
-/// Work that a store's process has scheduled for itself. It is held back while the process is paused,
-/// and dropped when the process ends.
+/// Work that a store's process has scheduled for itself. It is deferred while the process is
+/// paused, and dropped when the process ends.
 pub(crate) enum ProcessEvent {
     /// The tick interval has passed.
     Tick,
     /// The store drains its inbox.
     Step,
-    /// The batch that a log lane writes is on disk.
+    /// A log lane has finished writing its batch.
     LogDone { lane: usize },
-    /// An apply lane starts its next work.
+    /// An apply lane starts its next work item.
     ApplyStart { lane: usize },
-    /// An apply lane writes its batch to the kv engine.
+    /// An apply lane writes its batch to the data engine.
     ApplyWrite { lane: usize },
     /// A reader serves a read.
     Serve { task: Box<ReadTask> },
@@ -150,11 +152,11 @@ pub(crate) enum ProcessEvent {
     FetchLog {
         fetch: Box<strata_storage::LogFetch>,
     },
-    /// The region worker does a piece of work, if no later one was scheduled.
+    /// The region worker runs one step, unless a newer event has superseded this one.
     RegionWork { number: u64 },
-    /// The log gc worker does a piece of work.
+    /// The log GC worker runs one step.
     LogGcWork { may_wait: bool },
-    /// The store continues its splits.
+    /// The store advances its pending splits.
     Splits,
     /// A leader learns that the stream for its snapshot could not be opened.
     SnapshotNotSent { region_id: u64, to_peer_id: u64 },
@@ -167,25 +169,26 @@ pub(crate) type Mailbox = Arc<Mutex<Vec<(u64, Result<RegionResponse, Error>)>>>;
 
 /// A simulated cluster.
 pub struct Cluster {
-    /// Its options. Faults change some of them during the run.
+    /// The cluster's options. Faults change some of them during the run.
     pub options: ClusterOptions,
-    /// The network between its stores.
+    /// The network between the stores.
     pub network: Network,
-    /// Operations of its clients, with their outcomes.
+    /// The clients' operations, with their outcomes.
     pub history: History,
     /// Checks the run, and collects violations.
     pub checker: OnlineChecker,
     pub(crate) promises: Promises,
     pub(crate) commits: Commits,
-    /// By store and region: last synced index of a log that was lost with the store's folder.
+    /// Last synced index of each log that was lost with a store's data directory, by store and
+    /// region.
     pub(crate) lost_logs: BTreeMap<(u64, u64), u64>,
-    /// By call: writes that have arrived and were not proposed at the last check.
+    /// Writes that have arrived but had not been proposed at the last check, by call.
     pub(crate) pending_writes: BTreeMap<u64, PendingWrite>,
     pub(crate) led_terms: LedTerms,
     pub(crate) freshness: Freshness,
-    /// During a store's step: regions whose data it had given up before the step, so that it must not
-    /// serve reads from them.
-    pub(crate) given_up: BTreeSet<u64>,
+    /// Regions whose data the currently stepping store discarded before the step. It must not serve
+    /// reads from them.
+    pub(crate) discarded_regions: BTreeSet<u64>,
     /// The events so far.
     pub trace: Trace,
     pub(crate) queue: EventQueue<Event>,
@@ -193,11 +196,12 @@ pub struct Cluster {
     pub(crate) stores: BTreeMap<u64, SimStore>,
     /// The regions at the start.
     pub(crate) layout: Vec<Region>,
-    /// The regions with their present ranges. Their members are those at their creation.
+    /// The regions with their current ranges, but with the members that they had when they were
+    /// created.
     pub(crate) regions: Vec<Region>,
     /// The last key of every group of keys that clients use.
     pub(crate) group_ends: BTreeSet<Bytes>,
-    /// Until when ranges are checked after a split.
+    /// The time until which ranges are checked after a split.
     pub(crate) check_ranges_until: Duration,
     pub(crate) system: Arc<dyn SystemStateMachine>,
     pub(crate) scheduler: Scheduler,
@@ -205,44 +209,45 @@ pub struct Cluster {
     pub(crate) timestamps: Timestamps,
     pub(crate) mailbox: Mailbox,
     pub(crate) calls: BTreeMap<u64, Call>,
-    /// Calls that a running store has received and not answered, with that store.
-    pub(crate) unanswered: BTreeMap<u64, u64>,
+    /// Maps each call that a running store has received, but not responded to, to that store.
+    pub(crate) outstanding: BTreeMap<u64, u64>,
     pub(crate) next_call: u64,
     /// Open snapshot streams.
     pub(crate) streams: BTreeMap<u64, SnapshotStream>,
     pub(crate) next_stream: u64,
     /// Number of finished snapshot installs.
     pub(crate) installed: u64,
-    /// Number of ticks of all stores.
+    /// Number of ticks, summed over all stores.
     ticks: u64,
-    /// Number of deletions of compacted entries.
+    /// Number of times that compacted entries were deleted.
     pub(crate) compacted: u64,
     pub(crate) clients: BTreeMap<ClientId, Client>,
     /// All keys that clients write and the history records.
     pub(crate) history_keys: BTreeSet<Bytes>,
     pub(crate) faults: Option<crate::faults::Faults>,
-    /// True time at which the last pause of a process ends.
+    /// Simulation time at which the last process pause ends.
     pub(crate) last_pause_ends: Duration,
-    /// True once faults are over: later faults and repairs of a plan are ignored.
+    /// Whether the cluster has been healed. From then on, the plan's faults and repairs are
+    /// ignored.
     pub(crate) healed: bool,
-    /// Faults that strike when a snapshot is sent or installed.
+    /// Faults that are triggered when a snapshot is sent or installed.
     pub(crate) armed: Armed,
     /// Counts the rare situations that the run has reached.
     pub(crate) counters: Counters,
-    /// The last id from [`Cluster::take_peer_id`]. It rises, since of two peers of a region on one store the later
-    /// one must have the higher id.
+    /// The last ID returned by [`Cluster::take_peer_id`]. IDs only increase, because a peer must
+    /// have a higher ID than any earlier peer of its region on the same store.
     pub(crate) next_id: u64,
-    /// `None` unless this is a transactional run.
+    /// The transactional state, or `None` if the run is not transactional.
     pub(crate) txn: Option<Transactions>,
     /// Planted faults.
     pub planted: Planted,
 }
 
 impl Cluster {
-    /// A cluster with new stores, all started and admitted.
+    /// Creates a cluster of new stores, all started and admitted.
     ///
     /// # Panics
-    /// If the numbers of stores, regions and replicas do not fit together.
+    /// If the numbers of stores, regions and replicas are inconsistent.
     #[must_use]
     pub fn new(options: ClusterOptions) -> Self {
         let stores: Vec<u64> = (1..=options.stores).collect();
@@ -250,10 +255,10 @@ impl Cluster {
         let layout = spec.layout();
         assert_eq!(
             layout[0].id, SYSTEM_REGION_ID,
-            "the first region of the layout, and the system region"
+            "the layout must start with the system region"
         );
         let mut cluster = Cluster {
-            network: Network::new(options.weather),
+            network: Network::new(options.network),
             history: History::new(),
             checker: OnlineChecker::default(),
             promises: Promises::default(),
@@ -262,7 +267,7 @@ impl Cluster {
             pending_writes: BTreeMap::new(),
             led_terms: LedTerms::default(),
             freshness: Freshness::default(),
-            given_up: BTreeSet::new(),
+            discarded_regions: BTreeSet::new(),
             trace: Trace::new(),
             queue: EventQueue::new(),
             rng: ChaCha8Rng::seed_from_u64(options.seed),
@@ -277,7 +282,7 @@ impl Cluster {
             timestamps: Timestamps::default(),
             mailbox: Mailbox::default(),
             calls: BTreeMap::new(),
-            unanswered: BTreeMap::new(),
+            outstanding: BTreeMap::new(),
             next_call: 1,
             streams: BTreeMap::new(),
             next_stream: 1,
@@ -333,19 +338,19 @@ impl Cluster {
         engines
     }
 
-    /// True time since the cluster was made.
+    /// Returns the simulation time since the cluster was created.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.queue.now()
     }
 
-    /// Ids of all stores.
+    /// Returns the IDs of all stores.
     #[must_use]
     pub fn store_ids(&self) -> Vec<u64> {
         self.stores.keys().copied().collect()
     }
 
-    /// A store.
+    /// Returns the store with this ID.
     ///
     /// # Panics
     /// If there is no such store.
@@ -356,7 +361,7 @@ impl Cluster {
             .unwrap_or_else(|| panic!("there is no store {id}"))
     }
 
-    /// A store, to change its clock or disk.
+    /// Returns a mutable reference to a store, for changing its clock or disk.
     ///
     /// # Panics
     /// If there is no such store.
@@ -366,15 +371,16 @@ impl Cluster {
             .unwrap_or_else(|| panic!("there is no store {id}"))
     }
 
-    /// All regions, the system region first.
+    /// Returns all regions, starting with the system region.
     #[must_use]
     pub fn regions(&self) -> &[Region] {
         &self.regions
     }
 
-    /// A region as its leader has it; without a leader, as it was at its creation.
+    /// Returns the leader's version of a region, or the region with its initial members if there is
+    /// no leader.
     #[must_use]
-    pub fn present_region(&self, region_id: u64) -> Arc<Region> {
+    pub fn current_region(&self, region_id: u64) -> Arc<Region> {
         match self.leader_entry(region_id) {
             Some(entry) => entry.region.clone(),
             None => {
@@ -384,21 +390,21 @@ impl Cluster {
         }
     }
 
-    /// All regions as their leaders have them, without peers on wiped stores.
+    /// Returns the leader's version of every region, excluding peers on wiped stores.
     #[must_use]
-    pub fn present_regions(&self) -> Vec<Region> {
+    pub fn current_regions(&self) -> Vec<Region> {
         let present = |region: &Region| {
-            let mut region = (*self.present_region(region.id)).clone();
+            let mut region = (*self.current_region(region.id)).clone();
             region.peers.retain(|peer| !self.store(peer.store_id).wiped);
             region
         };
         self.regions.iter().map(present).collect()
     }
 
-    /// The user region that holds a key.
+    /// Returns the user region that contains a key.
     ///
     /// # Panics
-    /// If no region holds it.
+    /// If no region contains the key.
     #[must_use]
     pub fn region_of(&self, key: &[u8]) -> &Region {
         self.regions[1..]
@@ -407,7 +413,7 @@ impl Cluster {
             .unwrap_or_else(|| panic!("no region holds {:?}", Bytes::copy_from_slice(key)))
     }
 
-    /// Lets time pass.
+    /// Runs the simulation for the given time.
     pub fn run_for(&mut self, length: Duration) {
         let until = self.queue.now() + length;
         while let Some(event) = self.queue.pop_until(until) {
@@ -416,7 +422,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass until `condition` holds; false if it did not within `limit`.
+    /// Runs until `condition` holds. Returns false if it does not hold within `limit`.
     pub fn run_until(
         &mut self,
         limit: Duration,
@@ -432,7 +438,7 @@ impl Cluster {
         true
     }
 
-    /// The store whose peer claims to lead a region, in the highest term if there are several.
+    /// Returns the store whose peer claims to lead a region. If several do, the highest term wins.
     #[must_use]
     pub fn leader_of(&self, region_id: u64) -> Option<u64> {
         let leading = self.stores.iter().filter_map(|(id, store)| {
@@ -442,12 +448,12 @@ impl Cluster {
         leading.max().map(|(_, id)| id)
     }
 
-    /// The region's directory entry on the store that leads it.
+    /// Returns the local state of a region on the store that leads it.
     pub(crate) fn leader_entry(&self, region_id: u64) -> Option<Arc<LocalRegion>> {
         self.store(self.leader_of(region_id)?).entry(region_id)
     }
 
-    /// Last index of a region's log on a store, 0 where the store is down.
+    /// Returns the last index of a region's log on a store, or 0 if the store is down.
     #[must_use]
     pub fn last_index(&self, store: u64, region_id: u64) -> u64 {
         let entry = self.store(store).entry(region_id);
@@ -460,8 +466,12 @@ impl Cluster {
         };
         match event {
             Event::Deliver { to, messages } => self.on_deliver(to, messages),
-            Event::Process { store, life, event } => {
-                if self.is_live(store, life) {
+            Event::Process {
+                store,
+                generation,
+                event,
+            } => {
+                if self.is_live(store, generation) {
                     self.on_process_event(store, event);
                 }
             }
@@ -470,16 +480,16 @@ impl Cluster {
             Event::Client { client } => self.on_client(client),
             Event::ResponseTimeout { call } => self.on_response_timeout(call),
             Event::Cancel { call } => self.on_cancel(call),
-            Event::Restart { store, life } => {
-                if self.store(store).life == life && !self.store(store).is_up() {
+            Event::Restart { store, generation } => {
+                if self.store(store).generation == generation && !self.store(store).is_up() {
                     self.start_store(store);
                 }
             }
             Event::SnapshotFrame { stream, frame } => self.on_snapshot_frame(stream, *frame),
             Event::SnapshotReply { stream, reply } => self.on_snapshot_reply(stream, *reply),
             Event::StreamBroken { stream } => self.break_stream(stream),
-            Event::Resume { store, life } => self.on_resume(store, life),
-            Event::PowerCut { store, life } => self.on_power_cut(store, life),
+            Event::Resume { store, generation } => self.on_resume(store, generation),
+            Event::PowerCut { store, generation } => self.on_power_cut(store, generation),
             Event::Repair { repair } => self.on_repair(*repair),
             Event::Strike { strike } => self.on_strike(strike),
             Event::Faults { round } => self.on_faults(round),
@@ -511,29 +521,33 @@ impl Cluster {
             ProcessEvent::SnapshotNotSent {
                 region_id,
                 to_peer_id,
-            } => self.answer_snapshot(store, region_id, to_peer_id, false),
+            } => self.report_snapshot_status(store, region_id, to_peer_id, false),
         }
     }
 
-    /// A random length of time within bounds, both inclusive.
+    /// Draws a random duration within the inclusive bounds.
     pub(crate) fn draw_time(&mut self, bounds: (Duration, Duration)) -> Duration {
         between(&mut self.rng, bounds)
     }
 
     /// Schedules work of a store's running process.
     pub(crate) fn schedule(&mut self, store: u64, delay: Duration, event: ProcessEvent) {
-        let life = self.store(store).life;
+        let generation = self.store(store).generation;
         assert!(
             self.store(store).is_up(),
-            "store {store} schedules work in life {life}, when it is down"
+            "store {store} schedules work in generation {generation} while it is down"
         );
-        let event = Event::Process { store, life, event };
+        let event = Event::Process {
+            store,
+            generation,
+            event,
+        };
         self.queue.push(delay, event);
     }
 
-    pub(crate) fn is_live(&self, store: u64, life: u64) -> bool {
+    pub(crate) fn is_live(&self, store: u64, generation: u64) -> bool {
         let store = self.store(store);
-        store.life == life && store.is_up()
+        store.generation == generation && store.is_up()
     }
 
     /// Delivers an old or forged message to a store.
@@ -544,7 +558,7 @@ impl Cluster {
     }
 
     fn on_deliver(&mut self, to: u64, messages: Vec<RaftMessage>) {
-        // A forged message may have named a store that does not exist as its sender.
+        // The recipient may not exist if this is the reply to a message with a forged sender.
         let Some(store) = self.stores.get_mut(&to) else {
             return;
         };
@@ -579,7 +593,8 @@ impl Cluster {
         let region = &self.regions[next];
         for (id, store) in &self.stores {
             if let Err(EngineError::ReadFailed { .. }) = store.engines.kv.get(Cf::Raft, b"") {
-                // This read has met a fault that was meant for the store: set it again.
+                // This read consumed an injected error that was meant for the store, so inject it
+                // again.
                 store.engines.kv.fail_next(Fault::Read);
                 continue;
             }

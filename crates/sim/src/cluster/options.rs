@@ -8,51 +8,54 @@ use strata_scheduler::Settings;
 use strata_storage::bootstrap::ClusterSpec;
 
 use crate::world::disk::Disk;
-use crate::world::network::Weather;
+use crate::world::network::NetworkConditions;
 
 /// Options of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     /// Number of stores; their ids are 1, 2, ...
     pub stores: u64,
-    /// User regions, at least 6.
+    /// Number of user regions, at least 6.
     pub regions: u32,
-    /// Replicas of a user region: 1, 3 or 5.
+    /// Number of replicas of a user region: 1, 3 or 5.
     pub replicas: u32,
     /// Seed of all random choices.
     pub seed: u64,
-    /// Settings of every store; their seeds are set from `seed`.
+    /// Settings of every store. Each store's seed is derived from `seed`.
     pub store: StoreOptions,
-    /// The network between stores.
-    pub weather: Weather,
-    /// The disks.
+    /// Conditions of the network between stores.
+    pub network: NetworkConditions,
+    /// Latencies of the disks.
     pub disk: Disk,
     /// The key space of the clients.
     pub space: RawSpace,
-    /// Largest difference of two wall clocks, in milliseconds.
+    /// Maximum difference between two wall clocks, in milliseconds.
     pub wall_spread_ms: i64,
-    /// Timeout that clients give to each attempt.
+    /// Timeout of each client attempt.
     pub attempt_time: Duration,
-    /// Share of requests, and of answers, that are lost between clients and stores.
+    /// Fraction of requests and responses that are lost between clients and stores.
     pub client_loss: f64,
-    /// True: the members of regions change, so that clients may ask a store without a peer of the region.
+    /// Whether region membership changes, in which case clients may contact a store that has no
+    /// peer of the region.
     pub membership_changes: bool,
-    /// How long clients wait for an answer after `attempt_time` has passed.
+    /// How long clients wait for a response after `attempt_time` has passed.
     pub response_margin: Duration,
-    /// Share of requests with a deadline of a few milliseconds.
+    /// Fraction of requests that have a deadline of a few milliseconds.
     pub short_deadlines: f64,
-    /// Share of requests that the network delays past their deadline, with the shortest and longest delay.
+    /// Fraction of requests that the network delays past their deadline, and the minimum and
+    /// maximum delay.
     pub held_requests: Option<(f64, (Duration, Duration))>,
-    /// True: the leader of region 1 runs the scheduler, to which region leaders report.
+    /// Whether the leader of region 1 runs the scheduler, to which region leaders report.
     pub scheduler: bool,
-    /// With these, the scheduler also moves leaders and replicas.
+    /// If set, the scheduler also moves leaders and replicas, using these settings.
     pub scheduling: Option<Settings>,
     /// The setting `store.region-split-load`.
     pub split_load: u64,
 }
 
 impl ClusterOptions {
-    /// Six regions with three replicas, or with five from five stores on; a reliable network, good disks.
+    /// Returns options with six regions, a reliable network and healthy disks. Regions have up to
+    /// three replicas, or five if there are at least five stores.
     #[must_use]
     pub fn new(stores: u64, seed: u64) -> Self {
         ClusterOptions {
@@ -61,7 +64,7 @@ impl ClusterOptions {
             replicas: if stores >= 5 { 5 } else { 3.min(stores as u32) },
             seed,
             store: StoreOptions::default(),
-            weather: Weather::fair(),
+            network: NetworkConditions::reliable(),
             disk: Disk::good(),
             space: RawSpace::RawV1,
             wall_spread_ms: 400,
@@ -77,7 +80,7 @@ impl ClusterOptions {
         }
     }
 
-    /// Turns scheduling on, with times that fit into a run of seconds.
+    /// Enables scheduling, with intervals short enough for a run of a few seconds.
     #[must_use]
     pub fn with_scheduling(mut self) -> Self {
         (self.scheduler, self.membership_changes) = (true, true);

@@ -1,13 +1,15 @@
 //! The scheduler of a simulated cluster. The production code decides; this module is its runtime.
 //!
-//! Lead    A store that leads region 1 reads its records and keeps a [`LeaderState`] for the term.
-//! Report  Each store runs an [`Agent`], which reports to that leader and executes its steps.
-//! Write   Updates of the lead are replicated by writes to region 1. Their outcome may stay unknown.
-//! Check   At all times every key has a region in the directory. At the end the directory holds each region
-//!         as the region's leader has it.
+//! * The store that leads region 1 reads the region's records and keeps a [`LeaderState`] for its
+//!   term.
+//! * Each store runs an [`Agent`], which reports to that leader and executes the leader's steps.
+//! * The leader replicates its updates by writing to region 1. The outcome of a write may stay
+//!   unknown.
+//! * The region directory must cover every key at all times. At the end of the run, its record of
+//!   each region must match the region's leader.
 //!
-//! All nodes do this at regular intervals, and anything can happen in between. Reports need links that are
-//! not cut, and arrive at once.
+//! All nodes do this work at regular intervals, and anything can happen in between. Reports arrive
+//! immediately, unless the link is cut.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,18 +30,19 @@ use crate::clients::client::AttemptResult;
 use crate::cluster::{Cluster, Event};
 use crate::faults::store_changes::StoreChange;
 
-/// Time from one round of this work to the next; nodes check as often who leads region 1.
+/// Interval between rounds of scheduler work. Real nodes check who leads region 1 at the same
+/// interval.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// The setting `scheduler.store-down-time`, in intervals between reports.
+/// The setting `scheduler.store-down-time`, as a number of report intervals.
 const DOWN_REPORTS: u32 = 3;
 
 /// The scheduler's soft state on all nodes.
 #[derive(Default)]
 pub(crate) struct Scheduler {
     leading: BTreeMap<u64, Leading>,
-    /// With the life of their store.
+    /// Each store's agent, with the process generation that it belongs to.
     agents: BTreeMap<u64, (u64, Agent)>,
-    /// What each store has learned about API v1 keys. It keeps that on disk.
+    /// The API v1 mode that each store has learned. A store persists this mode.
     pub(crate) v1: BTreeMap<u64, Version1Use>,
     /// Requests that the scheduler has neither finished nor refused.
     pub(crate) changes: Vec<StoreChange>,
@@ -47,16 +50,16 @@ pub(crate) struct Scheduler {
 
 /// A store that leads region 1.
 struct Leading {
-    life: u64,
+    generation: u64,
     term: u64,
-    /// `None` while the records are being read.
+    /// The scheduler's state, or `None` while the records are being read.
     leader_state: Option<LeaderState>,
-    /// Pending calls to region 1: the first read, which has no update, and writes.
+    /// Pending calls to region 1: the initial read, which has no update, and writes.
     calls: Vec<(CallId, Option<Update>)>,
 }
 
 impl Cluster {
-    /// Keeps a store's reports for the scheduler.
+    /// Buffers a store's reports for the scheduler.
     pub(crate) fn keep_reports(&mut self, id: u64, reports: Vec<RegionHeartbeatRequest>) {
         if !self.options.scheduler {
             return;
@@ -65,15 +68,15 @@ impl Cluster {
     }
 
     fn agent_of(&mut self, id: u64) -> &mut Agent {
-        let life = self.store(id).life;
-        let (of_life, agent) = self.scheduler.agents.entry(id).or_default();
-        if std::mem::replace(of_life, life) != life {
+        let generation = self.store(id).generation;
+        let (agent_generation, agent) = self.scheduler.agents.entry(id).or_default();
+        if std::mem::replace(agent_generation, generation) != generation {
             *agent = Agent::default();
         }
         agent
     }
 
-    /// The scheduler on the store that leads region 1, with that store's clock.
+    /// Returns the scheduler on the store that leads region 1, and that store's monotonic time.
     pub(crate) fn leader_state(&self) -> Option<(&LeaderState, Duration)> {
         let id = self.leader_of(SYSTEM_REGION_ID)?;
         let leader_state = self.scheduler.leading.get(&id)?.leader_state.as_ref()?;
@@ -83,7 +86,8 @@ impl Cluster {
         ))
     }
 
-    /// Calls the scheduler of a store, if it has one, and replicates the updates that the call returns.
+    /// Calls the scheduler of a store, if it has one, and replicates the updates that the call
+    /// returns.
     pub(crate) fn with_leader_state<T>(
         &mut self,
         id: u64,
@@ -101,7 +105,7 @@ impl Cluster {
         Some(result)
     }
 
-    fn tick_lead(&mut self, id: u64) {
+    fn tick_leader(&mut self, id: u64) {
         let (Some(settings), Some(system)) = (
             self.options.scheduling,
             self.store(id).entry(SYSTEM_REGION_ID),
@@ -110,7 +114,7 @@ impl Cluster {
         };
         let bootstrap_stores = self.options.stores as usize;
         let ended = self.with_leader_state(id, |leader_state, now| {
-            // The level rises only when every bootstrap store has a record.
+            // The cluster level is raised only when every bootstrap store has a record.
             let level = if leader_state.stores().len() >= bootstrap_stores {
                 KNOWN_LEVEL
             } else {
@@ -134,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// One round of the scheduler's work on all nodes.
+    /// Runs one round of scheduler work on all nodes.
     pub(crate) fn on_scheduler(&mut self) {
         let now = self.queue.now();
         let up = |cluster: &Cluster, id: &u64| {
@@ -143,9 +147,9 @@ impl Cluster {
         };
         for id in self.store_ids() {
             if up(self, &id) {
-                self.follow_lead(id);
+                self.sync_with_system_leadership(id);
                 self.take_responses(id);
-                self.tick_lead(id);
+                self.tick_leader(id);
             }
         }
         for id in self.store_ids() {
@@ -157,10 +161,10 @@ impl Cluster {
         self.queue.push(INTERVAL, Event::Scheduler);
     }
 
-    /// Leader and term of region 1, as a store knows them.
+    /// Returns the leader and term of region 1, as known to a store.
     fn system_leader(&self, id: u64) -> Option<(u64, u64)> {
         let Some(entry) = self.store(id).entry(SYSTEM_REGION_ID) else {
-            // A store without a peer of region 1 asks the others.
+            // A store without a peer of region 1 asks the other stores.
             let leader = self.leader_of(SYSTEM_REGION_ID)?;
             return self.system_leader(leader);
         };
@@ -168,21 +172,22 @@ impl Cluster {
         Some((leader.store_id, entry.view.term()))
     }
 
-    /// Starts a [`LeaderState`] if the store leads region 1 in a new term, or ends the old one.
-    fn follow_lead(&mut self, id: u64) {
-        let life = self.store(id).life;
+    /// Starts loading a [`LeaderState`] if the store leads region 1 in a new term, and drops the
+    /// state if the store no longer leads.
+    fn sync_with_system_leadership(&mut self, id: u64) {
+        let generation = self.store(id).generation;
         let term = self.system_leader(id).filter(|(leader, _)| *leader == id);
         let Some((_, term)) = term else {
             self.scheduler.leading.remove(&id);
             return;
         };
         let held = self.scheduler.leading.get(&id);
-        if held.is_some_and(|held| (held.life, held.term) == (life, term)) {
+        if held.is_some_and(|held| (held.generation, held.term) == (generation, term)) {
             return;
         }
         let calls = vec![(self.read_records(id), None)];
         let leading = Leading {
-            life,
+            generation,
             term,
             leader_state: None,
             calls,
@@ -195,7 +200,7 @@ impl Cluster {
         self.call(id, SYSTEM_REGION_ID, RequestBody::SystemRead, &options)
     }
 
-    /// Handles the answers to the calls of a lead.
+    /// Handles the responses to the scheduler leader's calls to region 1.
     fn take_responses(&mut self, id: u64) {
         let Some(mut leading) = self.scheduler.leading.remove(&id) else {
             return;
@@ -208,7 +213,7 @@ impl Cluster {
                 continue;
             };
             match (update, result) {
-                (None, AttemptResult::Answered(RegionResponse::System(view))) => {
+                (None, AttemptResult::Responded(RegionResponse::System(view))) => {
                     match SystemState::load(&*view, &self.layout) {
                         Ok(state) => {
                             self.open_timestamps(id, leading.term, state.reserved_until_ms);
@@ -221,7 +226,7 @@ impl Cluster {
                 (None, _) => leading.calls.push((self.read_records(id), None)),
                 (Some(update), result) => {
                     let response = match result {
-                        AttemptResult::Answered(RegionResponse::SystemWritten(response)) => {
+                        AttemptResult::Responded(RegionResponse::SystemWritten(response)) => {
                             read_response(response).ok()
                         }
                         _ => None,
@@ -251,10 +256,11 @@ impl Cluster {
 
     fn send_reports(&mut self, id: u64, up: impl Fn(&Cluster, &u64) -> bool) {
         if id > self.options.stores && self.store_state(id).is_none() {
-            // It has not joined yet.
+            // The store has not joined yet.
             return;
         }
-        // As a node does, a store asks the others if its own peer of region 1 is of no help.
+        // Like a real node, a store asks the other stores if its own peer of region 1 knows no
+        // working leader.
         let own = self
             .system_leader(id)
             .filter(|(leader, _)| up(self, leader) && self.scheduler.leading.contains_key(leader));
@@ -283,7 +289,7 @@ impl Cluster {
         let message = RegionReports {
             store_id: id,
             store: Some(Store {
-                start_timestamp: self.store(id).life as i64,
+                start_timestamp: self.store(id).generation as i64,
                 ..record(id)
             }),
             followed_level: KNOWN_LEVEL,
@@ -341,8 +347,9 @@ impl Cluster {
         (call, Some(update))
     }
 
-    /// How the scheduler's directory differs from the regions as their leaders have them.
-    pub(crate) fn directory_fault(&self) -> Option<String> {
+    /// Describes how the scheduler's region directory differs from the leaders' versions of the
+    /// regions, if it does.
+    pub(crate) fn directory_error(&self) -> Option<String> {
         let Some((leader_state, _)) = self.leader_state() else {
             return Some("the scheduler has no leader".to_owned());
         };
@@ -363,7 +370,7 @@ impl Cluster {
     }
 }
 
-/// A store as it reports itself.
+/// Returns the record that a store reports about itself.
 pub(crate) fn record(id: u64) -> Store {
     let mut store = Store {
         id,

@@ -1,12 +1,13 @@
-//! Snapshots: streams over the simulated network, and the workers that make and install them.
+//! Snapshots: streams over the simulated network, and the workers that generate and install them.
 //!
-//! Stream   The production sender and receiver exchange frames in order, each with a delay. A lost
-//!          frame, a cut link or a crash breaks the stream: the receiver syncs the part that it has,
-//!          the leader is told that the snapshot failed, and a later stream resumes from that part.
-//! Workers  A store's region worker and log gc worker do small pieces of work, with delays. A crash
-//!          can come between them.
+//! The production sender and receiver exchange frames in order, each with a delay. A lost frame, a
+//! cut link or a crash breaks the stream. The receiver then syncs the data that it has, the leader
+//! is notified that the snapshot failed, and a later stream resumes from that point.
 //!
-//! Invariant: every SendSnapshot is answered, unless the sending store crashes.
+//! A store's region worker and log GC worker run in small steps, with delays. A crash can occur
+//! between any two steps.
+//!
+//! Invariant: every `SendSnapshot` gets a status report, unless the sending store crashes.
 
 use std::time::Duration;
 
@@ -25,40 +26,41 @@ use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::world::network::in_order;
 
-/// Longest time that a compacted log waits for the kv engine to flush by itself.
+/// Maximum time that log deletion waits for the data engine to flush on its own.
 pub(crate) const LOG_GC_WAIT: Duration = Duration::from_millis(500);
 
-/// Bytes of keys and values that a region worker reads in one piece of work.
+/// Bytes of keys and values that a region worker reads in one step.
 const WORK_BUDGET_BYTES: usize = 512;
-/// Bytes of a chunk: small, so that streams of small regions have several.
+/// Chunk size in bytes. It is small, so that even small regions need several chunks.
 const CHUNK_BYTES: usize = 256;
 /// How often an idle region worker checks for files to remove.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Time after which a leader learns that a stream could not be opened, as in the server's transport.
+/// Delay before a leader learns that a stream could not be opened, as in the server's transport.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
-/// How often a leader learns the progress of its snapshot, as in the server's transport.
+/// How often snapshot progress is reported to the leader, as in the server's transport.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Share of frames that an unreliable network loses. Each breaks its stream.
+/// Fraction of frames that an unreliable network loses. Each loss breaks its stream.
 const FRAME_LOSS: f64 = 0.02;
 
 /// An open stream.
 pub(crate) struct SnapshotStream {
-    /// Sending store and its life.
+    /// The sending store and its process generation.
     from: (u64, u64),
-    /// Receiving store and its life.
+    /// The receiving store and its process generation.
     to: (u64, u64),
     region_id: u64,
     to_peer_id: u64,
     sender: SnapshotSender<MemFiles>,
     receiver: SnapshotReceiver<MemFiles>,
-    /// Arrival of the last frame and of the last reply in true time: later ones must not overtake them.
+    /// Arrival times of the last frame and the last reply. Later frames and replies must not
+    /// overtake them.
     last_arrival: [Duration; 2],
-    /// True time at which the leader last learned the progress.
+    /// Simulation time at which progress was last reported to the leader.
     reported: Duration,
 }
 
 impl Cluster {
-    /// Opens a stream for a snapshot. If that is not possible, the snapshot has failed.
+    /// Opens a stream for a snapshot, or reports the snapshot as failed if that is impossible.
     pub(crate) fn send_snapshot(&mut self, from: u64, to: u64, message: RaftMessage) {
         self.checker.on_send(&message);
         let now = self.queue.now();
@@ -79,11 +81,12 @@ impl Cluster {
             manager.get(&requested.key)
         });
         let target = self.stores.get(&to).and_then(|store| store.core.as_ref());
-        // Stores refuse streams with a wiped store, whose incarnation is not the one that they know.
+        // Stores refuse streams to or from a wiped store, because its incarnation has changed.
         let target = target.filter(|_| !self.store(to).wiped && !self.store(from).wiped);
         let (Some(files), Some(target)) = (files, target) else {
             self.trace.note(now, "no stream", [from, to, region_id, 0]);
-            // The transport reports this with a delay, since Raft would retry at once.
+            // The transport delays the failure report, because Raft would otherwise retry
+            // immediately.
             let failed = ProcessEvent::SnapshotNotSent {
                 region_id,
                 to_peer_id,
@@ -92,8 +95,8 @@ impl Cluster {
         };
         let receiver = SnapshotReceiver::new(target.snapshots().clone(), from, to, &options, now);
         let stream = SnapshotStream {
-            from: (from, self.store(from).life),
-            to: (to, self.store(to).life),
+            from: (from, self.store(from).generation),
+            to: (to, self.store(to).generation),
             region_id,
             to_peer_id,
             sender: SnapshotSender::new(files, message, &options, now),
@@ -108,13 +111,13 @@ impl Cluster {
         self.send_frames(id);
     }
 
-    /// Sending and receiving store of an open stream.
+    /// Returns the sending and receiving stores of an open stream.
     pub(crate) fn stream_ends(&self, id: u64) -> Option<(u64, u64)> {
         let stream = self.streams.get(&id)?;
         Some((stream.from.0, stream.to.0))
     }
 
-    pub(crate) fn answer_snapshot(
+    pub(crate) fn report_snapshot_status(
         &mut self,
         store: u64,
         region_id: u64,
@@ -148,39 +151,43 @@ impl Cluster {
         }
     }
 
-    /// Transmits a frame (`way` 0) or a reply (`way` 1), or breaks the stream.
-    fn transmit(&mut self, id: u64, way: usize, event: impl FnOnce(u64) -> Event) {
+    /// Transmits a frame (`direction` 0) or a reply (`direction` 1), or breaks the stream.
+    fn transmit(&mut self, id: u64, direction: usize, event: impl FnOnce(u64) -> Event) {
         let now = self.queue.now();
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
         let (from, to) = (stream.from.0, stream.to.0);
-        let ends = if way == 0 { (from, to) } else { (to, from) };
-        let bad = self.network.weather().lost > 0.0 && self.rng.random_bool(FRAME_LOSS);
+        let ends = if direction == 0 {
+            (from, to)
+        } else {
+            (to, from)
+        };
+        let bad = self.network.conditions().lost > 0.0 && self.rng.random_bool(FRAME_LOSS);
         let delay = self.network.frame_delay(ends.0, ends.1, &mut self.rng);
         if bad || self.network.is_cut(ends.0, ends.1) {
-            // The ends notice it after some time.
+            // Both ends notice the break after a delay.
             self.queue
                 .push(delay * 4, Event::StreamBroken { stream: id });
             return;
         }
-        let delay = in_order(&mut stream.last_arrival[way], now, delay);
+        let delay = in_order(&mut stream.last_arrival[direction], now, delay);
         self.queue.push(delay, event(id));
     }
 
-    /// True if both stores have run since the stream was opened.
-    fn stream_lives(&self, id: u64) -> bool {
+    /// Returns whether both stores have kept running since the stream was opened.
+    fn is_stream_alive(&self, id: u64) -> bool {
         self.streams.get(&id).is_some_and(|stream| {
             self.is_live(stream.from.0, stream.from.1) && self.is_live(stream.to.0, stream.to.1)
         })
     }
 
     pub(crate) fn on_snapshot_frame(&mut self, id: u64, frame: SnapshotFrame) {
-        if !self.stream_lives(id) {
+        if !self.is_stream_alive(id) {
             return self.break_stream(id);
         }
         let now = self.queue.now();
-        let mut stream = self.streams.remove(&id).expect("it lives");
+        let mut stream = self.streams.remove(&id).expect("the stream is open");
         let to = stream.to.0;
         let receiver = &mut stream.receiver;
         let handled = self.step_core(to, |core, _| {
@@ -222,11 +229,11 @@ impl Cluster {
     }
 
     pub(crate) fn on_snapshot_reply(&mut self, id: u64, reply: SnapshotReply) {
-        if !self.stream_lives(id) {
+        if !self.is_stream_alive(id) {
             return self.break_stream(id);
         }
         let now = self.queue.now();
-        let stream = self.streams.get_mut(&id).expect("it lives");
+        let stream = self.streams.get_mut(&id).expect("the stream is open");
         if stream.sender.handle(now, reply).is_err() {
             return self.break_stream(id);
         }
@@ -243,11 +250,11 @@ impl Cluster {
             }
             return self.send_frames(id);
         }
-        let stream = self.streams.remove(&id).expect("it lives");
-        self.answer_snapshot(stream.from.0, stream.region_id, stream.to_peer_id, true);
+        let stream = self.streams.remove(&id).expect("the stream is open");
+        self.report_snapshot_status(stream.from.0, stream.region_id, stream.to_peer_id, true);
     }
 
-    /// Ends an unfinished stream.
+    /// Aborts an unfinished stream.
     pub(crate) fn break_stream(&mut self, id: u64) {
         let Some(mut stream) = self.streams.remove(&id) else {
             return;
@@ -264,7 +271,7 @@ impl Cluster {
             self.store_failed(stream.to.0, error.to_string());
         }
         if self.is_live(stream.from.0, stream.from.1) {
-            self.answer_snapshot(stream.from.0, stream.region_id, stream.to_peer_id, false);
+            self.report_snapshot_status(stream.from.0, stream.region_id, stream.to_peer_id, false);
         }
     }
 
@@ -281,7 +288,7 @@ impl Cluster {
         }
     }
 
-    /// Passes a job to the worker that does it.
+    /// Passes a job to the responsible worker.
     pub(crate) fn start_job(&mut self, id: u64, job: RegionJob) {
         match self.planted.delete_log(&self.store(id).engines, &job) {
             Ok(None) => {}
@@ -316,7 +323,7 @@ impl Cluster {
         self.schedule(id, delay, ProcessEvent::LogGcWork { may_wait: true });
     }
 
-    /// The region worker does a piece of work, unless it was scheduled again meanwhile.
+    /// Runs one step of the region worker, unless the worker has been rescheduled in the meantime.
     pub(crate) fn on_region_work(&mut self, id: u64, number: u64) {
         if self.store(id).region_work_number != number {
             return;
@@ -351,7 +358,8 @@ impl Cluster {
     }
 
     pub(crate) fn on_log_gc_work(&mut self, id: u64, may_wait: bool) {
-        // Sometimes the kv engine has flushed by itself: all batches that it held, or the oldest.
+        // Sometimes simulate a background flush of the data engine, which persists some or all of
+        // its oldest batches.
         let unsynced = self.store(id).engines.kv.unsynced_len();
         let flushed = match self.rng.random_bool(0.3) {
             true => self.rng.random_range(0..=unsynced),
@@ -370,7 +378,8 @@ impl Cluster {
         });
         let must_wait = can_wait && workers.log_gc.has_work();
         if must_wait && matches!(&worked, Ok(Ok(done)) if done.is_empty()) {
-            // Meanwhile the engine may flush by itself, and the region may be destroyed or created again.
+            // During the wait, the engine may flush on its own, and the region may be destroyed or
+            // recreated.
             let delay = self.rng.random_range(Duration::ZERO..LOG_GC_WAIT);
             return self.schedule(id, delay, ProcessEvent::LogGcWork { may_wait: false });
         }
@@ -390,7 +399,7 @@ impl Cluster {
         }
     }
 
-    /// Counts compactions by a leader that delete entries which another member still lacks.
+    /// Counts a compaction if a leader deletes entries that another member still lacks.
     fn note_compaction(&mut self, id: u64, region_id: u64, index: u64) {
         let Some(entry) = self.store(id).entry(region_id) else {
             return;
@@ -413,8 +422,8 @@ impl Cluster {
         self.counters.compacted_past_follower += u64::from(past);
     }
 
-    /// A worker has failed. After an engine failure the process ends; any other reason than an injected
-    /// error is a violation.
+    /// Handles a worker failure. An engine failure ends the process. Any failure that was not
+    /// caused by an injected error is a violation.
     fn worker_failed(&mut self, id: u64, fault: &WorkerFault) {
         match &fault.error {
             SnapshotError::Storage(Error::Engine(

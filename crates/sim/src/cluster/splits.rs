@@ -17,33 +17,33 @@ use crate::cluster::{Cluster, ProcessEvent};
 
 /// How often a store checks whether its splits can continue.
 const POLL: Duration = Duration::from_millis(2);
-/// Pause before region 1 is asked for ids again.
+/// Delay before retrying an ID allocation from region 1.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How often key samples are processed, as on a node.
+/// How often key samples are processed, as on a real node.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a store's process knows about splits.
+/// The split state of a store's process.
 #[derive(Default)]
 pub(crate) struct StoreSplits {
-    life: u64,
+    generation: u64,
     auto: AutoSplits,
     ids: IdBlock,
     running: Vec<Running>,
     is_polling: bool,
     next_samples: Duration,
-    /// The use of API v1 keys that its reports request.
+    /// The API v1 mode that the store requests in its reports.
     pub(crate) requested_v1: Version1Use,
 }
 
 struct Running {
     split: Split,
-    /// `None`: a user has requested it.
+    /// The cause of an automatic split, or `None` if a user requested the split.
     cause: Option<SplitCause>,
     wait: Wait,
 }
 
 enum Wait {
-    /// By the store's clock.
+    /// Waits until this time on the store's clock.
     Until(Duration),
     Response(CallId),
     Ids(CallId),
@@ -51,18 +51,19 @@ enum Wait {
 
 impl Cluster {
     pub(crate) fn splits_of(&mut self, id: u64) -> &mut StoreSplits {
-        let life = self.store(id).life;
+        let generation = self.store(id).generation;
         let splits = self.splits.entry(id).or_default();
-        if splits.life != life {
+        if splits.generation != generation {
             *splits = StoreSplits {
-                life,
+                generation,
                 ..StoreSplits::default()
             };
         }
         splits
     }
 
-    /// What API v1 keys are, as a store knows it. A cluster without a scheduler is bootstrapped with raw keys.
+    /// Returns the API v1 mode that a store knows. A cluster without a scheduler is bootstrapped in
+    /// raw mode.
     #[must_use]
     pub fn version1_use(&self, id: u64) -> Version1Use {
         match self.options.scheduler {
@@ -80,7 +81,7 @@ impl Cluster {
         let boundary = |key: &Bytes| Bytes::from(keys::compared_form(space, key).into_owned());
         let header = RequestHeader {
             region_id,
-            epoch: self.present_region(region_id).region_epoch,
+            epoch: self.current_region(region_id).region_epoch,
             deadline: self.local_time(leader) + CallOptions::default().timeout,
             ..RequestHeader::default()
         };
@@ -93,13 +94,13 @@ impl Cluster {
         self.poll_splits(leader);
     }
 
-    /// A store has found that one of its regions is too large.
+    /// Handles a store's proposal to split a region that has grown too large.
     pub(crate) fn on_split_request(&mut self, id: u64, proposal: SplitProposal) {
         self.splits_of(id).auto.propose(proposal);
         self.poll_splits(id);
     }
 
-    /// Processes a store's key samples if that is due.
+    /// Processes a store's key samples if the sample interval has elapsed.
     pub(crate) fn sample_load(&mut self, id: u64) {
         let (now, requests_max) = (self.local_time(id), self.options.split_load);
         if requests_max == 0 || now < self.splits_of(id).next_samples {
@@ -123,10 +124,10 @@ impl Cluster {
         self.poll_splits(id);
     }
 
-    /// True if no running store has a split in flight.
+    /// Returns whether all running stores have finished their splits.
     pub(crate) fn splits_are_idle(&self) -> bool {
         let is_busy = |(id, splits): (&u64, &StoreSplits)| {
-            splits.is_polling && self.is_live(*id, splits.life)
+            splits.is_polling && self.is_live(*id, splits.generation)
         };
         !self.splits.iter().any(is_busy)
     }
@@ -166,7 +167,7 @@ impl Cluster {
         }
     }
 
-    /// False: the split has ended.
+    /// Advances a split. Returns false if the split has finished.
     fn continue_split(&mut self, id: u64, running: &mut Running) -> bool {
         let now = self.local_time(id);
         if !self.finish_wait(id, running) {
@@ -208,14 +209,14 @@ impl Cluster {
         true
     }
 
-    /// Passes the split what it waits for. False: that has not arrived.
+    /// Passes the awaited result to the split. Returns false if the split must keep waiting.
     fn finish_wait(&mut self, id: u64, running: &mut Running) -> bool {
         let (now, region_id) = (self.local_time(id), running.split.header().region_id);
         match running.wait {
             Wait::Until(until) => return now >= until,
             Wait::Response(call) => running.split.on_response(match self.take_result(call) {
                 None => return false,
-                Some(AttemptResult::Answered(reply)) => Ok(reply),
+                Some(AttemptResult::Responded(reply)) => Ok(reply),
                 Some(AttemptResult::Refused(error)) => Err(error),
                 Some(_) => Err(Error::Undetermined {
                     region_id,
@@ -224,7 +225,7 @@ impl Cluster {
             }),
             Wait::Ids(call) => match self.take_result(call) {
                 None => return false,
-                Some(AttemptResult::Answered(RegionResponse::SystemWritten(response))) => {
+                Some(AttemptResult::Responded(RegionResponse::SystemWritten(response))) => {
                     let first = read_response(response).ok().map(|ids| ids.first_id);
                     running.split.on_ids(first, &mut self.splits_of(id).ids);
                 }

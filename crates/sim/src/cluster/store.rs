@@ -1,17 +1,19 @@
-//! One simulated store: the production core, its engines and clocks, and queues in place of threads.
+//! One simulated store: the production core, its engines and clocks, and queues in place of
+//! threads.
 //!
-//! Inbox       Collects messages, ticks and answers. One step handles all of them.
-//! Log lanes   One per Raft shard. A batch is written and synced, the shard is told, and the next
-//!             batch starts. A crash can come between any two of these.
-//! Apply lanes One per apply shard. Work is executed, its batch is written, the shard is told, and the
-//!             next work starts, since it reads what was written.
+//! * The inbox collects messages, ticks and completions. One step handles all of them.
+//! * Each Raft shard has a log lane. The lane writes and syncs a batch, notifies the shard, and
+//!   starts the next batch. A crash can occur between any two of these steps.
+//! * Each apply shard has an apply lane. The lane executes a work item, writes its batch and
+//!   notifies the shard. Only then does the next item start, because it reads what was written.
 //!
-//! A *life* of a store is one run of its process, from a start to its end.
+//! A store's *process generation* identifies one run of its process, from startup to exit.
 //!
-//! Invariants
-//! * A crash drops the core and all queues. The engines keep what [`disk`](crate::world::disk) leaves of them.
-//! * Events that a process has scheduled are dropped after its life.
-//! * A lane keeps its order.
+//! Invariants:
+//! * A crash drops the core and all queues. [`disk`](crate::world::disk) decides which engine data
+//!   survives.
+//! * Events that a process has scheduled are dropped when it ends.
+//! * A lane processes its work in order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -30,64 +32,68 @@ use crate::world::disk::Disk;
 
 /// A store of a simulated cluster.
 pub struct SimStore {
-    /// Settings for every start.
+    /// The settings that the store starts with.
     pub options: StoreOptions,
-    /// The engines. After a crash, what it has left of them.
+    /// The engines. After a crash, they hold only the data that survived.
     pub engines: Engines<MemEngine>,
-    /// The snapshot files. After a crash, what it has left of them.
+    /// The snapshot files. After a crash, they hold only the data that survived.
     pub files: MemFiles,
-    /// The clocks.
+    /// The store's monotonic and wall clocks.
     pub clock: StoreClock,
     /// Latencies of the disk.
     pub disk: Disk,
-    /// The running core; `None` while the store is down.
+    /// The running core, or `None` while the store is down.
     pub core: Option<StoreCore<MemEngine>>,
-    /// Number of starts and ends so far: odd while the process runs, and different in each life.
-    pub(crate) life: u64,
-    /// True time until which the whole process is paused.
+    /// The process generation. It is incremented on every start and stop, so it is odd while the
+    /// process runs.
+    pub(crate) generation: u64,
+    /// Simulation time until which the whole process is paused.
     pub(crate) paused_until: Duration,
-    /// Events that the paused process has still to handle, in order.
+    /// Deferred events that the paused process has yet to handle, in order.
     pub(crate) held: Vec<Event>,
-    /// True time until which the Raft shards stall, while other threads run.
+    /// Simulation time until which the Raft shards stall, while other threads run.
     pub(crate) stalled_until: Duration,
-    /// True once its folder was lost. It restarts empty and is not admitted to the cluster again.
+    /// Whether the store has lost its data directory. It then restarts empty and is not readmitted
+    /// to the cluster.
     pub(crate) wiped: bool,
     pub(crate) inbox: Vec<StoreEvent>,
     pub(crate) step_scheduled: bool,
-    /// Counts the ticks of this life by the store's clock.
+    /// Counts the ticks of the current process on the store's clock.
     ticker: Option<Ticker>,
     pub(crate) logs: Vec<LogLane>,
     pub(crate) applies: Vec<ApplyLane>,
-    /// The workers of this life.
+    /// The workers of the current process.
     pub(crate) workers: Option<Workers<MemEngine>>,
-    /// Number of the region worker's latest scheduled work; earlier work is obsolete.
+    /// Sequence number of the region worker's latest scheduled step. Earlier steps are obsolete.
     pub(crate) region_work_number: u64,
-    /// By region: the index up to which log entries were deleted in this life.
+    /// The index up to which the current process has deleted log entries, by region.
     pub(crate) log_deleted_to: BTreeMap<u64, u64>,
-    /// By region: the truncated index at the start of this life; empty in the first one.
+    /// The truncated index when the current process started, by region. Empty before the first
+    /// restart.
     pub(crate) truncated_at_start: BTreeMap<u64, u64>,
 }
 
-/// Batches for the raft engine.
+/// Batches for the Raft engine.
 #[derive(Debug, Default)]
 pub(crate) struct LogLane {
     pub waiting: VecDeque<LogBatch>,
-    /// The batch that is being written. Its changes reach the engine when the write ends, or in a crash.
+    /// The batch that is being written. Its changes reach the engine when the write completes or
+    /// the store crashes.
     pub writing: Option<LogBatch>,
 }
 
-/// Work for the kv engine.
+/// Work for the data engine.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyLane {
     pub waiting: VecDeque<ApplyWork>,
-    /// True from the start of some work until its last batch is written.
+    /// True from the start of a work item until its last batch is written.
     pub busy: bool,
-    /// The batch that is to be written.
+    /// The batch that is waiting to be written.
     pub write: Option<DataWrite>,
 }
 
 impl LogLane {
-    /// Queues a batch behind all others.
+    /// Appends a batch to the queue.
     pub(crate) fn push(&mut self, batch: LogBatch) {
         let last = self.waiting.back().or(self.writing.as_ref());
         let last = last.map_or(0, |batch| batch.number);
@@ -114,7 +120,7 @@ impl SimStore {
             clock,
             disk,
             core: None,
-            life: 0,
+            generation: 0,
             paused_until: Duration::ZERO,
             held: Vec::new(),
             stalled_until: Duration::ZERO,
@@ -131,18 +137,18 @@ impl SimStore {
         }
     }
 
-    /// Starts the process with a loaded core, at a true time.
+    /// Starts the process with a loaded core. `now` is the simulation time.
     pub(crate) fn start(&mut self, core: StoreCore<MemEngine>, now: Duration) {
-        self.life += 1;
+        self.generation += 1;
         assert!(
-            !self.life.is_multiple_of(2),
-            "life {} begins before the last one has ended",
-            self.life
+            !self.generation.is_multiple_of(2),
+            "generation {} starts before the previous process has ended",
+            self.generation
         );
         assert!(
             self.inbox.is_empty() && self.held.is_empty(),
-            "life {} begins with {} events in its inbox and {} held back",
-            self.life,
+            "generation {} starts with {} events in its inbox and {} deferred events",
+            self.generation,
             self.inbox.len(),
             self.held.len()
         );
@@ -150,7 +156,7 @@ impl SimStore {
         self.ticker = Some(Ticker::new(interval, self.clock.monotonic(now)));
         self.workers = Some(core.workers(&self.options));
         self.core = Some(core);
-        if self.life > 1 {
+        if self.generation > 1 {
             let truncated = |peer: &Peer<MemEngine>| {
                 (peer.region_id(), peer.raft().storage().truncated().index)
             };
@@ -166,7 +172,7 @@ impl SimStore {
 
     /// Ends the process. The caller replaces the engines.
     pub(crate) fn stop(&mut self) {
-        self.life += 1;
+        self.generation += 1;
         self.core = None;
         self.workers = None;
         self.log_deleted_to.clear();
@@ -180,37 +186,39 @@ impl SimStore {
         self.applies.clear();
     }
 
-    /// True if the store has lost its folder, and so takes no part any more.
+    /// Returns whether the store has lost its data directory, and therefore no longer participates
+    /// in the cluster.
     #[must_use]
     pub fn is_wiped(&self) -> bool {
         self.wiped
     }
 
-    /// Number of ticks that are due when a tick event is handled: it may have waited while the process
-    /// was paused or its shards stalled.
+    /// Returns the number of ticks that are due when a tick event is handled. Several may be due if
+    /// the process was paused or its shards were stalled.
     pub(crate) fn due_ticks(&mut self, now: Duration) -> u64 {
         let local = self.clock.monotonic(now);
         let Some(ticker) = &mut self.ticker else {
             return 0;
         };
-        // The event may be some nanoseconds early.
+        // The event may fire a few nanoseconds early.
         let at = local + ticker.wait(local);
         ticker.take(at).map_or(1, |due| due.ticks)
     }
 
-    /// True while the process runs.
+    /// Returns whether the process is running.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.core.is_some()
     }
 
-    /// The directory entry of a region; `None` without a peer of it, or while the store is down.
+    /// Returns the store's local state of a region, or `None` if the store is down or has no peer
+    /// of the region.
     #[must_use]
     pub fn entry(&self, region_id: u64) -> Option<Arc<LocalRegion>> {
         self.core.as_ref()?.local_regions().entry(region_id)
     }
 
-    /// The peers of the running process.
+    /// Returns the peers of the running process.
     pub(crate) fn peers(&self) -> impl Iterator<Item = &Peer<MemEngine>> {
         let shards = self.core.iter().flat_map(|core| core.shards());
         shards.flat_map(|shard| shard.peers())

@@ -1,15 +1,15 @@
-//! The state machine of region 1 in simulated clusters: the scheduler's, extended by records that clients
-//! write and read. Their history shows whether region 1 is linearizable.
+//! The state machine of region 1 in simulated clusters. It extends the scheduler's state machine
+//! with records that clients write and read, whose history shows whether region 1 is linearizable.
 //!
-//! A client's request consists of a zero byte, with which no command of the scheduler begins, the length of
-//! the key in one byte, the key, and the value. The response is the previous value.
+//! A client's request consists of a zero byte, a one-byte key length, the key and the value. No
+//! scheduler command starts with a zero byte. The response is the previous value.
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 use strata_scheduler::SchedulerMachine;
 
-/// First byte of a client's request: no field of a protobuf message has the number 0.
+/// First byte of a client's request. It is unambiguous because protobuf has no field number 0.
 const RECORD: u8 = 0;
 
 /// The scheduler's state machine with records for clients.
@@ -19,7 +19,7 @@ pub struct SystemMachine {
 }
 
 impl SystemMachine {
-    /// The state machine of a cluster with this layout.
+    /// Creates the state machine for a cluster with this layout.
     #[must_use]
     pub fn new(layout: Vec<Region>) -> Self {
         SystemMachine {
@@ -27,7 +27,7 @@ impl SystemMachine {
         }
     }
 
-    /// The request that puts `value` under `key`, which must not be one of the scheduler's.
+    /// Builds a request that puts `value` under `key`. The key must not be used by the scheduler.
     ///
     /// # Panics
     /// If the key is longer than 255 bytes.

@@ -1,9 +1,10 @@
-//! A client of each leader of region 1 that requests timestamps, and the check of what it gets.
+//! Requests timestamps from each leader of region 1, and checks the results.
 //!
-//! It keeps its oracle until a request fails, even if the store has long lost its leadership: safety must not
-//! depend on how soon a node notices that.
+//! Each client keeps using its oracle until a request fails, even if the store lost its leadership
+//! long ago. Safety must not depend on how soon a node notices that loss.
 //!
-//! Check  No two batches overlap, and each lies above all that were given out before it was requested.
+//! No two batches may overlap, and each batch must be above all timestamps that were allocated
+//! before it was requested.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,16 +21,16 @@ use crate::cluster::Cluster;
 const WINDOW_MS: u64 = 1000;
 /// Pause between a response and the client's next request.
 const PAUSE: Duration = Duration::from_millis(150);
-/// Timestamps of a request.
+/// Number of timestamps per request.
 const COUNT: u32 = 3;
 
-/// Physical and logical part.
+/// The physical and logical parts of a timestamp.
 type Timestamp = (i64, i64);
 
 #[derive(Default)]
 pub(crate) struct Timestamps {
     streams: Vec<Stream>,
-    /// The last timestamp of each batch, by its first.
+    /// Maps the first timestamp of each batch to its last timestamp.
     batches: BTreeMap<Timestamp, Timestamp>,
 }
 
@@ -45,22 +46,23 @@ impl Timestamps {
 
 struct Stream {
     store: u64,
-    life: u64,
+    generation: u64,
     oracle: TimestampOracle,
     request: Option<Request>,
-    /// True time of the next request.
+    /// Simulation time of the next request.
     next_at: Duration,
 }
 
 struct Request {
     round: TimestampRound,
-    /// The highest timestamp when it arrived.
+    /// The highest allocated timestamp when the request arrived.
     floor: Timestamp,
     call: Option<CallId>,
 }
 
 impl Cluster {
-    /// A store has read the mark of region 1 in a new term.
+    /// Creates the oracle of a store that has read region 1's timestamp high-water mark in a new
+    /// term.
     pub(crate) fn open_timestamps(&mut self, store: u64, term: u64, reserved_until_ms: u64) {
         let oracle = TimestampOracle::new(term, WINDOW_MS, reserved_until_ms, self.now());
         if self.txn.is_some() {
@@ -68,7 +70,7 @@ impl Cluster {
         }
         self.timestamps.streams.push(Stream {
             store,
-            life: self.store(store).life,
+            generation: self.store(store).generation,
             oracle,
             request: None,
             next_at: Duration::ZERO,
@@ -79,12 +81,13 @@ impl Cluster {
         let mut streams = std::mem::take(&mut self.timestamps.streams);
         streams.retain_mut(|stream| {
             let is_paused = self.store(stream.store).paused_until > self.now();
-            self.is_live(stream.store, stream.life) && (is_paused || self.serve_stream(stream))
+            self.is_live(stream.store, stream.generation)
+                && (is_paused || self.serve_stream(stream))
         });
         self.timestamps.streams = streams;
     }
 
-    /// False: the stream has ended.
+    /// Advances a stream. Returns false if the stream has ended.
     fn serve_stream(&mut self, stream: &mut Stream) -> bool {
         let now = self.now();
         // The final checks need a log that stops growing.
@@ -99,7 +102,7 @@ impl Cluster {
         if let Some(call) = request.call {
             let response = match self.take_result(call) {
                 None => return true,
-                Some(AttemptResult::Answered(reply)) => Some(reply),
+                Some(AttemptResult::Responded(reply)) => Some(reply),
                 Some(_) => None,
             };
             let entry = self.store(stream.store).entry(SYSTEM_REGION_ID);

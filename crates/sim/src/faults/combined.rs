@@ -1,11 +1,11 @@
 //! Combined faults: many bugs need two or three faults at the right moment.
 //!
-//! Region    Single directions of the links between the members of one region are cut or slow, while
-//!           leader transfers, short pauses and quick restarts hit these members. A region with a new
-//!           member is chosen more often, and so is that member.
-//! Loop      A process crashes soon after each start, and restarts within milliseconds.
+//! * Region faults: links between the members of one region are cut or slowed in one direction,
+//!   while these members undergo leader transfers, short pauses and quick restarts. A region with a
+//!   new member is chosen more often, and so is that member.
+//! * Crash loop: a process crashes soon after each start, and restarts within milliseconds.
 //!
-//! Targets and times of all steps depend only on the salt of the plan's fault.
+//! The targets and times of all steps are drawn from the seed (`salt`) of the plan's fault.
 
 use std::time::Duration;
 
@@ -18,15 +18,15 @@ use crate::faults::Repair;
 use crate::world::disk::Crash;
 use crate::world::network::between;
 
-/// Time within which all steps against a region begin.
+/// Time window in which all fault steps against a region start.
 const FAULT_WINDOW: (Duration, Duration) = (Duration::ZERO, Duration::from_secs(2));
-/// Pause of a member.
+/// Duration of a member's pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(900));
 /// Downtime of a restarting process.
 const RESTART: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(120));
 /// Downtime of a process in a crash loop, and its uptime after each restart.
 const LOOP_RESTART: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(40));
-const LOOP_LIFE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(600));
+const LOOP_UPTIME: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(600));
 
 /// One step of a combined fault.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ pub(crate) enum FaultStep {
         crash: Crash,
         outage: Duration,
     },
-    /// The store of the region's newest member at that time crashes and restarts.
+    /// The store that holds the region's newest member when this step runs crashes and restarts.
     RestartNewest {
         region_id: u64,
         crash: Crash,
@@ -58,10 +58,11 @@ impl Cluster {
         let youngest = self.regions.iter().map(|region| region.id);
         let youngest = youngest.max_by_key(|id| self.newest_member(*id).0);
         let region_id = if rng.random_bool(0.4) { youngest? } else { any };
-        let region = self.present_region(region_id);
+        let region = self.current_region(region_id);
         let members: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
-        // All stores, as each may get a new member. Random changes beside a lost store could cost the
-        // majority, so runs with scheduling leave the members to the scheduler.
+        // A membership change can add a member on any store, so the links of all stores are
+        // affected. Random changes combined with a lost store could lose the quorum, so runs with
+        // scheduling leave membership to the scheduler.
         let moves = self.options.membership_changes
             && self.options.scheduling.is_none()
             && rng.random_bool(0.6);
@@ -117,9 +118,9 @@ impl Cluster {
         Some(Repair::Links(links))
     }
 
-    /// The newest peer of a region, and its store.
+    /// Returns the newest peer of a region, and its store.
     fn newest_member(&self, region_id: u64) -> (u64, u64) {
-        let region = self.present_region(region_id);
+        let region = self.current_region(region_id);
         let peers = region.peers.iter().map(|peer| (peer.id, peer.store_id));
         peers.max().unwrap_or_default()
     }
@@ -135,7 +136,7 @@ impl Cluster {
                 outage,
             };
             self.queue.push(at, Event::FaultStep { step });
-            at += outage + between(rng, LOOP_LIFE);
+            at += outage + between(rng, LOOP_UPTIME);
         }
     }
 

@@ -1,6 +1,7 @@
-//! The kinds of fault, and one fault of a plan, as plain data. Their effects are in `faults`.
+//! The kinds of fault and a plan's individual faults, as plain data. `faults` implements their
+//! effects.
 //!
-//! The names of the kinds are the words in plan files.
+//! The variant names appear in plan files.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,56 +31,57 @@ pub enum FaultKind {
     Drift,
     /// A leader transfers its leadership.
     Transfer,
-    /// A disk becomes slow, or good again.
+    /// A disk becomes slow, or returns to its normal speed.
     SlowDisk,
-    /// The next sync of a store's raft engine fails.
+    /// The next sync of a store's Raft engine fails.
     FailedSync,
     /// The network becomes unreliable, or reliable again.
     Weather,
-    /// A process pauses for seconds, up to half a minute, and finds its clock ahead.
+    /// A process pauses for up to half a minute, while its clock keeps running.
     LongPause,
     /// The Raft shards of a store stall for seconds, while its other threads run.
     StuckShards,
-    /// A wall clock is set wrong by minutes to years, ahead or behind.
+    /// A wall clock jumps forward or backward by minutes to years.
     WallJump,
     /// One direction of a link gets a latency of hundreds of milliseconds.
     SlowLink,
     /// The network delays requests past their deadline.
     HeldRequests,
-    /// A store is down for seconds, while the others continue without it.
+    /// A store is down for several seconds, while the other stores continue without it.
     LongOutage,
     /// The next write of one of a store's engines fails.
     FailedWrite,
-    /// The next sync of a store's kv engine fails.
+    /// The next sync of a store's data engine fails.
     FailedDataSync,
     /// The next read of one of a store's engines fails.
     FailedRead,
-    /// An operation on a store's snapshot files fails: no room, a sync, a read, a rename.
+    /// An operation on a store's snapshot files fails: a write to a full disk, a sync, a read or a
+    /// rename.
     FailedFile,
-    /// Apply shards, readers and workers of a store run late.
+    /// The apply shards, readers and workers of a store are delayed.
     LateWorkers,
     /// The next snapshot streams break.
     BrokenStreams,
     /// The stores that install the next snapshots lose power during the install.
     CrashInstalling,
-    /// A store loses its folder and restarts empty. It is not admitted to the cluster again.
+    /// A store loses its data directory and restarts empty. It is not readmitted to the cluster.
     Wipe,
-    /// A region gets or loses a member, or members change their roles.
+    /// A region gains or loses a member, or members change their roles.
     MovePeers,
     /// A region is split.
     Split,
-    /// Several small faults hit the members of one region within seconds.
+    /// Several small faults affect the members of one region within seconds.
     RegionTrouble,
-    /// A store's process crashes several times, and restarts at once each time.
+    /// A store's process crashes several times, and restarts immediately each time.
     CrashLoop,
-    /// An empty store joins.
+    /// An empty store joins the cluster.
     Join,
     /// A store is drained, or its drain is cancelled.
     Drain,
 }
 
 impl FaultKind {
-    /// Kinds that clusters of every size survive.
+    /// The kinds that a cluster of any size survives.
     pub const ALL: [FaultKind; 14] = [
         FaultKind::Partition,
         FaultKind::OneWay,
@@ -97,8 +99,8 @@ impl FaultKind {
         FaultKind::Weather,
     ];
 
-    /// Further kinds for plans. The remaining ones are drawn by rules of their own.
-    pub const FURTHER: [FaultKind; 15] = [
+    /// Additional kinds that plans use. Kinds in neither list are drawn by their own rules.
+    pub const EXTENDED: [FaultKind; 15] = [
         FaultKind::LongPause,
         FaultKind::StuckShards,
         FaultKind::WallJump,
@@ -117,15 +119,15 @@ impl FaultKind {
     ];
 }
 
-/// One fault of a plan. Its target and duration depend on its salt, not on the other faults, which can so
-/// be left out.
+/// One fault of a plan. Its target and duration are drawn from its own salt, so other faults can be
+/// removed without changing them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Strike {
-    /// True time in milliseconds.
+    /// Simulation time of injection, in milliseconds.
     pub at_ms: u64,
-    /// Its kind.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// Seed of its random choices.
+    /// Seed of the fault's random choices.
     pub salt: u64,
 }

@@ -1,8 +1,9 @@
-//! Random changes of membership during other faults.
+//! Random membership changes, injected alongside other faults.
 //!
-//! A change is chosen among those that make sense for the region as its leader has it, and is sent
-//! without waiting for the answer. So a region may end with a learner, or with members on other stores
-//! than at first. The final checks use the members that it has by then.
+//! Each change is chosen from those that are valid for the leader's version of the region, and is
+//! sent without waiting for the response. A region may therefore end up with a learner, or with
+//! members on different stores than it started with. The final checks use the membership at the end
+//! of the run.
 
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -18,7 +19,7 @@ impl Cluster {
         self.change_members(region_id, rng);
     }
 
-    /// An id for a peer that a test adds without the scheduler.
+    /// Allocates an ID for a peer that a test adds without the scheduler.
     pub fn take_peer_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
@@ -29,14 +30,14 @@ impl Cluster {
         let Some(leader) = self.leader_of(region_id) else {
             return;
         };
-        let region = self.present_region(region_id);
+        let region = self.current_region(region_id);
         let plain = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::Learner);
         if !region.peers.iter().all(plain) {
             return;
         }
         let changes = self.choose_changes(&region, leader, rng);
         if !changes.is_empty() {
-            // The changes make sense for this membership only, so the request names its epoch.
+            // The changes are valid only for this membership, so the request specifies its epoch.
             let body = RequestBody::ChangePeers { changes };
             self.call_and_forget(leader, region_id, region.region_epoch, body);
         }
@@ -70,7 +71,8 @@ impl Cluster {
         if let Some(learner) = pick(&learners, rng) {
             let promote = change(PeerChangeKind::AddVoter, learner);
             return match (rng.random_range(0..4), pick(&voters, rng)) {
-                // The leader may become a learner, too. It leads until that is applied.
+                // The leader itself may be demoted to a learner. It keeps leading until the change
+                // is applied.
                 (0 | 1, Some(voter)) if voters.len() >= replicas => {
                     vec![promote, change(PeerChangeKind::AddLearner, voter)]
                 }
@@ -96,7 +98,7 @@ impl Cluster {
             store_id: free[rng.random_range(0..free.len())],
             ..Peer::default()
         };
-        // A new voter may vote before it has its snapshot, when it holds nothing but its hard state.
+        // A new voter may vote before it receives its snapshot, when it has only its hard state.
         let kind = if rng.random_bool(0.4) {
             PeerChangeKind::AddVoter
         } else {

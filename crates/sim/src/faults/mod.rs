@@ -1,14 +1,14 @@
-//! Random faults while clients work.
+//! Injects random faults while the clients are running.
 //!
-//! Scenarios  At random intervals a fault of one of the chosen kinds strikes ([`Faults`]). Its effect
-//!            lasts until a later fault or [`Cluster::heal`] ends it.
-//! Plans      Every fault has its own time and seed ([`Strike`]), so that leaving one out does not
-//!            change the others. Its effect is repaired after some time.
+//! * In a scenario, a fault of one of the chosen kinds is injected at random intervals
+//!   ([`Faults`]). Its effect lasts until a later fault or [`Cluster::heal`] ends it.
+//! * In a plan, every fault has its own time and seed ([`Strike`]), so that removing one fault does
+//!   not change the others. Its effect is repaired after a random delay.
 //!
-//! Crashed stores restart by themselves. [`Cluster::heal`] ends all faults; then the replicas must
-//! converge.
+//! Crashed stores restart automatically. [`Cluster::heal`] ends all faults, after which the
+//! replicas must converge.
 //!
-//! Elsewhere: the kinds of fault (`fault_kind`), those that combine several (`combined_faults`).
+//! `kind` lists the kinds of fault, and `combined` implements those that consist of several steps.
 
 pub(crate) mod combined;
 pub(crate) mod kind;
@@ -30,26 +30,26 @@ use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::faults::kind::{FaultKind, Strike};
 use crate::world::clock::RATE_ONE;
 use crate::world::disk::{Crash, Disk};
-use crate::world::network::{Weather, between};
+use crate::world::network::{NetworkConditions, between};
 
-/// Time until the effect of a plan's fault is repaired.
+/// Delay before a plan's fault is repaired.
 const REPAIR_DELAY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(4));
 /// Downtime of a crashed store.
 const SHORT_OUTAGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(1_500));
-/// Downtime that is long enough for the others to elect leaders and continue.
+/// Downtime that is long enough for the other stores to elect leaders and make progress.
 const LONG_OUTAGE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(8));
-/// Pause of a process.
+/// Duration of a short process pause.
 const SHORT_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
-/// Pause of a whole virtual machine.
+/// Duration of a long pause, as when a virtual machine is suspended.
 const LONG_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// Stall of the Raft shards.
+/// Duration of a Raft shard stall.
 const STALL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
-/// Time from the start of an install to a power cut: many installs take as long.
+/// Delay from the start of a snapshot install to the power cut. Many installs take about this long.
 const INSTALL_TIME: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(6));
-/// Network delay of delayed requests.
+/// Extra network delay of delayed requests.
 const HOLD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(6));
 
-/// Faults that strike when a snapshot is sent or installed.
+/// Faults that are triggered when a snapshot is sent or installed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Armed {
     /// Number of snapshot streams that will break.
@@ -73,13 +73,13 @@ pub(crate) enum Repair {
 pub struct Faults {
     /// Kinds to choose from.
     pub kinds: Vec<FaultKind>,
-    /// Shortest and longest time between two.
+    /// Minimum and maximum time between two faults.
     pub interval: (Duration, Duration),
     round: u64,
 }
 
 impl Faults {
-    /// Faults of some kinds at intervals.
+    /// Creates a schedule that injects faults of these kinds at random intervals.
     #[must_use]
     pub fn new(kinds: &[FaultKind], interval: (Duration, Duration)) -> Self {
         Faults {
@@ -91,7 +91,7 @@ impl Faults {
 }
 
 impl Cluster {
-    /// Starts random faults.
+    /// Starts injecting random faults.
     pub fn start_faults(&mut self, faults: Faults) {
         let delay = self.draw_time(faults.interval);
         let round = faults.round;
@@ -99,7 +99,7 @@ impl Cluster {
         self.queue.push(delay, Event::Faults { round });
     }
 
-    /// Ends all faults: starts stopped stores, and heals links, disks and the rates of clocks.
+    /// Ends all faults: starts stopped stores, and restores links, disks and clock rates.
     pub fn heal(&mut self) {
         self.faults = None;
         self.armed = Armed::default();
@@ -107,7 +107,7 @@ impl Cluster {
         self.options.held_requests = None;
         self.options.short_deadlines = 0.0;
         self.network.heal();
-        self.network.set_weather(Weather::fair());
+        self.network.set_conditions(NetworkConditions::reliable());
         self.options.client_loss = 0.0;
         let now = self.queue.now();
         for id in self.store_ids() {
@@ -119,11 +119,11 @@ impl Cluster {
             store.engines.raft.forget_faults();
             store.engines.kv.forget_faults();
             store.files.forget_faults();
-            let life = store.life;
-            self.on_resume(id, life);
+            let generation = store.generation;
+            self.on_resume(id, generation);
             if self.store(id).is_up() {
                 self.schedule_step(id);
-                // A step that was scheduled during a stall of the shards would come too late.
+                // A step that was scheduled while the shards were stalled would run too late.
                 self.schedule(id, Duration::ZERO, ProcessEvent::Step);
             } else {
                 self.start_store(id);
@@ -150,14 +150,14 @@ impl Cluster {
         self.faults = Some(faults);
     }
 
-    /// Lets one random fault of a kind strike now. Its effect lasts until a later fault or
+    /// Injects one random fault of the given kind now. Its effect lasts until a later fault or
     /// [`Cluster::heal`] ends it.
     pub fn strike(&mut self, kind: FaultKind) {
         let mut rng = ChaCha8Rng::seed_from_u64(self.rng.random());
         self.apply_fault(kind, &mut rng);
     }
 
-    /// Schedules the faults of a plan. Those after [`Cluster::heal`] are ignored.
+    /// Schedules the faults of a plan. Faults that are due after [`Cluster::heal`] are ignored.
     pub fn plan_strikes(&mut self, strikes: &[Strike]) {
         let now = self.queue.now();
         self.healed = false;
@@ -196,7 +196,7 @@ impl Cluster {
                 self.store_mut(id).disk = self.options.disk;
             }
             Repair::Weather => {
-                self.network.set_weather(Weather::fair());
+                self.network.set_conditions(NetworkConditions::reliable());
                 self.options.client_loss = 0.0;
             }
             Repair::Requests => self.options.held_requests = None,
@@ -219,14 +219,14 @@ impl Cluster {
             | FaultKind::LongPause
             | FaultKind::StuckShards
             | FaultKind::CrashLoop => self.store(one).is_up(),
-            // Commands of an operator are no faults.
+            // Administrative commands do not count as faults.
             FaultKind::Transfer
             | FaultKind::MovePeers
             | FaultKind::Split
             | FaultKind::Join
             | FaultKind::Drain => false,
             FaultKind::Wipe => !self.stores.values().any(|store| store.wiped),
-            // Counted in `draw_weather`, unless the network becomes reliable.
+            // `draw_network_conditions` counts this fault, unless it makes the network reliable.
             FaultKind::Weather => false,
             _ => true,
         };
@@ -276,7 +276,7 @@ impl Cluster {
             | FaultKind::FailedRead
             | FaultKind::FailedFile => self.fail_disk(kind, one, rng),
             FaultKind::Weather => {
-                self.draw_weather(rng);
+                self.draw_network_conditions(rng);
                 return Some(Repair::Weather);
             }
             FaultKind::HeldRequests => {
@@ -298,7 +298,7 @@ impl Cluster {
         None
     }
 
-    /// Cuts links or slows them down, and returns them for their repair.
+    /// Cuts or slows down links, and returns them so that they can be repaired.
     fn strike_links(&mut self, kind: FaultKind, one: u64, rng: &mut ChaCha8Rng) -> Option<Repair> {
         let stores = self.store_ids();
         let others: Vec<u64> = stores.iter().copied().filter(|id| *id != one).collect();
@@ -329,8 +329,9 @@ impl Cluster {
         Some(Repair::Links(links))
     }
 
-    /// Sets a clock to a rate that the lease tolerates, often to the slowest: while the lease runs by a
-    /// leader's slow clock, no election timeout ends by a follower's fast one.
+    /// Sets a clock to a rate that the lease tolerates. It often picks the slowest rate, which is
+    /// the worst case: a lease on a leader's slow clock must still expire before an election
+    /// timeout on a follower's fast clock.
     fn draw_drift(&mut self, id: u64, rng: &mut ChaCha8Rng) {
         let percent = u64::from(self.options.store.max_clock_drift_percent);
         let slowest = RATE_ONE * (100 - percent) / 100;
@@ -345,7 +346,7 @@ impl Cluster {
 
     fn fail_disk(&mut self, kind: FaultKind, id: u64, rng: &mut ChaCha8Rng) {
         let raft = rng.random::<bool>();
-        // If the store is down, the fault hits its next start.
+        // If the store is down, the fault takes effect when it next starts.
         let store = self.store(id);
         if !store.is_up() && kind == FaultKind::FailedFile {
             return;
@@ -374,20 +375,20 @@ impl Cluster {
         }
     }
 
-    fn draw_weather(&mut self, rng: &mut ChaCha8Rng) {
+    fn draw_network_conditions(&mut self, rng: &mut ChaCha8Rng) {
         let bad: bool = rng.random();
         self.counters.faults += u64::from(bad);
-        // Clients have a network of their own.
+        // Clients use a separate network.
         self.options.client_loss = match bad {
             true => rng.random_range(0.0..0.4),
             false => 0.0,
         };
-        self.network.set_weather(if !bad {
-            Weather::fair()
+        self.network.set_conditions(if !bad {
+            NetworkConditions::reliable()
         } else if rng.random() {
-            Weather::unreliable()
+            NetworkConditions::unreliable()
         } else {
-            Weather {
+            NetworkConditions {
                 delay: (
                     Duration::from_micros(100),
                     Duration::from_micros(rng.random_range(1_000..60_000)),
@@ -400,7 +401,8 @@ impl Cluster {
         });
     }
 
-    /// Heals all links, and returns those between two random groups of stores, or sometimes none.
+    /// Heals all links, and returns the links between two random groups of stores. Sometimes
+    /// returns no links.
     fn draw_partition(&mut self, rng: &mut ChaCha8Rng) -> Vec<(u64, u64)> {
         self.network.heal();
         if rng.random_bool(0.2) {
@@ -419,26 +421,32 @@ impl Cluster {
             .collect()
     }
 
-    /// A store is about to install a snapshot.
+    /// Schedules a power cut, if one is armed, for a store that is about to install a snapshot.
     pub(crate) fn on_install_job(&mut self, id: u64) {
         if self.armed.installs == 0 {
             return;
         }
         self.armed.installs -= 1;
-        let life = self.store(id).life;
+        let generation = self.store(id).generation;
         let delay = self.draw_time(INSTALL_TIME);
-        self.queue.push(delay, Event::PowerCut { store: id, life });
+        self.queue.push(
+            delay,
+            Event::PowerCut {
+                store: id,
+                generation,
+            },
+        );
     }
 
-    /// Cuts the power of a store that installs a snapshot.
-    pub(crate) fn on_power_cut(&mut self, id: u64, life: u64) {
-        if self.is_live(id, life) && !self.healed {
+    /// Cuts the power of a store that is installing a snapshot.
+    pub(crate) fn on_power_cut(&mut self, id: u64, generation: u64) {
+        if self.is_live(id, generation) && !self.healed {
             let mut rng = ChaCha8Rng::seed_from_u64(self.rng.random());
             self.draw_outage(id, Crash::Power, SHORT_OUTAGE, &mut rng);
         }
     }
 
-    /// True if the stream that has just delivered a chunk breaks.
+    /// Decides whether to break the stream that has just delivered a chunk.
     pub(crate) fn breaks_stream(&mut self) -> bool {
         let breaks = self.armed.streams > 0 && self.rng.random_bool(0.6);
         self.armed.streams -= u32::from(breaks);
@@ -466,7 +474,8 @@ impl Cluster {
         }
     }
 
-    /// Wipes a store's folder, but only one in a run: with two, acknowledged entries could be lost.
+    /// Wipes a store's data directory. At most one store is wiped per run, because wiping two could
+    /// lose acknowledged entries.
     fn draw_wipe(&mut self, id: u64, rng: &mut ChaCha8Rng) {
         if self.stores.values().any(|store| store.wiped) {
             return;
@@ -485,14 +494,14 @@ impl Cluster {
         let Some(leader) = self.leader_of(region_id) else {
             return;
         };
-        let region = self.present_region(region_id);
+        let region = self.current_region(region_id);
         let to_store_id = region.peers[rng.random_range(0..region.peers.len())].store_id;
         let body = RequestBody::TransferLeader { to_store_id };
         self.call_and_forget(leader, region_id, None, body);
     }
 }
 
-/// Error of a wall clock that is set wrong, in milliseconds.
+/// Draws the offset of a misconfigured wall clock, in milliseconds.
 fn draw_jump(rng: &mut ChaCha8Rng) -> i64 {
     const MINUTE_MS: i64 = 60_000;
     let most = [5, 24 * 60, 366 * 24 * 60, 20 * 366 * 24 * 60][rng.random_range(0..4)];

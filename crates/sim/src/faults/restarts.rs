@@ -1,11 +1,11 @@
-//! Starts of stores, and stores that lose their folder.
+//! Starts stores, and wipes their data directories.
 //!
-//! Start  The production core loads its engines. After an injected disk error the process ends and
-//!        restarts; any other failure to start is a violation.
-//! Wipe   A stopped store gets new engines, and is not admitted to the cluster any more. The last
-//!        indexes of its lost logs are kept for the check of commits.
+//! * At startup, the production core loads the store's engines. After an injected disk error, the
+//!   process ends and restarts. Any other startup failure is a violation.
+//! * A wiped store gets new engines, and is no longer admitted to the cluster. The last indexes of
+//!   its lost logs are kept for the commit check.
 //!
-//! Elsewhere: crashes (`effects`), the faults that cause them (`faults`).
+//! `effects` implements crashes, and `faults` injects them.
 
 use std::time::Duration;
 
@@ -19,14 +19,15 @@ use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, Event};
 use crate::world::disk::{Crash, after_crash};
 
-/// Time until a store restarts whose disk failed during its start.
-const START_AGAIN: Duration = Duration::from_millis(50);
+/// Delay before restarting a store whose disk failed during startup.
+const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Bytes that all snapshots of a store may take.
+/// Maximum total size of a store's snapshots, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
 impl Cluster {
-    /// Replaces a stopped store's folder by a new one, which is not admitted.
+    /// Replaces a stopped store's data directory with a new one, which is not admitted to the
+    /// cluster.
     ///
     /// # Panics
     /// If the store is up.
@@ -49,13 +50,19 @@ impl Cluster {
         self.promises.on_wipe(id);
     }
 
-    /// Starts a stopped store after `delay`, unless it was started before.
+    /// Starts a stopped store after `delay`, unless it has been started by then.
     pub(crate) fn schedule_restart(&mut self, id: u64, delay: Duration) {
-        let life = self.store(id).life;
-        self.queue.push(delay, Event::Restart { store: id, life });
+        let generation = self.store(id).generation;
+        self.queue.push(
+            delay,
+            Event::Restart {
+                store: id,
+                generation,
+            },
+        );
     }
 
-    /// Starts a store from its engines. A store that cannot start is a violation.
+    /// Starts a store from its engines. Reports a violation if the store cannot start.
     ///
     /// # Panics
     /// If the store is up.
@@ -79,26 +86,26 @@ impl Cluster {
             Ok(core) => {
                 let local_regions = core.local_regions().load();
                 store.start(core, now);
-                let life = store.life;
+                let generation = store.generation;
                 let engines = &self.stores[&id].engines;
                 self.checker.on_start(id, &local_regions, engines);
-                self.trace.note(now, "start", [id, life, 0, 0]);
+                self.trace.note(now, "start", [id, generation, 0, 0]);
                 self.observe_start(id);
                 self.start_node(id);
                 self.schedule_tick(id);
                 self.schedule_region_work(id, Duration::ZERO);
-                // The first step sends what the start has left in the outboxes.
+                // The first step sends the messages that were queued during startup.
                 self.schedule_step(id);
             }
             Err(reason) if was_injected(&reason) => {
-                // An injected error hit the start. The process ends and restarts with engines that work
-                // again.
+                // An injected error caused startup to fail. The process ends, and restarts with
+                // working engines.
                 let (store, lying) = (&self.stores[&id], self.planted.disks_lie());
-                let life = store.life;
+                let generation = store.generation;
                 let left = after_crash(&store.engines, Crash::Kill, lying, &mut self.rng);
                 self.store_mut(id).engines = left;
-                self.trace.note(now, "failed start", [id, life, 0, 0]);
-                self.schedule_restart(id, START_AGAIN);
+                self.trace.note(now, "failed start", [id, generation, 0, 0]);
+                self.schedule_restart(id, STARTUP_RETRY_DELAY);
             }
             Err(reason) => self.checker.report(Violation::StoreStopped {
                 store_id: id,

@@ -1,11 +1,12 @@
-//! Splits of regions while clients work.
+//! Splits regions while the clients are running.
 //!
-//! Propose  A region's leader is asked to split it after one of the groups of keys that clients use. So
-//!          every operation still touches one region only.
-//! Learn    The first replica that applies a split reveals the new ranges. Clients use them at once, while
-//!          requests that were sent before meet a changed region.
-//! Check    For some time after each split, with every step of a store: none of its regions overlap, and no
-//!          two peers in the cluster can serve reads of the same key under leases of different regions.
+//! * A region's leader is asked to split it after one of the key groups that clients use, so every
+//!   operation still touches only one region.
+//! * The simulator learns the new ranges from the first replica that applies the split. Clients use
+//!   them immediately, so only requests that are already in flight have a stale epoch.
+//! * For some time after each split, every store step is checked: the store's regions must not
+//!   overlap, and no two peers in the cluster may be able to serve lease reads of the same key from
+//!   different regions.
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ use crate::checks::observers::regions_written;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
-/// Suffix that sorts a key after its group and before the next one.
-const BEHIND_GROUP: u8 = 0xff;
+/// Suffix that makes a key sort after its group and before the next group.
+const AFTER_GROUP: u8 = 0xff;
 /// How long ranges are checked after a split.
 const RANGE_CHECK_TIME: Duration = Duration::from_secs(10);
 
@@ -36,7 +37,7 @@ impl Cluster {
         let end = ends[rng.random_range(0..ends.len())].clone();
         let mut cuts: Vec<Bytes> = (0..rng.random_range(1..=3))
             .map(|_| {
-                [&end[..], &[BEHIND_GROUP, rng.random(), rng.random()]]
+                [&end[..], &[AFTER_GROUP, rng.random(), rng.random()]]
                     .concat()
                     .into()
             })
@@ -47,7 +48,7 @@ impl Cluster {
         self.split_region(region_id, cuts);
     }
 
-    /// Learns the ranges of new and changed regions from a batch that is in a kv engine.
+    /// Learns the ranges of new and changed regions from a batch that was written to a data engine.
     pub(crate) fn learn_regions(&mut self, batch: &WriteBatch) {
         let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         for region in regions_written(batch) {
@@ -64,7 +65,7 @@ impl Cluster {
         }
     }
 
-    /// Checks after a step of a store that regions do not overlap, if one was split lately.
+    /// Checks that regions do not overlap after a store's step. Runs only shortly after a split.
     pub(crate) fn check_ranges(&mut self, id: u64) {
         if self.queue.now() >= self.check_ranges_until {
             return;
@@ -116,7 +117,7 @@ impl Cluster {
     }
 }
 
-/// Positions of two different regions that share a key.
+/// Returns the positions of two different regions that overlap, if any.
 fn first_overlap(regions: &[std::sync::Arc<Region>]) -> Option<(usize, usize)> {
     let mut order: Vec<usize> = (0..regions.len())
         .filter(|at| regions[*at].id != SYSTEM_REGION_ID)

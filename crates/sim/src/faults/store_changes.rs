@@ -1,8 +1,9 @@
-//! Stores that join and leave, and the checks of what the scheduler does about them.
+//! Adds and removes stores, and checks how the scheduler reacts.
 //!
-//! Steps  No step promotes a learner that has no data, or leaves a region with too few voters.
-//! End    Scheduling comes to rest. Each region then has its voters on stores that stay, where there are enough
-//!        of them, and no store keeps a replica that its region has dropped.
+//! * No scheduling step promotes a learner that has no data, or leaves a region with too few
+//!   voters.
+//! * Scheduling eventually settles. Each region then has its voters on the remaining stores, if
+//!   there are enough of them, and no store keeps a replica that was removed from its region.
 
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::cluster::scheduler::record;
 
-/// Most stores of a run.
+/// Maximum number of stores in a run.
 const STORES_MAX: usize = 10;
-/// Time in which the scheduler of a healed cluster must finish.
+/// Time limit for the scheduler of a healed cluster to finish.
 const SCHEDULING_MAX: Duration = Duration::from_secs(180);
-/// It is at rest after so long without an operator.
-const REST: Duration = Duration::from_secs(2);
+/// Scheduling has settled once there has been no operator for this long.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
 
 /// A user's request to the scheduler.
@@ -37,7 +38,7 @@ pub(crate) enum StoreChange {
 }
 
 impl Cluster {
-    /// Starts an empty store and has it join. Returns its id.
+    /// Starts an empty store and makes it join the cluster. Returns its ID.
     pub fn join_store(&mut self) -> u64 {
         let id = self.stores.len() as u64 + 1;
         self.add_store(&self.options.spec(), id);
@@ -46,12 +47,13 @@ impl Cluster {
         id
     }
 
-    /// Repeats a request, after all earlier ones, until the scheduler has taken or refused it.
+    /// Queues a request, which is retried until the scheduler accepts or refuses it.
     pub fn change_cluster(&mut self, change: Change) {
         self.scheduler.changes.push(StoreChange::Cluster(change));
     }
 
-    /// Repeats `strata region move-peer`, after all earlier requests, until it is done or refused.
+    /// Queues a `strata region move-peer` request, which is retried until it completes or is
+    /// refused.
     pub fn move_peer(&mut self, region_id: u64, from: u64, to: u64) {
         let request = MovePeerRequest {
             region_id,
@@ -61,7 +63,7 @@ impl Cluster {
         self.scheduler.changes.push(StoreChange::Peer(request));
     }
 
-    /// The state of a store, if the scheduler has a leader that knows it.
+    /// Returns the state of a store, if the scheduler has a leader and knows the store.
     #[must_use]
     pub fn store_state(&self, id: u64) -> Option<NodeState> {
         Some(self.leader_state()?.0.stores().get(&id)?.node_state())
@@ -113,7 +115,7 @@ impl Cluster {
     }
 
     pub(crate) fn check_step(&mut self, region_id: u64, epoch: RegionEpoch, body: &RequestBody) {
-        let region = self.present_region(region_id);
+        let region = self.current_region(region_id);
         let RequestBody::ChangePeers { changes } = body else {
             return;
         };
@@ -121,7 +123,7 @@ impl Cluster {
             let log = read_raft_state(&self.store(id).engines.raft.durable(), region_id);
             self.store(id).is_wiped() || log.ok().flatten().is_some_and(|log| log.last_index > 0)
         };
-        let (before, mut faults) = (voters(&region).count(), Vec::new());
+        let (before, mut problems) = (voters(&region).count(), Vec::new());
         let mut after = before;
         for change in changes
             .iter()
@@ -133,28 +135,29 @@ impl Cluster {
                 continue;
             }
             after += 1;
-            faults.extend(
+            problems.extend(
                 (!has_data(store)).then(|| format!("promotes store {store}, which has no data")),
             );
         }
         if after < before.min(self.options.replicas.min(3) as usize) {
-            faults.push(format!("leaves {after} of {before} voters"));
+            problems.push(format!("leaves {after} of {before} voters"));
         }
-        let faults = faults
-            .into_iter()
-            .map(|fault| Violation::Scheduling(format!("a step of region {region_id} {fault}")));
-        self.checker.report_all(faults);
+        let problems = problems.into_iter().map(|problem| {
+            Violation::Scheduling(format!("a step of region {region_id} {problem}"))
+        });
+        self.checker.report_all(problems);
     }
 
-    /// Lets time pass until scheduling is at rest. Returns what is wrong if it does not get there.
+    /// Runs until scheduling has settled. Returns a description of the problem if it does not
+    /// settle in time.
     pub fn finish_scheduling(&mut self) -> Option<String> {
         self.options.scheduling?;
         let (end, mut busy_at) = (self.now() + SCHEDULING_MAX, self.now());
-        while self.now() < busy_at + REST {
+        while self.now() < busy_at + SETTLE_TIME {
             self.run_for(POLL);
             match self.check_placement() {
                 Ok(()) => {}
-                Err(fault) if self.now() >= end => return Some(fault),
+                Err(problem) if self.now() >= end => return Some(problem),
                 Err(_) => busy_at = self.now(),
             }
         }
@@ -168,7 +171,8 @@ impl Cluster {
             .and_then(|((leader_state, now), settings)| leader_state.scheduling(now, &settings));
         let status = status.ok_or("the scheduler has no leader")?;
         let Some(list) = &status.stores else {
-            // Such a store blocks the level until a user forgets it.
+            // A bootstrap store that was wiped before it registered blocks the cluster level until
+            // a user forgets it.
             let is_blocked = (1..=self.options.stores)
                 .any(|id| self.store(id).is_wiped() && self.store_state(id).is_none());
             return is_blocked
@@ -188,7 +192,7 @@ impl Cluster {
         for region in self
             .regions
             .iter()
-            .map(|region| self.present_region(region.id))
+            .map(|region| self.current_region(region.id))
         {
             let wanted = match region.id {
                 SYSTEM_REGION_ID => system_replicas(staying.max(list.replicas.min(3) as usize)),

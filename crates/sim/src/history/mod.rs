@@ -1,23 +1,25 @@
-//! Histories: the operations of clients and their outcomes, as the checkers need them.
+//! Histories: the clients' operations and their outcomes, in the form that the checkers need.
 //!
-//! Invoke    Adds an operation before its request is sent, with a place in the order of all events.
-//! Complete  Adds the outcome and its place when the answer has arrived.
-//! Retract   Removes an operation whose answer rules out any effect, now or later.
+//! * Invoke: adds an operation before its request is sent, and assigns it a position in the order
+//!   of all events.
+//! * Complete: records the outcome and its position when the response has arrived.
+//! * Retract: removes an operation whose response guarantees that it will never take effect.
 //!
-//! An operation without an answer has an unknown outcome: it may have taken effect at any time after its
-//! invocation, or never.
+//! An operation without a response has an unknown outcome: it may have taken effect at any time
+//! after its invocation, or never.
 //!
-//! Without a session each attempt of a client is an operation of its own. An operation is one atomic step
-//! on one or several keys: a scan, a batch or a removal of a range in one region is one operation, which
-//! also touches the keys that it found absent. A call over several regions is one operation for each
-//! region; they happen during the call, in any order.
+//! Without a session, each attempt of a client is a separate operation. An operation is one atomic
+//! step on one or more keys. A scan, a batch or a range delete within one region is one operation,
+//! which also covers the keys that it found absent. A call that spans several regions is one
+//! operation per region, and these may take effect in any order during the call.
 //!
-//! Invariants
-//! * Places are unique and follow real time: an operation that returned at a lower place than another was
-//!   invoked had ended before the other began.
+//! Invariants:
+//! * Positions are unique and follow real time: if one operation's return has a lower position than
+//!   another's invocation, the first ended before the second began.
 //! * No check uses `at`. It is for display only, in a unit that the recorder chooses.
 //!
-//! This module does not depend on stores and networks, so that tests with real processes can use it.
+//! This module does not depend on the simulated stores or network, so that tests with real
+//! processes can use it.
 
 mod text;
 
@@ -39,16 +41,16 @@ pub enum Action {
     Delete,
     /// Appends to the value. An absent value counts as empty.
     Append(Bytes),
-    /// Replaces the value if it is the expected one.
+    /// Replaces the value if it equals the expected value.
     CompareAndSwap {
-        /// `None`: there must be no value.
+        /// The expected value, or `None` if the key must not exist.
         expected: Option<Bytes>,
-        /// `None`: the value is removed.
+        /// The new value, or `None` to delete the key.
         new: Option<Bytes>,
     },
 }
 
-/// The outcome for one key, as the client was told.
+/// The outcome for one key, as reported to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// A write took effect.
@@ -57,36 +59,36 @@ pub enum Outcome {
     Value(Option<Bytes>),
     /// The result of a compare-and-swap.
     Swapped {
-        /// True if the new value was written.
+        /// Whether the new value was written.
         succeeded: bool,
-        /// The previous value, if the client was told.
+        /// The previous value, if the response included it.
         previous: Option<Option<Bytes>>,
     },
 }
 
-/// One key of an operation, with action and outcome.
+/// One key of an operation, with its action and outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Touch {
     /// The key.
     pub key: Bytes,
-    /// The action on it.
+    /// The action on the key.
     pub action: Action,
-    /// The outcome; `None` without an answer.
+    /// The outcome, or `None` if there was no response.
     pub outcome: Option<Outcome>,
 }
 
-/// One operation: an atomic step on one key or several.
+/// One operation: an atomic step on one or more keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The client, for display.
     pub client: u64,
-    /// Its keys: at least one, and each only once.
+    /// The keys of the operation. There is at least one, and none is repeated.
     pub touches: Vec<Touch>,
-    /// Place of the invocation in the order of events.
+    /// Position of the invocation in the order of events.
     pub invoked: u64,
-    /// Place of the answer; `None` if the outcome is unknown.
+    /// Position of the response, or `None` if the outcome is unknown.
     pub returned: Option<u64>,
-    /// Times of invocation and answer, for display.
+    /// Times of the invocation and the response, for display.
     pub at: (u64, Option<u64>),
 }
 
@@ -97,12 +99,12 @@ pub struct OperationId(u64);
 /// All operations of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    next_place: u64,
+    next_position: u64,
     operations: BTreeMap<u64, Operation>,
 }
 
 impl History {
-    /// An empty history.
+    /// Creates an empty history.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -116,7 +118,7 @@ impl History {
     /// Adds an operation on several keys, before its request is sent.
     ///
     /// # Panics
-    /// Without keys, or if a key is named twice.
+    /// If there are no keys, or a key is repeated.
     pub fn invoke_all(
         &mut self,
         client: u64,
@@ -130,7 +132,7 @@ impl History {
             actions.len(),
             distinct.len()
         );
-        let invoked = self.take_place();
+        let invoked = self.take_position();
         let touch = |(key, action)| Touch {
             key,
             action,
@@ -147,22 +149,23 @@ impl History {
         OperationId(invoked)
     }
 
-    /// Adds the answer of an operation on one key.
+    /// Records the response to a single-key operation.
     ///
     /// # Panics
-    /// If the operation has an answer already, was retracted, or touches several keys.
+    /// If the operation is already complete, was retracted, or touches several keys.
     pub fn complete(&mut self, id: OperationId, outcome: Outcome, at: u64) {
         self.complete_all(id, vec![Some(outcome)], at);
     }
 
-    /// Adds the answer of an operation: an outcome for each key, in the order of the invocation. Keys
-    /// without an outcome are removed from the operation, such as those after the limit of a scan.
+    /// Records the response to an operation: an outcome for each key, in the order of the
+    /// invocation. Keys without an outcome, such as those beyond the limit of a scan, are removed
+    /// from the operation.
     ///
     /// # Panics
-    /// If the operation has an answer already or was retracted, if the numbers of outcomes and keys differ,
-    /// or if a key that it may have written has no outcome.
+    /// If the operation is already complete or was retracted, if the numbers of outcomes and keys
+    /// differ, or if a key that it may have written has no outcome.
     pub fn complete_all(&mut self, id: OperationId, outcomes: Vec<Option<Outcome>>, at: u64) {
-        let place = self.take_place();
+        let place = self.take_position();
         let mut operation = self
             .operations
             .remove(&id.0)
@@ -193,10 +196,10 @@ impl History {
         }
     }
 
-    /// Removes an operation that has no effect, now or later.
+    /// Removes an operation that will never take effect.
     ///
     /// # Panics
-    /// If the operation has an answer already or was retracted before.
+    /// If the operation is already complete or was already retracted.
     pub fn retract(&mut self, id: OperationId) {
         let operation = self.operations.remove(&id.0);
         assert!(
@@ -205,25 +208,25 @@ impl History {
         );
     }
 
-    /// All operations in the order of their invocations.
+    /// Returns all operations in invocation order.
     pub fn operations(&self) -> impl Iterator<Item = &Operation> {
         self.operations.values()
     }
 
-    /// Number of operations.
+    /// Returns the number of operations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.operations.len()
     }
 
-    /// True without operations.
+    /// Returns whether the history has no operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    /// The operations on each key, in the order of their invocations. An operation on several keys appears
-    /// under each of them, with that key only.
+    /// Returns the operations on each key, in invocation order. A multi-key operation appears under
+    /// each of its keys, restricted to that key.
     #[must_use]
     pub fn by_key(&self) -> BTreeMap<Bytes, Vec<Operation>> {
         let mut keys: BTreeMap<Bytes, Vec<Operation>> = BTreeMap::new();
@@ -237,21 +240,21 @@ impl History {
         keys
     }
 
-    /// All keys.
+    /// Returns all keys that the operations touch.
     #[must_use]
     pub fn keys(&self) -> BTreeSet<Bytes> {
         let touches = self.operations.values().flat_map(|o| &o.touches);
         touches.map(|touch| touch.key.clone()).collect()
     }
 
-    fn take_place(&mut self) -> u64 {
-        self.next_place += 1;
-        self.next_place
+    fn take_position(&mut self) -> u64 {
+        self.next_position += 1;
+        self.next_position
     }
 }
 
 impl Action {
-    /// True for actions that can change the value.
+    /// Returns whether the action can change the value.
     #[must_use]
     pub fn writes(&self) -> bool {
         !matches!(self, Action::Get)
@@ -259,19 +262,19 @@ impl Action {
 }
 
 impl Operation {
-    /// True if it can change a value.
+    /// Returns whether the operation can change a value.
     #[must_use]
     pub fn writes(&self) -> bool {
         self.touches.iter().any(|touch| touch.action.writes())
     }
 
-    /// The first touch, which is the only one of an operation on one key.
+    /// Returns the first touch. A single-key operation has no others.
     #[must_use]
     pub fn first(&self) -> &Touch {
         &self.touches[0]
     }
 
-    /// The same operation with other touches.
+    /// Returns a copy of the operation with the given touches.
     #[must_use]
     pub fn with_touches(&self, touches: Vec<Touch>) -> Operation {
         Operation {
@@ -345,7 +348,8 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Displays a value quoted and escaped. Long values are cut to their end, as that is where appends differ.
+/// Displays a value quoted and escaped. Only the end of a long value is shown, because that is
+/// where appends differ.
 struct Shown<'a>(Option<&'a Bytes>);
 
 impl fmt::Display for Shown<'_> {

@@ -1,6 +1,6 @@
-//! The text form of a history: one JSON object a line.
+//! The text form of a history: one JSON object per line.
 //!
-//! The first line names format and version, the last one the number of operations:
+//! The first line holds the format and version, and the last line holds the number of operations:
 //!
 //! ```text
 //! {"format":"strata-history","version":2}
@@ -10,18 +10,18 @@
 //! {"operations":3}
 //! ```
 //!
-//! Every other line is an operation. `invoked` and `returned` are places in the order of events, and each
-//! place is used once. An operation without `returned` has an unknown outcome, and its keys have no
-//! `outcome`. `at` is for display.
+//! All other lines are operations. `invoked` and `returned` are positions in the order of events,
+//! and each position is used once. An operation without `returned` has an unknown outcome, and its
+//! keys have no `outcome`. `at` is for display.
 //!
 //! * Actions: `get`; `put` and `append` with `value`; `delete`; `cas` with `expected` and `new`.
-//! * Outcomes: `"done"` for a write; `{"value":V}` for a read; `{"swapped":BOOL}` for a compare-and-swap,
-//!   with `"previous":V` if the client was told.
+//! * Outcomes: `"done"` for a write; `{"value":V}` for a read; `{"swapped":BOOL}` for a
+//!   compare-and-swap, with `"previous":V` if the response included it.
 //! * A key or value is a string, or `{"hex":"00ff"}` if it is not UTF-8. An absent value is `null`.
 //!
-//! Reading checks everything on which the checkers rely, and an error names the damaged line. A text that
-//! was cut is refused, even at the end of a line, since the missing part may hold the violation. Blank lines
-//! at the end are ignored.
+//! The parser validates everything that the checkers rely on, and its errors name the damaged line.
+//! A truncated text is refused, even if it ends at a line boundary, because the missing part may
+//! contain a violation. Trailing blank lines are ignored.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -31,7 +31,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Action, History, Operation, Outcome, Touch};
 
-/// Version of the text form. Version 1 had no closing line.
+/// Version of the text form. Version 2 added the closing line.
 pub const TEXT_VERSION: u64 = 2;
 
 const FORMAT: &str = "strata-history";
@@ -39,13 +39,13 @@ const FORMAT: &str = "strata-history";
 /// Why a history is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
-    /// The first line is not that of a history.
+    /// The first line is not a history header.
     #[error(
         "not a history: the first line must be \
          {{\"format\":\"strata-history\",\"version\":{TEXT_VERSION}}}"
     )]
     NotAHistory,
-    /// A history of another version.
+    /// The history has an unsupported version.
     #[error("the history has version {found}; this binary supports version {TEXT_VERSION}")]
     Version {
         /// The version in the first line.
@@ -64,21 +64,21 @@ pub enum TextError {
     Count {
         /// Number of operations.
         operations: usize,
-        /// Number in the closing line.
+        /// The number that the closing line states.
         expected: u64,
     },
     /// A line is damaged.
     #[error("line {line} is damaged: {what}")]
     Damaged {
-        /// Number of the line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The reason.
+        /// Description of the damage.
         what: String,
     },
 }
 
 impl History {
-    /// The text form.
+    /// Serializes the history to its text form.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = format!("{}\n", json!({"format": FORMAT, "version": TEXT_VERSION}));
@@ -89,10 +89,10 @@ impl History {
         text
     }
 
-    /// Reads the text form.
+    /// Parses a history from its text form.
     ///
     /// # Errors
-    /// The first damage, with its line.
+    /// Returns the first problem found, with its line number.
     pub fn from_text(text: &str) -> Result<History, TextError> {
         let lines: Vec<&str> = text.trim_end().lines().collect();
         let (header, lines) = lines.split_first().ok_or(TextError::NotAHistory)?;
@@ -116,14 +116,16 @@ impl History {
             };
             let operation = match operation_from_json(line) {
                 Ok(operation) => operation,
-                Err(_) if expected.is_none() && place + 1 == lines.len() && is_cut(line) => break,
+                Err(_) if expected.is_none() && place + 1 == lines.len() && is_truncated(line) => {
+                    break;
+                }
                 Err(what) => return Err(damaged(what)),
             };
             for place in std::iter::once(operation.invoked).chain(operation.returned) {
                 if !places.insert(place) {
                     return Err(damaged(format!("position {place} is used twice")));
                 }
-                history.next_place = history.next_place.max(place);
+                history.next_position = history.next_position.max(place);
             }
             history.operations.insert(operation.invoked, operation);
         }
@@ -139,15 +141,15 @@ impl History {
     }
 }
 
-/// The number in a closing line; `None` for other lines.
+/// Parses the number of operations from a closing line. Returns `None` for other lines.
 fn number_of_operations(line: &str) -> Option<u64> {
     let value: Value = serde_json::from_str(line).ok()?;
     let fields = value.as_object().filter(|fields| fields.len() == 1)?;
     fields.get("operations")?.as_u64()
 }
 
-/// True if a line is an incomplete JSON value.
-fn is_cut(line: &str) -> bool {
+/// Returns whether a line is an incomplete JSON value.
+fn is_truncated(line: &str) -> bool {
     serde_json::from_str::<Value>(line).is_err_and(|error| error.is_eof())
 }
 
@@ -293,7 +295,7 @@ fn operation_from_json(line: &str) -> Result<Operation, String> {
     })
 }
 
-fn touch_from_json(value: Value, answered: bool) -> Result<Touch, String> {
+fn touch_from_json(value: Value, responded: bool) -> Result<Touch, String> {
     let mut fields = Fields::of(value, "a key")?;
     let key = bytes_from_json(fields.take("key")?)?;
     let name = fields.take("action")?;
@@ -308,7 +310,7 @@ fn touch_from_json(value: Value, answered: bool) -> Result<Touch, String> {
         },
         _ => return Err(format!("{name} is not an action")),
     };
-    let outcome = match (answered, fields.0.remove("outcome")) {
+    let outcome = match (responded, fields.0.remove("outcome")) {
         (true, Some(outcome)) => Some(outcome_from_json(&action, outcome)?),
         (false, None) => None,
         (true, None) => return Err("the operation returned without an outcome".into()),
@@ -409,30 +411,30 @@ mod tests {
             ],
             16,
         );
-        let told_little = history.invoke(4, "c".into(), swap, 17);
+        let without_previous = history.invoke(4, "c".into(), swap, 17);
         let won = Outcome::Swapped {
             succeeded: true,
             previous: None,
         };
-        history.complete(told_little, won, 18);
+        history.complete(without_previous, won, 18);
         history
     }
 
     #[test]
-    fn history_in_text_form_reads_back_the_same() {
+    fn history_round_trips_through_its_text_form() {
         let history = sample();
         let text = history.to_text();
         assert_eq!(text.lines().count(), 2 + history.len());
         let mut read = History::from_text(&text).expect("it was just written");
         assert!(read.operations().eq(history.operations()), "{text}");
-        // And goes on behind the last place.
+        // New operations continue after the last position.
         let next = read.invoke(1, "a".into(), Action::Get, 0);
         assert!(history.operations().all(|o| o.invoked < next.0));
         assert_eq!(read.to_text().lines().count(), text.lines().count() + 1);
     }
 
     #[test]
-    fn history_of_another_version_or_none_is_refused() {
+    fn history_with_a_wrong_version_or_header_is_refused() {
         let text = sample().to_text();
         for found in [1, 3] {
             let other = format!("\"version\":{found}");
@@ -449,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn history_that_is_cut_short_is_refused_wherever_it_is_cut() {
+    fn history_truncated_at_any_point_is_refused() {
         let text = sample().to_text();
         let ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
         for cut in ends[0]..ends[ends.len() - 1] {
@@ -466,7 +468,7 @@ mod tests {
         }
         for end in ["", "\n", "\n\n", "\r\n \n"] {
             let whole = [text.trim_end(), end].concat();
-            let read = History::from_text(&whole).expect("blank lines are no lines");
+            let read = History::from_text(&whole).expect("trailing blank lines are ignored");
             assert_eq!(read.len(), sample().len());
         }
         let lines: Vec<&str> = text.lines().collect();
@@ -480,16 +482,16 @@ mod tests {
                 expected
             }
         );
-        // What stands behind the closing line is no operation less, and none more.
-        let behind = [&lines[..], &["{\"operations\":0}"]].concat().join("\n");
+        // A line after the closing line is reported as damage, not as a wrong count.
+        let extra_line = [&lines[..], &["{\"operations\":0}"]].concat().join("\n");
         assert!(matches!(
-            History::from_text(&behind).unwrap_err(),
+            History::from_text(&extra_line).unwrap_err(),
             TextError::Damaged { .. }
         ));
     }
 
     #[test]
-    fn history_with_a_damaged_line_is_refused_with_its_number() {
+    fn damaged_history_line_is_reported_with_its_line_number() {
         let text = sample().to_text();
         let lines: Vec<&str> = text.lines().collect();
         let with = |number: usize, line: &str| {
@@ -497,7 +499,7 @@ mod tests {
             lines[number - 1] = line;
             History::from_text(&lines.join("\n")).unwrap_err()
         };
-        // Every beginning of a line but the whole is damage.
+        // Every proper prefix of a line is reported as damage.
         for cut in 0..lines[2].len() {
             if !lines[2].is_char_boundary(cut) {
                 continue;
@@ -554,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn history_with_an_unfinished_operation_counts_it_as_maybe_done() {
+    fn unfinished_operation_may_or_may_not_take_effect() {
         let head = "{\"format\":\"strata-history\",\"version\":2}\n";
         let end = "{\"operations\":2}\n";
         let put = "{\"client\":1,\"invoked\":1,\"at\":[1],\

@@ -1,8 +1,8 @@
 //! Generates histories to benchmark the checker.
 //!
-//! Every history is linearizable, since clients use real registers: each operation takes effect at a random
-//! time between invocation and answer. Some operations never get an answer. Half of these take effect
-//! later, the others never. The caller measures the time.
+//! Every history is linearizable, because the clients use real registers: each operation takes
+//! effect at a random time between its invocation and its response. Some operations never get a
+//! response. Half of these take effect later, and the rest never do. The caller measures the time.
 
 use std::collections::BTreeMap;
 
@@ -21,19 +21,19 @@ pub struct BenchOptions {
     pub operations: usize,
     /// Number of keys.
     pub keys: usize,
-    /// Number of clients, and so of concurrent operations.
+    /// Number of clients, which bounds the number of concurrent operations.
     pub clients: u64,
-    /// Share of operations without an answer.
+    /// Fraction of operations that get no response.
     pub unknown: f64,
-    /// Share of operations on several keys of a group: batches, scans, removals.
+    /// Fraction of operations that touch several keys of a group: batches, scans and range deletes.
     pub several: f64,
     /// Number of keys in a group.
     pub group: usize,
 }
 
 impl Default for BenchOptions {
-    /// 100,000 operations of 16 clients on 100 keys in groups of five. One percent have no answer, and five
-    /// percent touch several keys.
+    /// Returns options for 100,000 operations by 16 clients on 100 keys in groups of five. One
+    /// percent get no response, and five percent touch several keys.
     fn default() -> Self {
         BenchOptions {
             seed: 1,
@@ -48,13 +48,13 @@ impl Default for BenchOptions {
 }
 
 /// An operation that has not returned.
-struct UnderWay {
+struct InFlight {
     id: OperationId,
     actions: Vec<(Bytes, Action)>,
-    /// `None` until it takes effect.
+    /// The outcomes, or `None` until the operation takes effect.
     outcomes: Option<Vec<Option<Outcome>>>,
-    /// False if it never gets an answer.
-    answered: bool,
+    /// Whether the operation will get a response.
+    responded: bool,
 }
 
 /// Generates a linearizable history.
@@ -63,8 +63,8 @@ pub fn history(options: &BenchOptions) -> History {
     let mut rng = ChaCha8Rng::seed_from_u64(options.seed);
     let mut history = History::new();
     let mut registers: BTreeMap<Bytes, Bytes> = BTreeMap::new();
-    let mut clients: Vec<Option<UnderWay>> = (0..options.clients).map(|_| None).collect();
-    // Operations without an answer that take effect later.
+    let mut clients: Vec<Option<InFlight>> = (0..options.clients).map(|_| None).collect();
+    // Operations that got no response and will take effect later.
     let mut late: Vec<Vec<(Bytes, Action)>> = Vec::new();
     let mut number = 0;
     while number < options.operations || clients.iter().any(Option::is_some) {
@@ -75,24 +75,24 @@ pub fn history(options: &BenchOptions) -> History {
                 number += 1;
                 let actions = draw(options, number, &registers, &mut rng);
                 let id = history.invoke_all(client as u64 + 1, actions.clone(), now);
-                clients[client] = Some(UnderWay {
+                clients[client] = Some(InFlight {
                     id,
                     actions,
                     outcomes: None,
-                    answered: !rng.random_bool(options.unknown),
+                    responded: !rng.random_bool(options.unknown),
                 });
             }
             None => {}
-            Some(under_way) if !under_way.answered => {
-                late.extend(rng.random::<bool>().then_some(under_way.actions));
+            Some(in_flight) if !in_flight.responded => {
+                late.extend(rng.random::<bool>().then_some(in_flight.actions));
             }
-            Some(mut under_way) => match under_way.outcomes {
+            Some(mut in_flight) => match in_flight.outcomes {
                 None => {
-                    let outcomes = execute(&under_way.actions, &mut registers);
-                    under_way.outcomes = Some(outcomes);
-                    clients[client] = Some(under_way);
+                    let outcomes = execute(&in_flight.actions, &mut registers);
+                    in_flight.outcomes = Some(outcomes);
+                    clients[client] = Some(in_flight);
                 }
-                Some(outcomes) => history.complete_all(under_way.id, outcomes, now),
+                Some(outcomes) => history.complete_all(in_flight.id, outcomes, now),
             },
         }
         if !late.is_empty() && rng.random_bool(0.05) {
@@ -136,7 +136,7 @@ fn draw(
         14..16 => Action::Append(value),
         16 => Action::Delete,
         _ => Action::CompareAndSwap {
-            // The present value, or a wrong one.
+            // Expect either the current value or no value.
             expected: registers.get(&key).filter(|_| rng.random()).cloned(),
             new: Some(value),
         },

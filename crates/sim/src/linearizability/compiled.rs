@@ -1,5 +1,5 @@
-//! Operations in the form that the search uses: keys, values and states are numbers, and each step has a
-//! condition on the value before it and an effect.
+//! Operations in the form that the search uses. Keys, values and states are interned as numbers,
+//! and each step has a precondition on the key's value and an effect.
 
 use std::collections::BTreeMap;
 
@@ -7,37 +7,38 @@ use bytes::Bytes;
 
 use crate::history::{Action, Operation, Outcome, Touch};
 
-/// Number of a value in [`Values`].
+/// ID of a value in [`Values`].
 pub(super) type ValueId = u32;
-/// Number of a state in [`States`].
+/// ID of a state in [`States`].
 pub(super) type StateId = u32;
 
-/// The number of "there is no value".
+/// The ID that represents an absent value.
 pub(super) const ABSENT: ValueId = 0;
 
-/// The condition on the value before the operation, from the client's answer.
+/// The precondition on a key's value that the client's response implies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
-    /// Any value fits.
+    /// Any value is allowed.
     Any,
-    /// The value was this one.
+    /// The key held this value.
     Equals(ValueId),
-    /// The value was not this one.
+    /// The key did not hold this value.
     Differs(ValueId),
-    /// No value fits the answer.
+    /// No value is consistent with the response.
     Never,
 }
 
 /// The effect of an operation on a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
-    /// Does not change it.
+    /// Leaves the value unchanged.
     Keep,
-    /// Sets it to this value.
+    /// Replaces the value.
     Set(ValueId),
     /// Appends these bytes.
     Append(ValueId),
-    /// Sets it to `new` if it is `expected`: a compare-and-swap without an answer.
+    /// Sets the value to `new` if it equals `expected`. This models a compare-and-swap without a
+    /// response.
     Swap {
         /// The expected value.
         expected: ValueId,
@@ -46,49 +47,50 @@ pub(super) enum Effect {
     },
 }
 
-/// The part of an item on one key.
+/// The part of an item that concerns one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Step {
     /// Position of the key in its component.
     pub key: usize,
-    /// The condition.
+    /// The precondition on the key's value.
     pub need: Need,
-    /// The effect.
+    /// The effect on the key's value.
     pub effect: Effect,
 }
 
-/// An operation in the form of the search.
+/// An operation, compiled for the search.
 #[derive(Clone, Debug)]
 pub(super) struct Item {
-    /// One for each key, in the order of keys.
+    /// One step per key, in key order.
     pub steps: Vec<Step>,
-    /// Place of the invocation.
+    /// Position of the invocation.
     pub invoked: u64,
-    /// The place before which it took effect; `None` if it may take effect at any time, or never.
+    /// The position before which the operation took effect, or `None` if it may take effect at any
+    /// time or never.
     pub returned: Option<u64>,
 }
 
 impl Step {
-    /// True if it sets a value without a condition.
+    /// Returns whether the step sets a value unconditionally.
     pub fn is_blind(&self) -> bool {
         self.need == Need::Any && matches!(self.effect, Effect::Set(_))
     }
 }
 
 impl Item {
-    /// True if it never changes a value.
+    /// Returns whether the item never changes a value.
     pub fn is_read_only(&self) -> bool {
         self.steps.iter().all(|step| step.effect == Effect::Keep)
     }
 
-    /// True if both touch the same key.
+    /// Returns whether the two items have a key in common.
     pub fn shares_key_with(&self, other: &Item) -> bool {
         self.steps
             .iter()
             .any(|step| other.step_on(step.key).is_some())
     }
 
-    /// True if it overwrites all values that `other` writes, without a condition on them.
+    /// Returns whether this item unconditionally overwrites every key of `other`.
     pub fn overwrites(&self, other: &Item) -> bool {
         other
             .steps
@@ -158,7 +160,7 @@ fn swap(
         previous,
     }) = outcome
     else {
-        // If it does not succeed, it changes nothing and can be left out.
+        // A failed single-key swap changes nothing and can be omitted, so only success is modelled.
         return if alone {
             (Need::Equals(expected), Effect::Set(new))
         } else {
@@ -175,7 +177,7 @@ fn swap(
     }
 }
 
-/// The values of a component by number, and the results of appends to them.
+/// Interns the values of a component, and caches the results of appends to them.
 #[derive(Debug)]
 pub(super) struct Values {
     values: Vec<Option<Bytes>>,
@@ -206,7 +208,8 @@ impl Values {
         self.values[id as usize].as_ref()
     }
 
-    /// The value after a step; `None` if `before` does not fit the client's answer.
+    /// Returns the value after a step, or `None` if `before` is inconsistent with the client's
+    /// response.
     pub fn after(&mut self, before: ValueId, step: &Step) -> Option<ValueId> {
         let fits = match step.need {
             Need::Any => true,
@@ -238,7 +241,7 @@ impl Values {
     }
 }
 
-/// States by number. A state has a value for each key.
+/// Interns states. A state holds one value for each key.
 #[derive(Debug, Default)]
 pub(super) struct States {
     states: Vec<Box<[ValueId]>>,

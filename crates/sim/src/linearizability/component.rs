@@ -1,7 +1,8 @@
-//! Splits a history into components that can be checked alone.
+//! Splits a history into components that can be checked independently.
 //!
-//! Linearizability is local, so different keys are independent, unless an operation touches both. So the
-//! parts are the connected components of keys. Reads without an answer show nothing, and are left out.
+//! Linearizability is local, so two keys are independent unless an operation touches both. The
+//! parts are therefore the connected components of keys. Reads without a response prove nothing,
+//! and are omitted.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +13,19 @@ use crate::history::{History, Operation, Touch};
 /// Keys that operations touch together, with all operations on them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Component {
-    /// The keys in order.
+    /// The keys, sorted.
     pub keys: Vec<Bytes>,
-    /// The operations in the order of their invocations.
+    /// The operations in invocation order.
     pub operations: Vec<Operation>,
 }
 
-/// The components of a history, ordered by their first keys.
+/// Returns the components of a history, ordered by their first keys.
 pub(super) fn components(history: &History) -> Vec<Component> {
     components_of(history.operations().filter_map(informative).collect())
 }
 
-/// The components of operations, which [`informative`] has filtered, in the order of their invocations.
+/// Groups operations into components. The operations must be filtered by [`informative`], and in
+/// invocation order.
 pub(super) fn components_of(operations: Vec<Operation>) -> Vec<Component> {
     let mut numbers: BTreeMap<Bytes, usize> = BTreeMap::new();
     for touch in operations.iter().flat_map(|o| &o.touches) {
@@ -64,7 +66,7 @@ fn root(joined: &mut [usize], mut number: usize) -> usize {
     number
 }
 
-/// An operation without its reads if it has no answer; `None` if nothing remains.
+/// Removes the reads from an operation that has no response. Returns `None` if nothing remains.
 pub(super) fn informative(operation: &Operation) -> Option<Operation> {
     if operation.returned.is_some() {
         return Some(operation.clone());
@@ -79,7 +81,8 @@ pub(super) fn informative(operation: &Operation) -> Option<Operation> {
 }
 
 impl Component {
-    /// The component with some of its keys only, as if no operation had touched the others.
+    /// Restricts the component to the keys that `keep` accepts, as if no operation had touched the
+    /// other keys.
     pub fn narrowed(&self, keep: impl Fn(&Bytes) -> bool) -> Component {
         let narrow = |operation: &Operation| {
             let touches = operation.touches.iter();
@@ -92,7 +95,7 @@ impl Component {
         }
     }
 
-    /// Number of operations of unknown outcome.
+    /// Returns the number of operations whose outcome is unknown.
     pub fn unknown(&self) -> usize {
         let unknown = self.operations.iter().filter(|o| o.returned.is_none());
         unknown.count()

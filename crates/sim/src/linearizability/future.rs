@@ -1,19 +1,19 @@
 //! Values that later reads still need, and the operations that can write them.
 //!
-//! Node      A value of a key that some answer needs, or that can grow into one by appends.
-//! Readers   The items that need the value.
-//! Sources   The items that set the value, and the appends that make it from another node.
+//! A *node* is a value of a key that some response needs, or that appends can extend to such a
+//! value. Its *readers* are the items that need the value. Its *sources* are the items that set the
+//! value, and the appends that produce it from another node.
 //!
 //! This shortens the search in three ways:
-//! * An item of unknown outcome is left out if no answer needs its value: no read can tell whether it took
-//!   effect.
+//! * An item with an unknown outcome is omitted if no response needs its value, because no read can
+//!   tell whether it took effect.
 //! * If a value that was read has a single source, that source took effect before the first reader
-//!   returned. So its outcome is known.
-//! * A step is wrong if it overwrites a value that is still to be read and that no remaining item can
-//!   restore
-//!   in time ([`Future::survives`]).
+//!   returned, so its outcome is known.
+//! * A step is ruled out if it overwrites a value that has yet to be read and that no remaining
+//!   item can restore in time ([`Future::survives`]).
 //!
-//! Invariant: all three follow from the history. They never change the verdict, only the time to find it.
+//! Invariant: all three rules follow from the history. They never change the verdict, only the time
+//! to find it.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +21,21 @@ use bytes::Bytes;
 
 use super::compiled::{ABSENT, Effect, Item, Need, ValueId, Values};
 
-/// With more nodes, no items are left out and no steps are ruled out.
+/// Above this number of nodes, no items are omitted and no steps are ruled out.
 const NODES_MAX: usize = 100_000;
 /// Longest chain of appends that is followed from a value, backwards or forwards.
 const DEPTH_MAX: u32 = 4;
-/// Highest number of nodes that are checked for one step.
+/// Maximum number of nodes that are checked for one step.
 const VISITS_MAX: u32 = 48;
 
 type NodeId = usize;
 
-/// The readers or the setters of a node, in the order in which the first one that is not placed is needed.
+/// The readers or setters of a node, sorted so that the first unplaced item is the one that the
+/// search must consider.
 #[derive(Debug, Default)]
 struct Queue {
     items: Vec<usize>,
-    /// All items before this position are taken.
+    /// All items before this position are already placed.
     hint: usize,
 }
 
@@ -42,15 +43,15 @@ struct Queue {
 struct Node {
     key: usize,
     value: ValueId,
-    /// In the order of their returns.
+    /// The items that read the value, in return order.
     readers: Queue,
-    /// In the order of their invocations.
+    /// The items that set the value, in invocation order.
     setters: Queue,
-    /// Appends that result in it, each with the node before the append.
+    /// The appends that produce this value, each with the node that it extends.
     appends: Vec<(usize, NodeId)>,
-    /// Nodes that result from appends to it.
+    /// The nodes that result from appending to this value.
     longer: Vec<NodeId>,
-    /// The place before which the value must have been written.
+    /// The position before which the value must have been written.
     deadline: Option<u64>,
 }
 
@@ -59,22 +60,24 @@ struct Node {
 pub(super) struct Future {
     nodes: Vec<Node>,
     ids: BTreeMap<(usize, ValueId), NodeId>,
-    /// By item: the queues that hold it, as node, whether as a reader, and position.
+    /// For each item, its queue entries: the node, whether the item is a reader, and its index in
+    /// the queue.
     places: Vec<Vec<(NodeId, bool, usize)>>,
-    /// By item: true if the search has placed it.
+    /// For each item, whether the search has placed it.
     taken: Vec<bool>,
     invoked: Vec<u64>,
     returned: Vec<u64>,
-    /// By item: true for appends that can contribute to a needed value.
+    /// For each item, whether it is an append that can contribute to a needed value.
     appending: Vec<bool>,
-    /// By key: true if the needed values are not known exactly, so that nothing is ruled out.
+    /// For each key, whether its needed values are not known exactly. Nothing is ruled out for such
+    /// a key.
     untracked: Vec<bool>,
     visits: u32,
 }
 
 impl Future {
-    /// Finds the needed values of all items. Removes items of unknown outcome that no answer needs, and
-    /// lowers the places before which the others took effect.
+    /// Finds the values that the items need. Removes items with unknown outcomes that no response
+    /// needs, and tightens the positions by which the remaining items took effect.
     pub fn new(items: &mut Vec<Item>, keys: usize, values: &mut Values) -> Self {
         let mut future = Future {
             nodes: Vec::new(),
@@ -94,7 +97,7 @@ impl Future {
             .collect();
         let mut kept = seen.into_iter();
         items.retain(|_| kept.next() == Some(true));
-        // The numbers of the items have changed.
+        // Removing items has renumbered the rest, so rebuild the nodes.
         future = Future {
             nodes: Vec::new(),
             ids: BTreeMap::new(),
@@ -152,7 +155,7 @@ impl Future {
         let empty = values.id_of(Some(Bytes::new()));
         // Keys that can hold the empty value without an append.
         let mut emptied = vec![false; keys];
-        // By key: the tails that are appended, each with the items that do so.
+        // For each key, the appended suffixes, each with the items that append it.
         let mut tails: BTreeMap<usize, BTreeMap<Bytes, Vec<usize>>> = BTreeMap::new();
         for (number, item) in items.iter().enumerate() {
             for step in &item.steps {
@@ -195,7 +198,7 @@ impl Future {
         }
     }
 
-    /// Adds the shorter values from which appends can have made a value.
+    /// Adds the shorter values from which appends could have produced a value.
     fn add_appends(
         &mut self,
         node: NodeId,
@@ -246,7 +249,7 @@ impl Future {
         })
     }
 
-    /// Marks the single sources of values that were read as effective.
+    /// Marks an item as having taken effect if it is the only source of a value that was read.
     fn require_sources(&mut self, items: &mut [Item]) {
         for node in 0..self.nodes.len() {
             let readers = self.nodes[node].readers.items.iter();
@@ -314,12 +317,12 @@ impl Future {
         }
     }
 
-    /// Notes that the search has placed an item.
+    /// Records that the search has placed an item.
     pub fn take(&mut self, item: usize) {
         self.taken[item] = true;
     }
 
-    /// Notes that the search has removed an item again.
+    /// Records that the search has backtracked over an item.
     pub fn release(&mut self, item: usize) {
         self.taken[item] = false;
         for (node, reads, place) in &self.places[item] {
@@ -333,8 +336,8 @@ impl Future {
         }
     }
 
-    /// False if changing a key from one value to another loses a value that is still to be read. The
-    /// item that does so must be taken before.
+    /// Returns false if changing a key from `from` to `to` loses a value that has yet to be read.
+    /// The item that makes the change must already be marked as placed.
     pub fn survives(&mut self, key: usize, from: ValueId, to: ValueId) -> bool {
         if from == to || self.untracked[key] {
             return true;
@@ -370,7 +373,8 @@ impl Future {
         true
     }
 
-    /// True if the key can get the node's value before place `before`, when its present value is `now`.
+    /// Returns whether the key, whose current value is `now`, can reach the node's value before
+    /// position `before`.
     fn is_reachable(&mut self, node: NodeId, now: ValueId, before: u64, depth: u32) -> bool {
         if self.nodes[node].value == now || depth >= DEPTH_MAX {
             return true;

@@ -1,19 +1,19 @@
-//! Checks histories for linearizability: is there an order of all operations in which a plain map would
-//! have given every client the same answers?
+//! Checks histories for linearizability: there must be an order of all operations in which a plain
+//! map would have given every client the same responses.
 //!
-//! Linearizability is local, so each key is checked alone, as a register. An operation on several keys is
-//! one atomic step, so the operations on these keys are checked together.
+//! Linearizability is local, so each key is checked separately, as a register. A multi-key
+//! operation is one atomic step, so the operations on its keys are checked together.
 //!
-//! Split     `component` finds the connected components of keys.
-//! Search    `search` runs the algorithm of Wing and Gong with Lowe's cache of configurations ("Testing for
-//!           linearizability", 2017). `compiled` prepares the operations for it, and `future` tells which
-//!           values later reads still need.
-//! Report    `report` reduces a violation to its shortest part.
+//! 1. `component` splits the keys into connected components.
+//! 2. `search` runs the algorithm of Wing and Gong with Lowe's cache of configurations ("Testing
+//!    for linearizability", 2017). `compiled` prepares the operations for it, and `future` tracks
+//!    which values later reads still need.
+//! 3. `report` reduces a violation to its shortest part.
 //!
-//! An operation of unknown outcome may be placed anywhere after its invocation, or left out. If the search
-//! reaches its limit of steps, that is an error of its own, never a success.
+//! An operation with an unknown outcome may be placed anywhere after its invocation, or omitted.
+//! Reaching the step limit is reported as a distinct error, never as a success.
 //!
-//! Invariant: the verdict depends on the history alone.
+//! Invariant: the verdict depends only on the history.
 
 pub mod bench;
 mod compiled;
@@ -31,17 +31,18 @@ use component::{Component, components};
 pub use report::Violation;
 use search::Search;
 
-/// Configurations that the search tries for one component before it gives up. A step takes one or two
-/// microseconds.
+/// Maximum number of configurations that the search tries for one component. A step takes one or
+/// two microseconds.
 const STEPS_MAX: u64 = 2_000_000;
 
 /// Why a history is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// No order explains the answers.
+    /// No order of the operations explains the responses.
     #[error("{0}")]
     NotLinearizable(Box<Violation>),
-    /// The search has reached its limit. Histories with fewer operations of unknown outcome can be decided.
+    /// The search has reached its step limit. Fewer operations with unknown outcomes make a history
+    /// easier to decide.
     #[error(
         "key \"{}\"{}: {operations} operations, {unknown} of them with unknown outcome, \
          not decided after {steps} steps",
@@ -51,9 +52,9 @@ pub enum Fault {
     Undecided {
         /// The keys of the component.
         keys: Vec<Bytes>,
-        /// Number of operations on them.
+        /// Number of operations on these keys.
         operations: usize,
-        /// Number of operations of unknown outcome among them.
+        /// Number of these operations whose outcome is unknown.
         unknown: usize,
         /// Number of steps tried.
         steps: u64,
@@ -76,18 +77,18 @@ pub struct Checked {
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// There is an order.
+    /// A valid order exists.
     Linearizable,
-    /// There is none.
+    /// No valid order exists.
     Violated,
-    /// The search has reached its limit of steps.
+    /// The search has reached its step limit.
     Undecided,
 }
 
-/// Checks a history of keys that were absent at first.
+/// Checks a history whose keys are all initially absent.
 ///
 /// # Errors
-/// The first violated component; otherwise the first one that cannot be decided.
+/// Reports the first component that is not linearizable, or else the first that cannot be decided.
 pub fn check(history: &History) -> Result<Checked, Fault> {
     let mut checked = Checked {
         operations: history.len(),
@@ -97,7 +98,7 @@ pub fn check(history: &History) -> Result<Checked, Fault> {
     for component in components(history) {
         checked.keys += component.keys.len();
         checked.components += 1;
-        let (verdict, steps) = judge(&component);
+        let (verdict, steps) = check_component(&component);
         checked.steps += steps;
         match verdict {
             Ok(Verdict::Linearizable) => {}
@@ -123,9 +124,10 @@ fn violated(component: &Component) -> Fault {
     Fault::NotLinearizable(Box::new(Violation::shortest(component)))
 }
 
-/// The verdict on a component, or a key of it that is violated alone. If the component is linearizable,
-/// so is each of its keys; a search of single keys is faster, so it comes first.
-fn judge(component: &Component) -> (Result<Verdict, Bytes>, u64) {
+/// Returns the verdict on a component, or a key that is not linearizable on its own. Every key of a
+/// linearizable component is also linearizable, and single keys are faster to search, so they are
+/// checked first.
+fn check_component(component: &Component) -> (Result<Verdict, Bytes>, u64) {
     let mut steps = 0;
     if component.keys.len() > 1 {
         for key in &component.keys {

@@ -1,12 +1,12 @@
-//! Reduces a violation to a short part of the history that is not linearizable itself.
+//! Reduces a violation to a short part of the history that is still not linearizable.
 //!
-//! Prefix     Every prefix of a linearizable history is linearizable, if operations that have not returned
-//!            in it count as unknown. So a binary search finds the shortest prefix that is not. Its last
-//!            return is that of the operation that cannot be explained.
-//! Keys       A linearizable history stays linearizable without some of its keys. So keys are left out as
-//!            long as the rest is not linearizable.
-//! Operations The same holds without read-only operations, and without writes that no client can have seen:
-//!            no answer shows their value, or other writes hide it.
+//! 1. Prefix: every prefix of a linearizable history is linearizable, if operations that have not
+//!    yet returned count as unknown. A binary search therefore finds the shortest violating prefix.
+//!    The last operation to return in it is the one that cannot be explained.
+//! 2. Keys: a linearizable history stays linearizable when keys are removed, so keys are removed as
+//!    long as the violation remains.
+//! 3. Operations: the same holds for read-only operations, and for writes that no client can have
+//!    seen because no response shows their value or other writes hide it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,27 +18,27 @@ use super::search::Search;
 use super::{STEPS_MAX, Verdict};
 use crate::history::{Action, Operation, Outcome};
 
-/// Number of last operations that are displayed; those before them are only counted.
+/// Maximum number of operations that are displayed. Earlier operations are only counted.
 const SHOWN_MAX: usize = 24;
-/// Highest number of searches for a shorter part.
+/// Maximum number of searches for a shorter part.
 const TRIES_MAX: u32 = 400;
-/// Limit of configurations for each of them.
+/// Maximum number of configurations in each of these searches.
 const TRY_STEPS_MAX: u64 = 100_000;
 
 /// A part of a history that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The keys: one, or several that operations touched together.
+    /// The affected key, or several keys that operations touched together.
     pub keys: Vec<Bytes>,
-    /// The operations, in the order of their invocations.
+    /// The operations in invocation order.
     pub operations: Vec<Operation>,
-    /// The operation that the others cannot explain: the last one that returned.
+    /// The operation that the others cannot explain, which is the last to return.
     pub unexplained: Option<Operation>,
     /// Number of earlier operations on the same keys that are not needed for the violation.
-    pub left_out: usize,
+    pub omitted: usize,
 }
 
-/// Reduces a violated component.
+/// Reduces a component that is not linearizable.
 #[derive(Default)]
 struct Narrowing {
     tries: u32,
@@ -52,17 +52,18 @@ impl Violation {
             .filter_map(|operation| operation.returned)
             .collect();
         places.sort_unstable();
-        // The whole component is violated. Find the first return at which its prefix is.
+        // The whole component is not linearizable. Find the first return at which a prefix is not
+        // either.
         let violated = |place: u64| {
-            let beginning = beginning(component, place);
-            Search::new(&beginning, STEPS_MAX).run().0 == Verdict::Violated
+            let prefix = prefix(component, place);
+            Search::new(&prefix, STEPS_MAX).run().0 == Verdict::Violated
         };
         let first = places.partition_point(|place| !violated(*place));
         let last = places.get(first).or(places.last()).copied();
         let last = last.unwrap_or(u64::MAX);
-        let beginning = beginning(component, last);
+        let prefix = prefix(component, last);
         let mut narrowing = Narrowing::default();
-        let fewer_keys = narrowing.drop_keys(beginning.clone());
+        let fewer_keys = narrowing.drop_keys(prefix.clone());
         let on_keys = fewer_keys.operations.len();
         let narrow = narrowing.drop_operations(fewer_keys);
         let unexplained = narrow
@@ -71,7 +72,7 @@ impl Violation {
             .find(|operation| operation.returned == Some(last))
             .cloned();
         Violation {
-            left_out: on_keys - narrow.operations.len(),
+            omitted: on_keys - narrow.operations.len(),
             keys: narrow.keys,
             operations: narrow.operations,
             unexplained,
@@ -99,7 +100,7 @@ impl Narrowing {
         component
     }
 
-    /// Leaves out halves, quarters and so on of the operations that do not matter, then single ones.
+    /// Removes irrelevant operations in chunks of decreasing size, down to single operations.
     fn drop_operations(&mut self, mut component: Component) -> Component {
         let mut length = component.operations.len();
         while length > 0 {
@@ -125,7 +126,7 @@ impl Narrowing {
     }
 }
 
-/// The answers that can show the value of a write, by key.
+/// The responses that can reveal the value of a write, by key.
 #[derive(Default)]
 struct Seen {
     keys: BTreeMap<Bytes, SeenKey>,
@@ -133,13 +134,13 @@ struct Seen {
 
 #[derive(Default)]
 struct SeenKey {
-    /// Operations that depend on the value: place of the invocation, and that value; `None` if it could
-    /// be any.
+    /// The operations that depend on the key's value: the position of each invocation, and the
+    /// observed value, or `None` if it could be any value.
     observers: Vec<(u64, Option<Option<Bytes>>)>,
-    /// Known writes without a condition, in the order of their invocations: place of the invocation, and the
-    /// first return of this or any later one.
+    /// Completed unconditional writes, in invocation order: the position of each invocation, and
+    /// the earliest return of this or any later write.
     blind: Vec<(u64, u64)>,
-    /// True if there is an append.
+    /// Whether any operation appends to the key.
     appended: bool,
 }
 
@@ -152,7 +153,7 @@ impl Seen {
                 let shown = match (&touch.action, &touch.outcome) {
                     (_, Some(Outcome::Value(value))) => Some(value.clone()),
                     (_, Some(Outcome::Swapped { previous, .. })) => previous.clone(),
-                    // It may have succeeded.
+                    // A swap without a response may have succeeded.
                     (Action::CompareAndSwap { expected, .. }, _) => Some(expected.clone()),
                     (Action::Append(_), _) => {
                         key.appended = true;
@@ -179,7 +180,7 @@ impl Seen {
         seen
     }
 
-    /// False for a read-only operation, and for one whose writes no answer can show.
+    /// Returns whether the operation writes a value that some response could reveal.
     fn may_matter(&self, operation: &Operation) -> bool {
         operation.touches.iter().any(|touch| {
             let written = match (&touch.action, &touch.outcome) {
@@ -202,26 +203,29 @@ impl Seen {
 
 impl SeenKey {
     fn can_be_seen(&self, operation: &Operation, written: &Option<Bytes>) -> bool {
-        let over = operation.returned.unwrap_or(u64::MAX);
-        let behind = self.blind.partition_point(|(invoked, _)| *invoked < over);
-        let hidden = self.blind.get(behind).map_or(u64::MAX, |(_, first)| *first);
-        // Keep the write of a value that an answer shows, as an explanation for the reader.
+        let returned_at = operation.returned.unwrap_or(u64::MAX);
+        let after = self
+            .blind
+            .partition_point(|(invoked, _)| *invoked < returned_at);
+        let hidden = self.blind.get(after).map_or(u64::MAX, |(_, first)| *first);
+        // Keep a write whose value appears in a response, because it helps the reader of the
+        // report.
         let stays = written.as_ref().is_some_and(|written| !written.is_empty());
         self.observers.iter().any(|(invoked, value)| {
             *invoked != operation.invoked
-                // Otherwise another write lies between them in every order.
+                // If the observer starts later, another write separates the two in every order.
                 && (stays || *invoked < hidden)
                 && value.as_ref().is_none_or(|value| self.fits(value, written))
         })
     }
 
-    /// True if a value can result from the written one.
+    /// Returns whether `value` can result from the written value.
     fn fits(&self, value: &Option<Bytes>, written: &Option<Bytes>) -> bool {
         if !self.appended {
             return value == written;
         }
         let Some(written) = written.as_ref().filter(|written| !written.is_empty()) else {
-            // The value may have grown from an absent or empty one.
+            // Any value can result from appending to an absent or empty value.
             return true;
         };
         value
@@ -230,8 +234,8 @@ impl SeenKey {
     }
 }
 
-/// The component with the invocations and answers up to `place` only.
-fn beginning(component: &Component, place: u64) -> Component {
+/// Restricts a component to the invocations and responses up to position `place`.
+fn prefix(component: &Component, place: u64) -> Component {
     let operations = component
         .operations
         .iter()
@@ -270,8 +274,8 @@ impl fmt::Display for Violation {
             "{what} {} {are} not linearizable; shortest violating part:",
             keys.join(", ")
         )?;
-        if self.left_out > 0 {
-            writeln!(f, "  ({} irrelevant operations)", self.left_out)?;
+        if self.omitted > 0 {
+            writeln!(f, "  ({} irrelevant operations)", self.omitted)?;
         }
         let hidden = self.operations.len().saturating_sub(SHOWN_MAX);
         if hidden > 0 {

@@ -1,23 +1,26 @@
-//! The search for an order of a component's operations.
+//! Searches for a valid order of a component's operations.
 //!
-//! A configuration consists of the placed operations of known outcome, the resulting state (a value for each
-//! key), and the used operations of unknown outcome. The next operation must have been invoked before the
-//! first return of those not yet placed, and the state must fit its answer. The search is depth-first with
-//! backtracking, and tries no configuration twice.
+//! A configuration consists of the placed operations with known outcomes, the resulting state (a
+//! value for each key), and the operations with unknown outcomes that were used. The next operation
+//! must have been invoked before the earliest return of the unplaced operations, and its response
+//! must be consistent with the state. The search is depth-first with backtracking, and never tries
+//! a configuration twice.
 //!
-//! What keeps it short
-//! * A read-only operation (a read, a failed swap) that fits is placed at once and never moved: placing it
-//!   earlier does not restrict the others.
-//! * Operations of unknown outcome are tried last. They must change the state, and the next operation must
-//!   touch the same key: otherwise they can be placed later, or left out. Among equal ones, the first
-//!   invoked is used first.
-//! * No operation overwrites a value that is still to be read and that nothing can restore ([`Future`]).
-//! * If all writes of a key are appends, its value only grows. So until the longest value has been read,
-//!   every value is a prefix of it.
-//! * If a configuration fails, it also fails with more operations of unknown outcome used.
+//! These rules prune the search:
+//! * A read-only operation (a read or a failed swap) that matches the state is placed immediately
+//!   and never moved, because placing it early does not restrict other operations.
+//! * Operations with unknown outcomes are tried last. They must change the state, and the next
+//!   operation must touch the same key; otherwise they could be placed later or omitted. Identical
+//!   operations are used in invocation order.
+//! * No operation may overwrite a value that has yet to be read and cannot be restored
+//!   ([`Future`]).
+//! * If all writes of a key are appends, its value only grows. Until the longest value has been
+//!   read, every value must be a prefix of it.
+//! * If a configuration fails, it also fails when more operations with unknown outcomes have been
+//!   used.
 //!
-//! Invariant: the list of known operations holds invocations and returns in the order of places. Placed
-//! operations are unlinked, and linked again in reverse order.
+//! Invariant: the list of known operations holds their invocations and returns in event order.
+//! Placed operations are unlinked, and relinked in reverse order on backtracking.
 
 use std::collections::BTreeMap;
 
@@ -30,27 +33,27 @@ use super::future::Future;
 
 pub(super) struct Search {
     items: Vec<Item>,
-    /// Items of known outcome, in the order of their invocations.
+    /// Items with known outcomes, in invocation order.
     known: Vec<usize>,
-    /// Items of unknown outcome, in the same order.
+    /// Items with unknown outcomes, in invocation order.
     unknown: Vec<Unknown>,
-    /// By key: true if one unknown item may write the value that another one needs.
+    /// For each key, whether an unknown item may write a value that another unknown item needs.
     chained: Vec<bool>,
     list: List,
     values: Values,
     states: States,
     future: Future,
-    /// By key, if all its writes are appends: the read of the longest value.
+    /// For each append-only key, the read that returned the longest value.
     longest: Vec<Option<(usize, ValueId)>>,
     placed: Bits,
     placed_count: usize,
-    /// All known items below `low` are placed, and none from `high` on.
+    /// All known items below `low` are placed, and no item at or above `high` is.
     low: usize,
     high: usize,
-    /// Unknown items that are used, in ascending order.
+    /// The unknown items that have been used, in ascending order.
     used: Vec<usize>,
     state: StateId,
-    /// Unknown items placed since the last known one.
+    /// The unknown items placed since the last known item.
     run: Vec<usize>,
     frames: Vec<Frame>,
     seen: BTreeMap<Configuration, Vec<Vec<usize>>>,
@@ -60,16 +63,16 @@ pub(super) struct Search {
 
 struct Unknown {
     item: usize,
-    /// The last equal item before it.
+    /// The closest earlier item that is identical to this item.
     equal_before: Option<usize>,
 }
 
-/// A configuration without the used items of unknown outcome.
+/// A configuration, excluding the set of unknown items that were used.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     low: usize,
     state: StateId,
-    /// Placed items, from the word that contains `low`.
+    /// Bit set of the placed items, starting at the word that contains `low`.
     placed: Box<[u64]>,
     run: Box<[usize]>,
 }
@@ -81,7 +84,7 @@ struct Frame {
     low: usize,
     high: usize,
     run: Vec<usize>,
-    /// True if no other operation needs to be tried instead.
+    /// Whether the choice was forced, so that backtracking need not try an alternative.
     forced: bool,
 }
 
@@ -101,14 +104,15 @@ enum Cursor {
 enum Advanced {
     /// An operation was placed.
     Placed,
-    /// The candidate does not fit. Try this one next.
+    /// The candidate cannot be placed. The cursor points to the next candidate.
     Next(Cursor),
     /// No candidate is left.
     Exhausted,
 }
 
 impl Search {
-    /// A search over a component whose keys are absent at first, with a limit of configurations.
+    /// Creates a search over a component whose keys are initially absent. It tries at most
+    /// `steps_max` configurations.
     pub(super) fn new(component: &Component, steps_max: u64) -> Self {
         let keys = &component.keys;
         let mut values = Values::new();
@@ -148,7 +152,7 @@ impl Search {
         }
     }
 
-    /// The verdict, and the configurations that were tried.
+    /// Runs the search, and returns the verdict and the number of configurations tried.
     pub(super) fn run(mut self) -> (Verdict, u64) {
         let mut cursor = self.first_cursor();
         loop {
@@ -181,7 +185,8 @@ impl Search {
 
     fn try_known(&mut self, node: usize) -> Advanced {
         let Some(place) = self.list.invoked_at(node) else {
-            // A return, or the end: later invocations cannot be placed yet.
+            // The node is a return or the end of the list, so later invocations cannot be placed
+            // yet.
             return Advanced::Next(Cursor::Unknown { place: 0 });
         };
         let next = Advanced::Next(Cursor::Known {
@@ -243,7 +248,7 @@ impl Search {
         if let Some(last) = self.run.last() {
             let item = &self.items[number];
             let other = &self.items[self.unknown[*last].item];
-            // Neighbours that share no key are tried in one order only.
+            // Adjacent items that share no key are tried in only one order.
             if item.overwrites(other) || (place < *last && !item.shares_key_with(other)) {
                 return next;
             }
@@ -279,8 +284,9 @@ impl Search {
         Advanced::Placed
     }
 
-    /// True if each unknown item of the run shares a key with a later one or with this known item, which
-    /// must not overwrite the last. Otherwise an item of the run could be placed later, or left out.
+    /// Returns whether each unknown item in `run` shares a key with a later item or with this known
+    /// item, and the known item does not overwrite the last of them. Otherwise, an item in `run`
+    /// could be placed later or omitted.
     fn depends_on_run(&self, number: usize) -> bool {
         let Some(last) = self.run.last() else {
             return true;
@@ -299,7 +305,7 @@ impl Search {
         })
     }
 
-    /// True if some known candidate may need the value that an unknown item writes.
+    /// Returns whether some known candidate may need the value that an unknown item writes.
     fn can_help(&self, number: usize) -> bool {
         let item = &self.items[number];
         if item.steps.len() > 1 || item.steps.iter().any(|step| self.chained[step.key]) {
@@ -328,7 +334,8 @@ impl Search {
         false
     }
 
-    /// Takes an item and returns the state after it; `None` if it does not fit here.
+    /// Marks an item as placed and returns the resulting state, or returns `None` if the item
+    /// cannot be placed here.
     fn state_after(&mut self, number: usize) -> Option<StateId> {
         let mut state = self.states.get(self.state).to_vec();
         let mut changed: Vec<(usize, ValueId)> = Vec::new();
@@ -337,7 +344,7 @@ impl Search {
             let before = state[step.key];
             let after = self.values.after(before, &step)?;
             if after != before {
-                if self.leaves_longest_read(step.key, after) {
+                if self.diverges_from_longest_read(step.key, after) {
                     return None;
                 }
                 changed.push((step.key, before));
@@ -357,8 +364,9 @@ impl Search {
         Some(self.states.id_of(&state))
     }
 
-    /// True if a value cannot grow into the longest one, which is still to be read.
-    fn leaves_longest_read(&self, key: usize, value: ValueId) -> bool {
+    /// Returns whether appends can no longer extend a value to the longest value, which has yet to
+    /// be read.
+    fn diverges_from_longest_read(&self, key: usize, value: ValueId) -> bool {
         let Some((read, longest)) = self.longest[key] else {
             return false;
         };
@@ -367,11 +375,11 @@ impl Search {
         !self.placed.get(read) && value.is_some_and(|value| !longest.starts_with(value))
     }
 
-    /// Adds the configuration to those tried; false if it is known to fail.
+    /// Records the configuration as tried. Returns false if it is already known to fail.
     fn enter(&mut self, state: StateId, forced: bool) -> bool {
         self.steps += 1;
         if forced {
-            // It follows from the previous configuration without a choice.
+            // A forced configuration follows directly from the previous one, so it is not cached.
             return true;
         }
         let from = self.low / 64;
@@ -391,7 +399,8 @@ impl Search {
         true
     }
 
-    /// Undoes the last placed operation and returns the next candidate; `None` if all were tried.
+    /// Undoes the last placed operation and returns the next candidate, or `None` if all have been
+    /// tried.
     fn undo(&mut self) -> Option<Cursor> {
         loop {
             let frame = self.frames.pop()?;
@@ -438,7 +447,8 @@ fn unknown_of(items: &[Item]) -> Vec<Unknown> {
     unknown
 }
 
-/// Keys with an unknown item that sets them conditionally, or that touches other keys, too.
+/// Returns, for each key, whether it has an unknown item that is not a blind write or that also
+/// touches other keys.
 fn chained_keys(items: &[Item], unknown: &[Unknown], keys: usize) -> Vec<bool> {
     let mut chained = vec![false; keys];
     for Unknown { item, .. } in unknown {
@@ -450,8 +460,8 @@ fn chained_keys(items: &[Item], unknown: &[Unknown], keys: usize) -> Vec<bool> {
     chained
 }
 
-/// By key, if all its writes are appends: the position in `known` of the read of the longest value, and that
-/// value.
+/// Returns, for each append-only key, the position in `known` of the read that returned the longest
+/// value, and that value.
 fn longest_reads(
     items: &[Item],
     known: &[usize],
@@ -485,7 +495,7 @@ fn is_subset(some: &[usize], all: &[usize]) -> bool {
 const HEAD: usize = 0;
 const END: usize = 1;
 
-/// Invocations and returns of the known items that are not placed, doubly linked.
+/// A doubly linked list of the invocations and returns of the unplaced known items.
 struct List {
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -543,7 +553,7 @@ impl List {
         }
     }
 
-    /// Place of the first return in the list.
+    /// Returns the position of the first return in the list.
     fn first_return(&self) -> u64 {
         let mut node = self.next[HEAD];
         while node != END {
@@ -557,19 +567,19 @@ impl List {
 
     fn unlink(&mut self, place: usize) {
         for node in [self.invocation[place], self.response[place]] {
-            let (before, behind) = (self.previous[node], self.next[node]);
-            self.next[before] = behind;
-            self.previous[behind] = before;
+            let (before, after) = (self.previous[node], self.next[node]);
+            self.next[before] = after;
+            self.previous[after] = before;
         }
     }
 
     /// Undoes the latest `unlink`.
     fn relink(&mut self, place: usize) {
         for node in [self.response[place], self.invocation[place]] {
-            let (before, behind) = (self.previous[node], self.next[node]);
-            assert_eq!(self.next[before], behind, "nodes are linked out of order");
+            let (before, after) = (self.previous[node], self.next[node]);
+            assert_eq!(self.next[before], after, "nodes are linked out of order");
             self.next[before] = node;
-            self.previous[behind] = node;
+            self.previous[after] = node;
         }
     }
 }
@@ -595,7 +605,7 @@ impl Bits {
         }
     }
 
-    /// The words of a range.
+    /// Returns the 64-bit words in a range of word indexes.
     fn words(&self, from: usize, to: usize) -> &[u64] {
         let to = to.min(self.0.len());
         &self.0[from.min(to)..to]

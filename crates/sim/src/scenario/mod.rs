@@ -1,8 +1,8 @@
 //! Scenarios: whole runs described in a few lines, like the generic tests of the TinyKV course.
 //!
-//! A scenario has several rounds. In each round clients use keys of their own and shared keys while the
-//! chosen faults strike. Then everything is healed, and if the scenario says so, all stores lose power at
-//! once and restart. The checkers run at the end.
+//! A scenario has several rounds. In each round, clients use private and shared keys while the
+//! chosen faults are injected. Then all faults are healed and, if `crashes` is set, all stores lose
+//! power at once and restart. The final checks run after the last round.
 
 pub(crate) mod random;
 
@@ -19,7 +19,7 @@ use crate::cluster::options::ClusterOptions;
 use crate::faults::Faults;
 use crate::faults::kind::FaultKind;
 use crate::world::disk::Crash;
-use crate::world::network::Weather;
+use crate::world::network::NetworkConditions;
 
 /// Number of key prefixes under which all clients share keys.
 const SHARED_KEYS: usize = 4;
@@ -39,21 +39,22 @@ pub struct Scenario {
     pub clients: u64,
     /// The clients' operations.
     pub mix: Mix,
-    /// True: the clients are clerks, whose writes are executed exactly once.
+    /// Whether the clients are clerks, whose writes are executed exactly once.
     pub clerks: bool,
-    /// True: messages are lost, duplicated, delayed and reordered; requests and answers are lost.
+    /// Whether Raft messages are dropped, duplicated, delayed and reordered, and client requests
+    /// and responses are dropped.
     pub unreliable: bool,
-    /// True: the network is partitioned into two groups again and again.
+    /// Whether the network is repeatedly partitioned into two groups.
     pub partitions: bool,
-    /// True: after each round all stores lose power at once and restart.
+    /// Whether all stores lose power at once and restart after each round.
     pub crashes: bool,
-    /// Further faults during the rounds.
+    /// Additional faults to inject during the rounds.
     pub faults: Vec<FaultKind>,
     /// Settings of the stores.
     pub store: StoreOptions,
-    /// Share of reads that go to any replica.
+    /// Fraction of reads that are sent to a random replica.
     pub replica_reads: f64,
-    /// Share of attempts that clients cancel.
+    /// Fraction of attempts that clients cancel.
     pub cancelled: f64,
     /// Number of rounds.
     pub rounds: u32,
@@ -62,7 +63,8 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Five stores, five clients, three rounds of two seconds, no faults.
+    /// Creates a scenario with five stores, five clients, three rounds of two seconds, and no
+    /// faults.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Scenario {
@@ -84,20 +86,20 @@ impl Scenario {
         }
     }
 
-    /// Plays all rounds and runs the checks.
+    /// Runs all rounds and the final checks.
     ///
     /// # Errors
-    /// All violations.
+    /// Returns all violations.
     pub fn run(&self) -> Result<RunReport, Vec<Violation>> {
-        self.play().finish()
+        self.run_rounds().finish()
     }
 
-    /// As [`Self::run`], for tests.
+    /// Like [`Self::run`], but expects no violations.
     ///
     /// # Panics
-    /// If there is a violation, or hardly any progress. The message names the seed.
+    /// If there is a violation, or almost no progress. The message includes the seed.
     pub fn run_clean(&self) -> RunReport {
-        let report = self.play().finish_clean();
+        let report = self.run_rounds().finish_clean();
         assert!(
             report.acknowledged >= self.clients * u64::from(self.rounds),
             "seed {}: only {} operations were acknowledged",
@@ -107,15 +109,15 @@ impl Scenario {
         report
     }
 
-    /// Plays all rounds, without the final checks.
+    /// Runs all rounds, without the final checks.
     #[must_use]
-    pub fn play(&self) -> Cluster {
-        self.play_with(|cluster| cluster.run_for(self.round))
+    pub fn run_rounds(&self) -> Cluster {
+        self.run_rounds_with(|cluster| cluster.run_for(self.round))
     }
 
-    /// As [`Self::play`], with `act` running the cluster in each round.
+    /// Like [`Self::run_rounds`], but calls `act` to drive the cluster in each round.
     #[must_use]
-    pub fn play_with(&self, mut act: impl FnMut(&mut Cluster)) -> Cluster {
+    pub fn run_rounds_with(&self, mut act: impl FnMut(&mut Cluster)) -> Cluster {
         let mut cluster = Cluster::new(self.options());
         let spread = spread_keys(&cluster, SHARED_KEYS.max(self.regions as usize / 2));
         for round in 0..self.rounds {
@@ -128,7 +130,9 @@ impl Scenario {
                 }
             }
             if self.unreliable {
-                cluster.network.set_weather(Weather::unreliable());
+                cluster
+                    .network
+                    .set_conditions(NetworkConditions::unreliable());
                 cluster.options.client_loss = 0.05;
             }
             self.start_faults(&mut cluster);
@@ -151,7 +155,8 @@ impl Scenario {
         }
     }
 
-    /// Groups of the client's own keys and of shared keys, each in one region.
+    /// Builds a client's workload from groups of private and shared keys. Each group lies in one
+    /// region.
     fn workload(&self, spread: &[Bytes], client: u64, round: u32) -> Workload {
         let mut groups: Vec<Vec<Bytes>> = Vec::new();
         for (place, start) in spread.iter().enumerate() {
@@ -181,7 +186,7 @@ impl Scenario {
         }
     }
 
-    /// All stores lose power at once, and restart half a second later.
+    /// Cuts the power of all stores at once, and restarts them half a second later.
     fn restart_all(&self, cluster: &mut Cluster) {
         for id in cluster.store_ids() {
             cluster.crash_store(id, Crash::Power);
@@ -197,7 +202,7 @@ pub(crate) fn suffixed(start: &Bytes, suffix: &str) -> Bytes {
     [start, suffix.as_bytes()].concat().into()
 }
 
-/// Up to `count` prefixes of keys, each in a different region.
+/// Returns up to `count` key prefixes, each in a different region.
 pub(crate) fn spread_keys(cluster: &Cluster, count: usize) -> Vec<Bytes> {
     let mut prefixes: Vec<Bytes> = Vec::new();
     let mut seen = std::collections::BTreeSet::new();

@@ -1,7 +1,7 @@
 //! Random scenarios: the seed decides the number of stores, the faults and the settings.
 //!
-//! A failing seed can be repeated only as long as it draws the same scenario, so any change here changes
-//! the meaning of all seeds.
+//! A failing seed is reproducible only while it produces the same scenario, so any change here
+//! changes the meaning of all seeds.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::faults::kind::FaultKind;
 use crate::scenario::Scenario;
 
 impl Scenario {
-    /// The scenario of a seed.
+    /// Draws the scenario for a seed.
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -58,8 +58,8 @@ impl Scenario {
         }
     }
 
-    /// As [`Scenario::drawn`], with logs of a few entries and stores that crash often, so that they need
-    /// snapshots. In half of the scenarios the clients are clerks.
+    /// Like [`Scenario::drawn`], but with very short logs and frequent crashes, so that stores need
+    /// snapshots. In half of the scenarios, the clients are clerks.
     #[must_use]
     pub fn drawn_with_snapshots(seed: u64) -> Self {
         let mut scenario = Scenario::drawn(seed);
@@ -83,7 +83,7 @@ impl Scenario {
     }
 }
 
-/// Logs so short that runs of a few seconds compact them and need snapshots.
+/// Draws log limits so low that even a run of a few seconds compacts logs and needs snapshots.
 fn short_log(rng: &mut ChaCha8Rng, store: StoreOptions) -> StoreOptions {
     if rng.random_bool(0.2) {
         return store;
@@ -100,7 +100,7 @@ fn short_log(rng: &mut ChaCha8Rng, store: StoreOptions) -> StoreOptions {
     }
 }
 
-/// Limits so low that every queue and batch is full at times.
+/// Draws limits so low that every queue and batch fills up at times.
 fn tight(rng: &mut ChaCha8Rng) -> StoreOptions {
     StoreOptions {
         raft_shards: rng.random_range(1..4),

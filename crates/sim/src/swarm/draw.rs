@@ -1,10 +1,10 @@
-//! Draws the plan of a seed.
+//! Draws the plan for a seed.
 //!
-//! Small clusters are drawn more often than large ones: a run of seven stores with forty regions takes as
-//! long as ten runs of three stores with six regions, and finds no more.
+//! Small clusters are drawn more often than large ones. A run of seven stores with forty regions
+//! takes as long as ten runs of three stores with six regions, and finds no more bugs.
 //!
-//! A failing seed can be repeated only as long as it draws the same plan. So any change here changes the
-//! meaning of all seeds, and the hashes in `tests/clusters/trace_hashes.rs`.
+//! A failing seed is reproducible only while it produces the same plan. Any change here therefore
+//! changes the meaning of all seeds, and the hashes in `tests/clusters/trace_hashes.rs`.
 
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ use super::{Clients, PLAN_VERSION, Plan, SNAPSHOT_KEEP_MS, Settings};
 use crate::clients::workload::Mix;
 use crate::faults::kind::{FaultKind, Strike};
 
-/// Time during which clients work. With the final checks a run takes thirty simulated seconds.
+/// How long the clients run. Including the final checks, a run takes thirty simulated seconds.
 const LENGTH_MS: u64 = 28_000;
-/// Longest time between two faults.
+/// Maximum time between two faults.
 const STRIKE_GAP_MS_MAX: u64 = 5_000;
-/// Highest number of splits in a run: each adds up to three regions, which slow the run down.
+/// Maximum number of splits in a run. Each adds up to three regions, which slows the run down.
 const SPLITS_MAX: usize = 12;
 
 impl Plan {
-    /// The plan of a seed.
+    /// Draws the plan for a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        // The run itself uses the plain seed for its generator.
+        // Scramble the seed, because the run's own generator uses it unchanged.
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5354_5241_5441_4b56);
         let stores = *[3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7]
             .choose(&mut rng)
@@ -48,7 +48,7 @@ impl Plan {
         let mix = draw_mix(&mut rng);
         let mut strikes = draw_strikes(&mut rng);
         strikes.extend(draw_splits(seed));
-        // The scheduler would undo random changes of members.
+        // The scheduler would undo random membership changes.
         if strikes
             .iter()
             .all(|strike| strike.kind != FaultKind::MovePeers)
@@ -71,7 +71,7 @@ impl Plan {
         }
     }
 
-    /// The settings of the plan's stores.
+    /// Returns the settings of the plan's stores.
     pub(super) fn store_options(&self) -> StoreOptions {
         let settings = &self.settings;
         let ms = Duration::from_millis;
@@ -91,7 +91,8 @@ impl Plan {
             snapshot_gc_interval: ms(2_000),
             session_ttl: ms(settings.session_ttl_ms),
             max_sessions_per_region: settings.max_sessions_per_region,
-            // A peer that was removed while its store was down asks whether it still belongs to the region.
+            // After this time, a peer that was removed while its store was down asks whether it
+            // still belongs to the region.
             peer_stale_time: ms(2_000),
             ..defaults
         };
@@ -103,7 +104,7 @@ impl Plan {
     }
 }
 
-/// Limits so low that every queue and batch is full at times.
+/// Draws limits so low that every queue and batch fills up at times.
 fn tight(store: StoreOptions, seed: u64) -> StoreOptions {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     StoreOptions {
@@ -123,7 +124,7 @@ fn tight(store: StoreOptions, seed: u64) -> StoreOptions {
 }
 
 fn draw_settings(rng: &mut ChaCha8Rng) -> Settings {
-    // Logs so short that runs of seconds compact them and need snapshots.
+    // With short logs, even a run of a few seconds compacts logs and needs snapshots.
     let short = rng.random_bool(0.7);
     let limit = |rng: &mut ChaCha8Rng, short_range, long| {
         if short {
@@ -151,7 +152,8 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> Settings {
 fn draw_clients(rng: &mut ChaCha8Rng, regions: u32) -> Clients {
     let clerks = rng.random_range(0..=3);
     let plain = rng.random_range(3 - clerks.min(2)..=4);
-    // Fewer clients make shorter pauses, so that the number of operations stays about the same.
+    // With fewer clients, pauses are shorter, so that the number of operations stays about the
+    // same.
     let pause_ms_max = 10 * (clerks + plain);
     let share = |rng: &mut ChaCha8Rng, often: f64, most: u32| {
         if rng.random_bool(often) {
@@ -190,7 +192,7 @@ fn draw_mix(rng: &mut ChaCha8Rng) -> Mix {
     }
 }
 
-/// Splits are drawn for some seeds, independently of all other faults.
+/// Draws splits for some seeds, independently of all other faults.
 fn draw_splits(seed: u64) -> Vec<Strike> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5350_4c49_5453);
     let mut strikes = Vec::new();
@@ -210,7 +212,7 @@ fn draw_splits(seed: u64) -> Vec<Strike> {
     strikes
 }
 
-/// Joins and drains, and sometimes the permanent loss of a store among them.
+/// Draws joins and drains of stores, sometimes mixed with the permanent loss of a store.
 fn draw_store_changes(seed: u64) -> Vec<Strike> {
     use FaultKind::{Drain, Join, Wipe};
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5354_4f52_4553);
@@ -234,10 +236,10 @@ fn draw_store_changes(seed: u64) -> Vec<Strike> {
 fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {
     // Each kind is listed as often as its weight.
     let mut weighted: Vec<FaultKind> = Vec::new();
-    for kind in FaultKind::ALL.into_iter().chain(FaultKind::FURTHER) {
+    for kind in FaultKind::ALL.into_iter().chain(FaultKind::EXTENDED) {
         if rng.random_bool(0.5) {
             let often = match kind {
-                // Has an effect only while snapshots are sent.
+                // This fault has an effect only while snapshots are being sent.
                 FaultKind::BrokenStreams => 3,
                 _ => 1,
             };
@@ -264,7 +266,8 @@ fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {
         });
     }
     match rng.random_range(0..8) {
-        // Never together with changes of members, as a new member on a wiped store would never answer.
+        // A wipe is never combined with membership changes, because a new member on a wiped store
+        // would never respond.
         0 => strikes.push(Strike {
             at_ms: rng.random_range(1_000..LENGTH_MS),
             kind: FaultKind::Wipe,

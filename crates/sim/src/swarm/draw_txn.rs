@@ -1,8 +1,8 @@
-//! Draws the plan of a transactional seed: the cluster and faults of a raw seed, for a shorter time, with more splits
-//! and leader transfers.
+//! Draws a transactional plan for a seed. It has the cluster and faults of the raw plan, but is
+//! shorter and has more splits and leader transfers.
 //!
-//! Clients contend for a few keys, and locks and versions expire within about a second, so that a short run meets
-//! conflicts, abandoned locks and several rounds of garbage collection.
+//! Clients contend for a few keys, and locks and versions expire within about a second, so that
+//! even a short run encounters conflicts, abandoned locks and several rounds of garbage collection.
 
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -12,9 +12,9 @@ use super::{Clients, LARGE, Plan};
 use crate::faults::kind::{FaultKind, Strike};
 use crate::txn::{TikvBehaviors, TxnSettings, TxnWorkload};
 
-/// Time during which clients work.
+/// How long the clients run.
 const LENGTH_MS: u64 = 8_000;
-/// Time in which a new cluster elects its leaders.
+/// Time allowed for a new cluster to elect its leaders.
 const START_MS: u64 = 300;
 
 fn one_of<T: Copy>(rng: &mut ChaCha8Rng, choices: &[T]) -> T {
@@ -22,7 +22,7 @@ fn one_of<T: Copy>(rng: &mut ChaCha8Rng, choices: &[T]) -> T {
 }
 
 impl Plan {
-    /// The plan of a seed of the transactional family.
+    /// Draws the transactional plan for a seed.
     #[must_use]
     pub fn draw_txn(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x0054_584e);
@@ -36,18 +36,20 @@ impl Plan {
         let mut txn = draw_settings(&mut rng);
         let splits = rng.random_range(1..=6);
         let transfers = one_of(&mut rng, &[0, 3, 10, 25]);
-        // Slow readers delay a quarter of all commands, so few transactions would commit.
+        // Use slow readers rarely: they delay a quarter of all commands, so few transactions
+        // commit.
         plan.settings.slow_readers &= rng.random_ratio(1, 4);
-        // Half of the seeds widen one race, which needs several rare delays at once. They have fewer other faults, so
-        // that transactions still commit.
+        // Half of the seeds target one specific race, which needs several rare delays at once.
+        // These seeds have fewer other faults, so that transactions still commit.
         let race = rng.random_range(0..8);
         if race < 4 {
             plan.strikes.retain(|_| rng.random_ratio(1, 3));
         }
         match race {
-            // A leader returns while a command of its earlier term is still being computed.
+            // A store regains leadership while a command from its earlier term is still being
+            // computed.
             0 => txn.stalled_permille = 25,
-            // Callers give up while their entries are in flight.
+            // Callers time out while their entries are in flight.
             1 => (txn.slow_syncs, plan.clients.short_deadlines_percent) = (true, 40),
             // The safe point passes transactions whose locks are in flight.
             2 => {
@@ -116,7 +118,8 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
     }
 }
 
-/// Half of the seeds have only the production client's behavior: the others remove locks early, which hides some races.
+/// Draws the TiKV client behaviors. Half of the seeds use none, because these behaviors remove
+/// locks early, which hides some races.
 fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
     if rng.random() {
         return TikvBehaviors::default();
@@ -125,7 +128,8 @@ fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
         rolls_back_unknown: rng.random(),
         resolves_regions: rng.random(),
         abandons_waits: rng.random(),
-        // It applies only to pessimistic transactions of one workload.
+        // This behavior is enabled more often, because it applies only to pessimistic transactions
+        // of one workload.
         writes_unlocked: rng.random_ratio(3, 4),
         collects_garbage: rng.random(),
     }

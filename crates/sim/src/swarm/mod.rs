@@ -1,31 +1,32 @@
 //! The default swarm: random clusters, workloads and faults, each drawn from one seed.
 //!
-//! Draw    [`Plan::draw`] makes a plan from a seed: the size of the cluster, the settings of its stores,
-//!         the workload of its clients, and a list of faults, each with a time, a kind and a seed of its
-//!         own. A plan is data: it can be saved, shortened and repeated. [`Plan::draw_txn`] draws a
-//!         plan whose clients run transactions.
-//! Play    [`Plan::run`] plays a plan, heals all faults, and runs all checks
-//!         ([`Cluster::finish`](crate::Cluster::finish)).
-//! Count   Each run counts the rare situations that it has reached ([`Counters`](crate::Counters)).
-//! Shrink  [`shrink`] searches for the fewest faults with which a plan still fails.
-//! Trace   [`trace_file`] writes all events of a run, and compares two runs.
+//! * [`Plan::draw`] generates a plan from a seed: the size of the cluster, the settings of its
+//!   stores, the workload of its clients, and a list of faults, each with its own time, kind and
+//!   seed. A plan is plain data, so it can be saved, shrunk and replayed. [`Plan::draw_txn`]
+//!   generates a plan whose clients run transactions.
+//! * [`Plan::run`] runs a plan, heals all faults, and runs all checks
+//!   ([`Cluster::finish`](crate::Cluster::finish)).
+//! * Each run counts the rare situations that it has reached ([`Counters`](crate::Counters)).
+//! * [`shrink`] searches for the fewest faults with which a plan still fails.
+//! * [`trace_file`] writes all events of a run, and compares two runs.
 //!
-//! Why a swarm (Groce et al., "Swarm testing", 2012): with all kinds of fault at once a run makes hardly
-//! any progress, and one kind hides the effects of another. Each seed leaves out about half of the kinds.
+//! Each seed omits about half of the kinds of fault (Groce et al., "Swarm testing", 2012). With all
+//! kinds enabled at once, a run would make almost no progress, and one kind would hide the effects
+//! of another.
 //!
-//! Invariant: a plan alone decides what happens in its run.
+//! Invariant: a run depends only on its plan.
 
 use std::ops::RangeInclusive;
 
 mod draw;
 mod draw_txn;
-mod play;
+mod run;
 mod shrink;
 pub mod trace_file;
 
 use serde::{Deserialize, Serialize};
 
-pub use play::Failure;
+pub use run::Failure;
 pub use shrink::{Shrunk, shrink};
 
 use crate::clients::workload::Mix;
@@ -36,40 +37,41 @@ use crate::txn::TxnSettings;
 pub const PLAN_VERSION: u32 = 1;
 
 const HOUR_MS: u64 = 3_600_000;
-/// Highest number of clients, clerks included.
+/// Maximum number of clients, including clerks.
 const CLIENTS_MAX: u64 = 64;
-/// Highest number of faults: one a millisecond for ten seconds, or thirty a second for five minutes.
+/// Maximum number of faults: one per millisecond for ten seconds, or thirty per second for five
+/// minutes.
 const STRIKES_MAX: u64 = 10_000;
-/// Limit in bytes or entries that no log reaches.
+/// A byte or entry limit so high that no log reaches it.
 const LARGE: u64 = 1 << 40;
 /// How long stores keep snapshot files, in milliseconds.
 const SNAPSHOT_KEEP_MS: u64 = 20_000;
 
-/// Everything that decides a run.
+/// All inputs that determine a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     /// Version of the format.
     pub version: u32,
-    /// Seed of all random choices that the other fields leave open.
+    /// Seed of all random choices that the other fields do not determine.
     pub seed: u64,
-    /// Stores, 3 to 7.
+    /// Number of stores, 3 to 7.
     pub stores: u64,
-    /// User regions, 6 to 40.
+    /// Number of user regions, 6 to 40.
     pub regions: u32,
-    /// Replicas of a user region, 3 or 5.
+    /// Number of replicas of a user region, 3 or 5.
     pub replicas: u32,
-    /// Time during which clients work and faults strike, in simulated milliseconds.
+    /// How long the clients run and faults are injected, in simulated milliseconds.
     pub length_ms: u64,
     /// Settings of the stores.
     pub settings: Settings,
-    /// The clients.
+    /// The number and behavior of the clients.
     pub clients: Clients,
-    /// Their operations.
+    /// Weights of the clients' operations.
     pub mix: Mix,
-    /// Faults in the order of their times.
+    /// The faults, sorted by time.
     pub strikes: Vec<Strike>,
-    /// With these, the clients run transactions instead of the operations of `mix`.
+    /// If set, the clients run transactions instead of the operations of `mix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub txn: Option<TxnSettings>,
 }
@@ -78,29 +80,29 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// Raft shards.
+    /// Number of Raft shards.
     pub raft_shards: usize,
-    /// Apply shards.
+    /// Number of apply shards.
     pub apply_shards: usize,
-    /// Highest drift between two monotonic clocks, which the lease tolerates.
+    /// Maximum drift between two monotonic clocks that the lease tolerates.
     pub max_clock_drift_percent: u32,
     /// How often a leader checks the length of its log, in milliseconds.
     pub log_gc_tick_ms: u64,
-    /// Highest number of log entries.
+    /// Maximum number of log entries.
     pub log_gc_count_limit: u64,
-    /// Highest number of log bytes.
+    /// Maximum log size in bytes.
     pub log_gc_size_limit: u64,
-    /// Lowest number of entries that a compaction deletes.
+    /// Minimum number of entries that a compaction deletes.
     pub log_gc_threshold: u64,
     /// Timeout for sending a snapshot, in milliseconds.
     pub snapshot_send_timeout_ms: u64,
-    /// Lifetime of a session by the region's clock, in milliseconds.
+    /// TTL of a session on the region clock, in milliseconds.
     pub session_ttl_ms: u64,
-    /// Highest number of sessions in a region.
+    /// Maximum number of sessions in a region.
     pub max_sessions_per_region: u32,
-    /// True: queues and batches so small that they are full at times.
+    /// Whether queues and batches are so small that they fill up at times.
     pub tight: bool,
-    /// True: reads without a lease may wait hundreds of milliseconds for a reader.
+    /// Whether reads without a lease may wait hundreds of milliseconds for a reader.
     pub slow_readers: bool,
 }
 
@@ -108,45 +110,46 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Clients {
-    /// Number of clients without sessions, each of whose attempts is an operation of its own.
+    /// Number of clients without sessions. Each of their attempts is a separate operation.
     pub plain: u64,
     /// Number of clients whose writes are executed exactly once, in sessions.
     pub clerks: u64,
-    /// Longest pause between two operations of a client, in milliseconds.
+    /// Maximum pause between two operations of a client, in milliseconds.
     pub pause_ms_max: u64,
-    /// Number of groups of keys. Each lies in one region, and all clients share them.
+    /// Number of key groups. Each group lies in one region and is shared by all clients.
     pub groups: usize,
     /// Number of keys in a group.
     pub group_keys: usize,
-    /// Share of reads that go to any replica, in percent.
+    /// Percentage of reads that are sent to a random replica.
     pub replica_reads_percent: u32,
-    /// Share of attempts that clients cancel within milliseconds, in percent.
+    /// Percentage of attempts that clients cancel within a few milliseconds.
     pub cancelled_percent: u32,
-    /// Share of requests with a deadline of a few milliseconds, in percent.
+    /// Percentage of requests that have a deadline of a few milliseconds.
     pub short_deadlines_percent: u32,
-    /// Highest number of operations of all clients together; `None`: limited by the length only.
+    /// Maximum total number of operations of all clients, or `None` if only the length limits the
+    /// run.
     pub operations_max: Option<u64>,
 }
 
 /// Why a plan is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    /// Not the JSON of a plan.
+    /// The text is not a valid JSON plan.
     #[error("this is not a plan: {0}")]
     Form(String),
-    /// A plan of another version.
+    /// The plan has an unsupported version.
     #[error("the plan has version {found}; this binary supports version {PLAN_VERSION}")]
     Version {
         /// The version of the plan.
         found: u64,
     },
-    /// Numbers out of bounds.
+    /// A number is out of bounds.
     #[error("invalid plan: {0}")]
     Numbers(String),
 }
 
 impl Plan {
-    /// The kinds of fault in this plan, each once.
+    /// Returns the distinct kinds of fault in this plan.
     #[must_use]
     pub fn kinds(&self) -> Vec<FaultKind> {
         let mut kinds: Vec<FaultKind> = self.strikes.iter().map(|strike| strike.kind).collect();
@@ -155,7 +158,7 @@ impl Plan {
         kinds
     }
 
-    /// True if members of regions change.
+    /// Returns whether the plan includes random membership changes.
     #[must_use]
     pub fn changes_members(&self) -> bool {
         self.strikes
@@ -163,13 +166,13 @@ impl Plan {
             .any(|strike| strike.kind == FaultKind::MovePeers)
     }
 
-    /// The plan as one line of JSON.
+    /// Serializes the plan as one line of JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_else(|error| panic!("a plan is plain data: {error}"))
     }
 
-    /// Reads a plan that [`Plan::to_json`] has written.
+    /// Parses a plan that [`Plan::to_json`] has written.
     ///
     /// # Errors
     /// See [`PlanError`].
@@ -189,7 +192,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Checks all numbers.
+    /// Validates the plan's numbers and their combinations.
     fn check(&self) -> Result<(), String> {
         for (name, value, bounds) in self.numbers() {
             if !bounds.contains(&value) {
@@ -209,7 +212,7 @@ impl Plan {
                 "clients must number 1 to 64, including clerks",
             ),
             (
-                self.mix.is_possible(),
+                self.mix.is_valid(),
                 "the mix must contain operations, with weights of at most 1000",
             ),
             (
@@ -231,8 +234,9 @@ impl Plan {
         self.store_options().check()
     }
 
-    /// All numbers with their bounds, except for seeds, weights and times of faults. The bounds keep
-    /// clusters small enough for one thread, and times and their sums far from an overflow.
+    /// Returns all numeric fields with their bounds, except seeds, weights and fault times. The
+    /// bounds keep clusters small enough for one thread, and keep times and their sums from
+    /// overflowing.
     fn numbers(&self) -> Vec<(&'static str, u64, RangeInclusive<u64>)> {
         let (settings, clients) = (&self.settings, &self.clients);
         let count = |number: usize| number as u64;
@@ -322,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_read_as_it_was_written() {
+    fn plan_round_trips_through_json() {
         for seed in 0..200 {
             for plan in [Plan::draw(seed), Plan::draw_txn(seed)] {
                 assert_eq!(plan.check(), Ok(()), "seed {seed}");
@@ -332,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_of_another_version_or_form_are_refused() {
+    fn plan_with_a_wrong_version_or_format_is_refused() {
         let line = Plan::draw(1).to_json();
         let other = line.replacen("\"version\":1", "\"version\":7", 1);
         assert_eq!(
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_numbers_out_of_bounds_are_refused_by_name() {
+    fn bad_input_out_of_bounds_number_is_refused_with_its_field_name() {
         let whole: serde_json::Value =
             serde_json::from_str(&Plan::draw(1).to_json()).expect("a plan");
         let refused = |place: &str, value: serde_json::Value| {
@@ -367,7 +371,7 @@ mod tests {
                 .and_then(|part| part.as_object())
                 .expect("one")
             {
-                // The version has an error of its own, and every seed is one.
+                // The version has its own error, and every number is a valid seed.
                 if !(value.is_number() || name == "operations_max")
                     || name == "seed"
                     || name == "version"
@@ -376,7 +380,7 @@ mod tests {
                 }
                 seen += 1;
                 for large in [u64::MAX, u64::from(u32::MAX)] {
-                    // Limits of logs in bytes and entries may be large.
+                    // The byte and entry limits of logs may be this large.
                     if name.starts_with("log_gc") && name != "log_gc_tick_ms" && large < u64::MAX {
                         continue;
                     }
@@ -392,7 +396,7 @@ mod tests {
             refused("/settings/raft_shards", 100_000_000.into()),
             "invalid plan: raft_shards is 100000000, but must be 1 to 16"
         );
-        // Their sum is 1 when it wraps around.
+        // The sum of the two counts wraps around to 1.
         let mut plan = Plan::draw(1);
         (plan.clients.plain, plan.clients.clerks) = (u64::MAX, 2);
         assert!(plan.check().is_err());
@@ -420,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn every_size_and_every_kind_of_fault_is_drawn() {
+    fn plans_cover_every_cluster_size_and_fault_kind() {
         let plans: Vec<Plan> = (0..10_000).map(Plan::draw).collect();
         for stores in 3..=7 {
             assert!(plans.iter().any(|plan| plan.stores == stores), "{stores}");
@@ -434,7 +438,7 @@ mod tests {
         let further = [FaultKind::Wipe, FaultKind::MovePeers, FaultKind::Split];
         for kind in FaultKind::ALL
             .into_iter()
-            .chain(FaultKind::FURTHER)
+            .chain(FaultKind::EXTENDED)
             .chain(further)
         {
             assert!(

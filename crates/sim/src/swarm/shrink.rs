@@ -1,10 +1,12 @@
 //! Searches for the fewest faults with which a plan still fails.
 //!
-//! It leaves out whole kinds of fault, then halves of the remaining faults, quarters, and so on down to
-//! single ones (Zeller's ddmin without the test of subsets), and then halves the length of the run. Every
-//! smaller plan that still fails replaces the one before. The number of runs is limited.
+//! The search removes whole kinds of fault, then halves of the remaining faults, then quarters, and
+//! so on down to single faults (Zeller's ddmin without the subset test). It then halves the length
+//! of the run. Every smaller plan that still fails replaces the previous plan. The number of runs
+//! is limited.
 //!
-//! A smaller plan may fail with another violation. That is a bug as well, and easier to read.
+//! A smaller plan may fail with a different violation. That is also a bug, and is easier to
+//! analyze.
 
 use super::{Failure, Plan};
 use crate::faults::kind::Strike;
@@ -38,7 +40,7 @@ fn shrink_by(
     search.drop_kinds();
     search.drop_parts();
     search.shorten();
-    // Some faults may have been needed only in the longer run.
+    // Try again, because some faults may have been needed only in the longer run.
     search.drop_parts();
     Shrunk {
         failure: search.best,
@@ -54,7 +56,7 @@ struct Search<R> {
 }
 
 impl<R: FnMut(&Plan) -> Option<Box<Failure>>> Search<R> {
-    /// Plays a plan. If it fails, it becomes the best one, and the result is true.
+    /// Runs a plan and returns whether it fails. A failing plan becomes the new best plan.
     fn try_plan(&mut self, plan: &Plan) -> bool {
         if self.runs >= self.runs_max {
             return false;
@@ -93,7 +95,7 @@ impl<R: FnMut(&Plan) -> Option<Box<Failure>>> Search<R> {
                 let mut strikes = self.best.plan.strikes.clone();
                 let end = (start + size).min(strikes.len());
                 strikes.drain(start..end);
-                // After a part was removed, the next one begins at the same place.
+                // After a part is removed, the next part starts at the same index.
                 if !self.try_strikes(strikes) {
                     start += size;
                 }
@@ -131,7 +133,7 @@ mod tests {
     fn failing(plan: &Plan) -> Box<Failure> {
         Box::new(Failure {
             plan: plan.clone(),
-            violations: vec![Violation::NoProgress("made up".to_owned())],
+            violations: vec![Violation::NoProgress("synthetic".to_owned())],
             trace: Trace::new(),
             counters: Counters::default(),
             txn_counters: None,
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn shrinking_leaves_the_faults_that_matter() {
+    fn shrinking_keeps_only_the_faults_that_cause_the_failure() {
         let plan = plan_of(&[
             FaultKind::Kill,
             FaultKind::Partition,
@@ -163,7 +165,7 @@ mod tests {
             FaultKind::PowerCut,
             FaultKind::Kill,
         ]);
-        // Fails whenever the second partition and the second power cut are there.
+        // The run fails whenever the plan contains the second partition and the second power cut.
         let needs = |plan: &Plan| {
             let has = |salt| plan.strikes.iter().any(|strike| strike.salt == salt);
             (has(3) && has(5)).then(|| failing(plan))
@@ -173,13 +175,13 @@ mod tests {
         assert_eq!(left, [3, 5]);
         assert_eq!(
             shrunk.failure.plan.length_ms, 7_000,
-            "half the length, twice"
+            "the length is halved twice"
         );
         assert!(shrunk.runs < 40, "{} runs", shrunk.runs);
     }
 
     #[test]
-    fn shrinking_ends_at_its_limit() {
+    fn shrinking_stops_at_its_run_limit() {
         let plan = plan_of(&[FaultKind::Kill; 20]);
         let shrunk = shrink_by(failing(&plan), 5, |_| None);
         assert_eq!(shrunk.runs, 5);

@@ -1,10 +1,10 @@
 //! Trace files: the events of a run as text, to compare two runs.
 //!
-//! The first line names format and version, and the second one is the plan as JSON. One line for each
-//! event follows, and a closing line with their number and hash. The plan alone decides the run. So a
-//! program can repeat the run of a file and compare: the first line that differs shows where the program,
-//! or the machine, behaves differently. A file without a closing line, or with another number of events
-//! than it says, is refused.
+//! The first line holds the format and version, and the second line holds the plan as JSON. Then
+//! there is one line per event, and a closing line with the event count and hash. A run depends
+//! only on its plan, so a binary can replay a file and compare the events. The first line that
+//! differs shows where the binary or the machine behaves differently. A file is refused if its
+//! closing line is missing or states the wrong number of events.
 
 use std::fmt::Write as _;
 
@@ -13,16 +13,16 @@ use crate::world::trace::Trace;
 
 /// Version of the format. Traces of other versions are refused.
 pub const TRACE_VERSION: u32 = 1;
-/// Beginning of the first line.
+/// Prefix of the first line.
 const MARK: &str = "strata sim trace, version ";
 
 /// Why a trace is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TraceError {
-    /// The first line is not that of a trace.
+    /// The first line is not a trace header.
     #[error("this is not a trace of `strata sim`")]
     Form,
-    /// A trace of another version.
+    /// The trace has an unsupported version.
     #[error("the trace has version {found}; this binary supports version {TRACE_VERSION}")]
     Version {
         /// The version of the trace.
@@ -39,7 +39,7 @@ pub enum TraceError {
     Count {
         /// Number of events.
         events: usize,
-        /// Number in the closing line.
+        /// The number that the closing line states.
         expected: usize,
     },
     /// The plan is refused.
@@ -47,19 +47,19 @@ pub enum TraceError {
     Plan(#[from] PlanError),
 }
 
-/// The first difference of two traces.
+/// The first difference between two traces.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("event {number} is \"{found}\" here and \"{expected}\" in the file")]
 pub struct Difference {
-    /// Number of the event, from 1.
+    /// The event number, starting at 1.
     pub number: usize,
-    /// The line in the file; empty if the file has ended.
+    /// The line in the file, or an empty string if the file has ended.
     pub expected: String,
-    /// The line of this run; empty if the run has ended.
+    /// The line of this run, or an empty string if the run has ended.
     pub found: String,
 }
 
-/// The text of a trace that holds all events ([`Plan::run_traced`]).
+/// Formats a trace file. The trace must hold all events ([`Plan::run_traced`]).
 #[must_use]
 pub fn write(plan: &Plan, trace: &Trace) -> String {
     let mut text = format!("{MARK}{TRACE_VERSION}\n{}\n", plan.to_json());
@@ -87,7 +87,8 @@ pub fn read(text: &str) -> Result<(Plan, Vec<&str>), TraceError> {
     let lines: Vec<&str> = lines.collect();
     let events = lines.len().saturating_sub(1);
     match lines.last().and_then(|line| closing_line(line)) {
-        // Without a line break at the end the last event may be incomplete.
+        // Without a final line break, the last event may be incomplete, so it is counted only in
+        // this case.
         None if text.ends_with('\n') => Err(TraceError::CutShort {
             events: lines.len(),
         }),
@@ -97,17 +98,18 @@ pub fn read(text: &str) -> Result<(Plan, Vec<&str>), TraceError> {
     }
 }
 
-/// The number of events in a closing line, which [`Trace`] writes; `None` for other lines.
+/// Parses the number of events from a closing line, as written by [`Trace`]. Returns `None` for
+/// other lines.
 fn closing_line(line: &str) -> Option<usize> {
     let (count, hash) = line.split_once(" events, hash ")?;
     let whole = hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
     count.parse().ok().filter(|_| whole)
 }
 
-/// Compares the lines of a file with a run of this program.
+/// Compares the lines of a trace file with a run of this binary.
 ///
 /// # Errors
-/// The first difference.
+/// Returns the first difference.
 pub fn compare(expected: &[&str], trace: &Trace) -> Result<(), Difference> {
     let text = trace.to_string();
     let found: Vec<&str> = text.lines().collect();
@@ -128,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_is_compared_line_by_line() {
+    fn trace_comparison_reports_the_first_differing_event() {
         let mut trace = Trace::whole();
         for number in 0..1_000 {
             trace.note(
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn traces_of_another_version_or_form_are_refused() {
+    fn trace_with_a_wrong_version_or_format_is_refused() {
         let text = write(&Plan::draw(3), &Trace::whole());
         let later = text.replacen("version 1", "version 9", 1);
         let found = "9".to_owned();
@@ -162,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn traces_that_are_cut_short_are_refused_wherever_they_are_cut() {
+    fn trace_truncated_at_any_point_is_refused() {
         let mut trace = Trace::whole();
         for number in 0..20 {
             trace.note(std::time::Duration::ZERO, "tick", [number, 0, 0, 0]);
         }
         let text = write(&Plan::draw(3), &trace);
         let lines: Vec<&str> = text.lines().collect();
-        // Behind the plan, at the end of every line.
+        // Truncate at the end of each line after the plan.
         for events in 0..=20 {
             let cut = lines[..2 + events].join("\n");
             let whole = events.saturating_sub(1);
@@ -179,7 +181,7 @@ mod tests {
         let cut = [&lines[..12].join("\n"), "\n"].concat();
         let refused = read(&cut).map(|_| ());
         assert_eq!(refused, Err(TraceError::CutShort { events: 10 }));
-        // Within the closing line.
+        // Truncate within the closing line.
         for missing in 1..20 {
             let refused = read(text.trim_end().split_at(text.len() - 1 - missing).0);
             assert_eq!(

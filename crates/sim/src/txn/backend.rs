@@ -1,5 +1,5 @@
-//! The [`Backend`] of the production client: a region cache, unreliable calls, and a fuse that stops a coordinator at
-//! a chosen step.
+//! The simulated [`Backend`] of the production client. It provides a region cache, unreliable
+//! calls, and a countdown that stops a coordinator at a chosen call.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,20 +36,21 @@ pub(super) struct SimBackend {
     pub port: Port,
     pub journal: Arc<Mutex<Journal>>,
     pub api: ApiVersion,
-    /// All keys of its key space as the stores see them, sorted.
+    /// All keys of the client's key space as the stores see them, sorted.
     pub keys: Vec<Bytes>,
     pub behaviors: TikvBehaviors,
     /// The keys that pessimistic transactions write without a lock, by start timestamp.
     pub unlocked: Mutex<BTreeSet<(u64, Bytes)>>,
     pub rng: Mutex<ChaCha8Rng>,
-    /// Whether it sends its requests in a stream, as half of the processes do.
+    /// Whether requests are unary or streamed. Half of the processes use a stream.
     form: Call,
     routes: Mutex<Vec<Arc<Route>>>,
-    /// The calls that are left, and what is dropped with the last one.
-    fuse: Mutex<Option<(u32, oneshot::Sender<()>)>>,
+    /// The number of calls until the coordinator is stopped, and a sender that is dropped on the
+    /// last call.
+    countdown: Mutex<Option<(u32, oneshot::Sender<()>)>>,
 }
 
-/// The counter of coordinators that were stopped at a kind of call.
+/// Selects the counter of coordinators that were stopped at a certain kind of call.
 type Stopped = fn(&mut TxnCounters) -> &mut u64;
 
 impl SimBackend {
@@ -68,36 +69,37 @@ impl SimBackend {
                 Call::Streamed
             },
             routes: Mutex::default(),
-            fuse: Mutex::default(),
+            countdown: Mutex::default(),
         }
     }
 
-    /// The receiver completes during or after the last of so many further calls, before its caller continues.
-    pub(super) fn light_fuse(&self, calls: u32) -> oneshot::Receiver<()> {
-        let (fuse, blown) = oneshot::channel();
-        *self.fuse.lock() = Some((calls, fuse));
-        blown
+    /// Starts a countdown of `calls` calls. The returned receiver completes during or after the
+    /// last call, before the caller continues.
+    pub(super) fn start_countdown(&self, calls: u32) -> oneshot::Receiver<()> {
+        let (countdown, expired) = oneshot::channel();
+        *self.countdown.lock() = Some((calls, countdown));
+        expired
     }
 
     async fn step<T>(&self, stopped: Stopped, call: impl Future<Output = T>) -> T {
-        let fuse = self.fuse.lock().take_if(|(calls, fuse)| {
+        let countdown = self.countdown.lock().take_if(|(calls, countdown)| {
             *calls = calls.saturating_sub(1);
-            *calls == 0 && !fuse.is_canceled()
+            *calls == 0 && !countdown.is_canceled()
         });
-        let Some(fuse) = fuse else {
+        let Some(countdown) = countdown else {
             return call.await;
         };
-        let blow = async {
+        let stop = async {
             *stopped(&mut self.journal.lock().counters) += 1;
-            drop(fuse);
-            // Lets the holder of the receiver run first.
+            drop(countdown);
+            // Yield, so that the task holding the receiver runs first.
             self.port.ask(|_| ()).await;
         };
         if self.rng.lock().random() {
-            return join(call, blow).await.0;
+            return join(call, stop).await.0;
         }
         let result = call.await;
-        blow.await;
+        stop.await;
         result
     }
 
@@ -106,7 +108,7 @@ impl SimBackend {
         !journal.is_stopping && self.rng.lock().random_ratio(permille(&journal), 1000)
     }
 
-    /// Sends a request as it is. It is a step at which the coordinator may be stopped.
+    /// Sends a request unchanged. The coordinator may be stopped at this call.
     pub(super) async fn deliver(
         &self,
         route: &Route,
@@ -204,7 +206,8 @@ impl SimBackend {
     }
 }
 
-/// A client may rely on a refusal: that request never takes effect. Any other request may arrive again at any time.
+/// Returns whether the network may deliver the request again. A client may rely on a refused
+/// request never taking effect, but any other request may be duplicated at any time.
 fn may_be_repeated(result: &Result<Response, Failure>) -> bool {
     match result {
         Ok(Response::Prewrite(response)) => response.errors.is_empty(),

@@ -7,17 +7,18 @@ use crate::cluster::counters::counters;
 
 counters! {
     TxnCounters:
-    /// Commits of transactions with writes that their clients saw succeed.
+    /// Write transactions whose commit was reported as successful.
     commits "transactions committed",
-    /// Those of pessimistic transactions.
+    /// Successful commits of pessimistic transactions.
     pessimistic_commits "pessimistic transactions committed",
-    /// Those that took longer than the GC life time, which only heartbeats allow.
+    /// Successful commits of transactions that outlived the GC life time, which requires
+    /// heartbeats.
     long_commits "commits after more than the GC life time",
     /// Commits that reported an unknown outcome, or whose coordinator was stopped.
     unknown_outcomes "unknown outcomes",
-    /// Those of them that took effect.
+    /// Commits with an unknown outcome that did take effect.
     unknown_committed "unknown outcomes that were committed",
-    /// Prewrites that committed their transaction.
+    /// Prewrites that committed their transaction in one phase.
     one_pc_prewrites "1PC prewrites",
     /// Prewrites of async commits.
     async_prewrites "async commit prewrites",
@@ -25,13 +26,13 @@ counters! {
     two_phase_prewrites "two-phase prewrites",
     /// Requests that failed with a write conflict.
     write_conflicts "write conflicts",
-    /// Waits for a pessimistic lock.
+    /// Requests that waited for a pessimistic lock.
     lock_waits "lock waits",
     /// Deadlocks that region 1 detected.
     deadlocks "deadlocks",
     /// Reads that waited for an in-flight lock.
     in_flight_waits "reads that waited for an in-flight lock",
-    /// Status checks that let a reader pass a live lock.
+    /// Status checks that pushed `min_commit_ts`, so that a reader could bypass a live lock.
     pushed "min_commit_ts pushed",
     /// Commits that were refused because a reader had pushed `min_commit_ts`.
     commit_ts_expired "commit timestamps expired",
@@ -41,9 +42,9 @@ counters! {
     missing_primaries "missing primaries rolled back",
     /// Checks of an async commit's secondary keys that found all locks.
     async_recovered "async commits found complete",
-    /// Those that found a key rolled back or missing.
+    /// Checks of an async commit's secondary keys that found a key rolled back or missing.
     async_rolled_back "async commits found incomplete",
-    /// Coordinators that were stopped at a pessimistic lock.
+    /// Coordinators that were stopped at a pessimistic lock request.
     stopped_at_lock "coordinators stopped at a lock",
     /// Coordinators that were stopped at a prewrite.
     stopped_at_prewrite "coordinators stopped at a prewrite",
@@ -53,27 +54,28 @@ counters! {
     stopped_while_resolving "coordinators stopped while resolving",
     /// Coordinators that were stopped at any other call.
     stopped_elsewhere "coordinators stopped elsewhere",
-    /// Handlers that a store dropped because their caller had gone.
+    /// Handlers that a store dropped because their caller had stopped waiting.
     cancelled_calls "calls cancelled on the store",
-    /// Changes whose thread stalled before it proposed them.
+    /// Changes whose thread stalled before proposing them.
     stalled_proposals "proposals stalled",
     /// Requests that arrived a second time.
     duplicated_requests "requests duplicated",
-    /// Values above 255 bytes that were read.
+    /// Reads of values longer than 255 bytes.
     long_values "long values read",
-    /// Snapshots at past timestamps that were read.
+    /// Snapshot reads at past timestamps.
     past_reads "past snapshots read",
     /// Calls that were refused because of a safe point.
     too_old "calls refused as too old",
     /// Reads at future timestamps that were refused.
     future_reads "future reads refused",
-    /// Snapshots that a service safe point kept readable although a later point was requested.
+    /// Snapshots that a service safe point kept readable although a later safe point was requested.
     held_snapshots "snapshots held by a service",
-    /// Transactions that their clients rolled back after an unknown outcome, in two phases.
+    /// Two-phase commits that their clients rolled back after an unknown outcome.
     two_phase_unknown_rollbacks "two-phase commits rolled back after an unknown outcome",
-    /// Those that had tried async commit or 1PC.
+    /// Async or 1PC commits that their clients rolled back after an unknown outcome.
     async_unknown_rollbacks "async commits rolled back after an unknown outcome",
-    /// Those of both kinds that were committed nevertheless.
+    /// Transactions that committed although their clients tried to roll them back after an unknown
+    /// outcome.
     committed_unknown_rollbacks "rollbacks of committed transactions",
     /// Keys that were rolled back with KvCleanup.
     cleanups "KvCleanup requests",
@@ -81,21 +83,22 @@ counters! {
     leftover_locks "leftover pessimistic locks",
     /// KvResolveLock requests without keys that followed the release of a pessimistic lock.
     region_rollbacks "regions rolled back for a pessimistic lock",
-    /// Those that listed the region's keys instead.
+    /// KvResolveLock requests that listed the region's keys after the release of a pessimistic
+    /// lock.
     keyed_region_rollbacks "regions rolled back key by key",
     /// Rollbacks that arrived while a request of their transaction was waiting for the lock.
     cancelled_waits "lock waits rolled back",
     /// Commits of pessimistic transactions with a key that they had not locked.
     unlocked_commits "commits with unlocked keys",
-    /// Prewrites of such keys that were repeated because of a live lock.
+    /// Prewrites of unlocked keys that were retried because of another transaction's live lock.
     unlocked_retries "prewrites of unlocked keys retried",
-    /// Garbage collections by a client that stops at the safe point that it is given.
+    /// Garbage collections by a client that stops at the safe point that region 1 returns.
     bounded_client_gcs "client GCs up to the returned point",
-    /// Those by a client that ignores it.
+    /// Garbage collections by a client that ignores the returned safe point.
     unbounded_client_gcs "client GCs that ignore the returned point",
-    /// Unexpired locks after the safe point that they tried to resolve.
+    /// Unexpired locks above the safe point that a client's garbage collection tried to resolve.
     live_locks_met_by_gc "live locks met by client GCs",
-    /// Their KvResolveLock requests with a list of transactions.
+    /// KvResolveLock requests with a list of transactions, sent by a client's garbage collection.
     batch_resolves "batches of transactions resolved",
     /// Rounds of garbage collection that completed.
     gc_rounds "GC rounds",
@@ -106,7 +109,7 @@ counters! {
 }
 
 impl TxnCounters {
-    /// Adds the metrics of one life of a store.
+    /// Adds the metrics of one store process.
     pub(super) fn add_metrics(&mut self, metrics: &TxnMetrics) {
         self.one_pc_prewrites += metrics.one_pc_prewrites.get();
         self.async_prewrites += metrics.async_prewrites.get();

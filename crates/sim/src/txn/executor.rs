@@ -1,10 +1,10 @@
-//! A deterministic executor for async production code, on the cluster's event queue.
+//! A deterministic executor that runs async production code on the cluster's event queue.
 //!
-//! A future cannot borrow the cluster. It submits jobs through its process's [`Port`], and they run on the cluster as
-//! soon as the poll has returned. A store's task is polled a random time after it was woken, as on a thread pool, and
-//! not while its process is paused.
+//! A future cannot borrow the cluster. Instead, it submits jobs through its process's [`Port`], and
+//! the jobs run on the cluster as soon as the poll has returned. A store's task is polled after a
+//! random delay when it is woken, as on a thread pool, and never while its process is paused.
 //!
-//! Invariant: when a process ends, its tasks are dropped and none of its jobs runs any more.
+//! Invariant: when a process ends, its tasks are dropped and its remaining jobs never run.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,19 +20,19 @@ use crate::checks::violation::Violation;
 use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, Event, ProcessEvent};
 
-/// Time from the wake-up of a store's task to its poll.
+/// Delay between waking a store's task and polling it.
 const POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_micros(100));
-/// Share of polls for which the thread is not scheduled in time, and how long they wait.
+/// Fraction of polls whose thread is scheduled late, and the resulting delay.
 const LATE_POLLS: f64 = 0.01;
 const LATE_POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(40));
 
-/// Work that needs the cluster.
+/// Work that needs access to the cluster.
 pub(crate) type Job = Box<dyn FnOnce(&mut Cluster) + Send>;
 
 /// The process that a task belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Process {
-    Store { id: u64, life: u64 },
+    Store { id: u64, generation: u64 },
     Client(u64),
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Port {
 }
 
 impl Port {
-    /// A store's monotonic clock, or for a client the true time.
+    /// Returns the store's monotonic time, or the simulation time for a client.
     pub(super) fn now(&self) -> Duration {
         self.shared.lock().now
     }
@@ -99,7 +99,7 @@ impl Port {
     }
 
     pub(super) async fn sleep_until(&self, at: Duration) {
-        // A clock may slow down while its timer runs.
+        // Loop, because the clock may slow down while the timer runs.
         while self.now() < at {
             let (timer, expired) = oneshot::channel::<()>();
             let (left, store) = (at - self.now(), self.process.store());
@@ -151,14 +151,15 @@ impl Executor {
         self.tasks.retain(|_, task| task.process != process);
     }
 
-    /// The lock is released before the caller runs or drops the result, which may submit more.
+    /// Pops the next pending item. The lock is released before the caller runs or drops the item,
+    /// which may submit more.
     fn next(&self) -> Option<Pending> {
         self.shared.lock().pending.pop_front()
     }
 }
 
 impl Drop for Executor {
-    /// A pending job may hold a port, and so keep the queue alive.
+    /// Drains the queue, because a pending job may hold a port that would keep the queue alive.
     fn drop(&mut self) {
         self.tasks.clear();
         while self.next().is_some() {}
@@ -166,7 +167,8 @@ impl Drop for Executor {
 }
 
 impl Cluster {
-    /// Runs a job after some true time, whatever happens to the process that asked for it.
+    /// Runs a job after `delay` in simulation time, even if the requesting process has ended by
+    /// then.
     pub(super) fn after(
         &mut self,
         delay: Duration,
@@ -190,7 +192,8 @@ impl Cluster {
         executor.tasks.insert(id, task);
     }
 
-    /// After every event: runs the submitted jobs, and polls or schedules the tasks that were woken.
+    /// Runs the submitted jobs, and polls or schedules the tasks that were woken. Called after
+    /// every event.
     pub(crate) fn run_tasks(&mut self) {
         while let Some(pending) = self.txn.as_ref().and_then(|txn| txn.executor.next()) {
             match pending {

@@ -1,5 +1,5 @@
-//! Splits, leader transfers and stalled proposals in a transactional run. They aim at the regions that hold the clients'
-//! keys.
+//! Injects splits, leader transfers and stalled proposals into a transactional run. These faults
+//! target the regions that hold the clients' keys.
 
 use std::time::Duration;
 
@@ -14,16 +14,17 @@ use super::prefixed;
 use crate::cluster::Cluster;
 use crate::world::network::between;
 
-/// Most transfers of a burst, and the time between two. A leader may return while its earlier commands still run.
+/// Maximum number of transfers in a burst, and the gap between them. A store may regain leadership
+/// while its earlier commands are still running.
 const BURST_TRANSFERS_MAX: u32 = 6;
 const BURST_GAP: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(60));
 
-/// Time for which a thread stalls before it proposes its changes.
+/// How long a thread stalls before it proposes its changes.
 const STALL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(700));
 
 impl Cluster {
-    /// How long a store's thread stalls before the store gets this request. Meanwhile the leadership may leave the store
-    /// and return.
+    /// Decides whether and how long a store's thread stalls before submitting this request. During
+    /// the stall, the store may lose and regain leadership.
     pub(super) fn draw_stall(&mut self, store: u64, request: &Request) -> Option<Duration> {
         let permille = self.txn().settings.stalled_permille;
         let is_proposal = matches!(request.body, RequestBody::Changes(_));
@@ -42,7 +43,7 @@ impl Cluster {
         Some(stall)
     }
 
-    /// One of the clients' keys, in the form of a region boundary.
+    /// Picks one of the clients' keys, encoded as a region boundary.
     fn draw_boundary(&self, rng: &mut ChaCha8Rng) -> Bytes {
         let api = self.journal().spaces.choose(rng).expect("a space").api;
         let key = self.txn().keys.choose(rng).expect("a key");
@@ -76,7 +77,7 @@ impl Cluster {
         let Some(leader) = self.leader_of(region_id) else {
             return;
         };
-        let region = self.present_region(region_id);
+        let region = self.current_region(region_id);
         let stores = region.peers.iter().map(|peer| peer.store_id);
         if let Some(to_store_id) = stores.filter(|id| *id != leader).cycle().nth(choice) {
             self.transfer(region_id, to_store_id);

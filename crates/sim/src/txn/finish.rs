@@ -1,8 +1,9 @@
-//! The end of a transactional run, after the faults have been healed.
+//! The final checks of a transactional run, after the faults have been healed.
 //!
-//! Progress  The clients finish, and a transaction that reads and locks all keys commits.
-//! Garbage   The GC safe point passes that transaction. Then only the latest value of each key remains.
-//! History   All keys are read once more, and the histories are checked.
+//! 1. The clients finish, and a transaction that reads and locks all keys commits.
+//! 2. The GC safe point passes that transaction, after which only the latest value of each key may
+//!    remain.
+//! 3. All keys are read once more, and the histories are checked.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,9 +18,9 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::txn_history::{Outcome, check_bank, check_cycles, check_timestamps};
 
-/// Time in which the clients must finish, and in which a last transaction must commit.
+/// Time limit for the clients to finish, and for the final transaction to commit.
 const PROGRESS_MAX: Duration = Duration::from_secs(40);
-/// Time in which GC must catch up. One heartbeat holds it back for two minutes at most.
+/// Time limit for GC to catch up. One heartbeat holds GC back for at most two minutes.
 const COLLECTION_MAX: Duration = Duration::from_secs(140);
 /// Pause between two attempts, and between two searches for garbage.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -36,7 +37,8 @@ async fn visit_all(recorder: &Recorder, locks: bool) -> TxnResult<u64> {
 }
 
 impl Cluster {
-    /// Does nothing unless this is a transactional run. Afterwards the stores serve no transactions.
+    /// Runs the final checks if the run is transactional. Afterwards, the stores no longer serve
+    /// transactions.
     pub(crate) fn finish_transactions(&mut self) -> Vec<Violation> {
         if self.txn.is_none() {
             return Vec::new();
@@ -47,7 +49,7 @@ impl Cluster {
             self.end_node(id);
         }
         if let Err(violation) = settled {
-            // The history is incomplete.
+            // The history is incomplete, so it cannot be checked.
             return vec![violation];
         }
         let (journal, accounts) = (self.journal(), self.txn().keys.len());
@@ -91,8 +93,9 @@ impl Cluster {
         }
     }
 
-    /// After a wall clock has been ahead, timestamps stand still until the others reach it: no lock expires, and no
-    /// safe point moves. So all clocks are set to the furthest that any has been.
+    /// Advances all wall clocks to the latest time that any of them has shown. After one clock has
+    /// run ahead, timestamps stall until the other clocks catch up, so no lock would expire and no
+    /// safe point would advance.
     fn advance_wall_clocks(&mut self) {
         let (now, furthest) = (self.now(), self.txn().furthest_wall_ms);
         for store in self.stores.values_mut() {
@@ -120,7 +123,7 @@ impl Cluster {
                 }
             };
             self.spawn(SUPERVISOR, Box::pin(visit));
-            // The task has ended when it has dropped its reference.
+            // The task drops its reference to `visited` when it ends.
             self.run_until(PROGRESS_MAX * 2, |_| Arc::strong_count(&visited) == 1);
             last_ts = visited.load(Ordering::Relaxed);
             if last_ts == 0 {
@@ -131,7 +134,7 @@ impl Cluster {
         Ok(last_ts)
     }
 
-    /// The counters of a transactional run so far.
+    /// Returns the current counters, or `None` if the run is not transactional.
     #[must_use]
     pub fn txn_counters(&self) -> Option<TxnCounters> {
         let txn = self.txn.as_ref()?;

@@ -1,4 +1,4 @@
-//! The node around a store's [`TxnService`], for one life of the store.
+//! The simulated node that hosts a store's [`TxnService`] while the store's process runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +23,14 @@ use super::waits::LockRequests;
 use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, ProcessEvent};
 
-/// Share of snapshots whose data is not cached, so that commands move to a reader thread.
+/// Fraction of snapshots whose data is not cached, which forces commands onto a reader thread.
 const COLD_SNAPSHOTS: f64 = 0.25;
 
 /// The transactional side of a running store.
 pub(super) struct Node {
     pub host: Arc<SimHost>,
     pub service: TxnService,
-    /// The last term in which this store has led region 1.
+    /// The state of the last term in which this store led region 1.
     pub system: Mutex<Option<Arc<SystemTerm>>>,
     pub lock_requests: LockRequests,
 }
@@ -41,7 +41,7 @@ pub(super) struct SimHost {
     view: Mutex<View>,
 }
 
-/// What a task can read without waiting. It is refreshed before every poll.
+/// Store state that a task can read without waiting. It is refreshed before every poll.
 struct View {
     local_regions: Arc<LocalRegions>,
     v1: Version1Use,
@@ -53,7 +53,7 @@ impl SimHost {
         self.view.lock().wall_ms
     }
 
-    /// The term of this store's peer of region 1, or 0.
+    /// Returns the term of this store's peer of region 1, or 0 if there is no such peer.
     pub(super) fn system_term(&self) -> u64 {
         let view = self.view.lock();
         let entry = view.local_regions.get(SYSTEM_REGION_ID);
@@ -65,7 +65,8 @@ impl SimHost {
     }
 }
 
-/// The handler of a transactional command. The error is what the server sends as a region error.
+/// Returns the handler for a transactional command. Its error is the refusal that the server would
+/// send as a region error.
 pub(super) fn serve(form: Call, request: Request) -> impl Handler<Result<Response, Refusal>> {
     move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
         Box::pin(async move {
@@ -77,7 +78,7 @@ pub(super) fn serve(form: Call, request: Request) -> impl Handler<Result<Respons
             let refused = match node.service.execute_as(form, request, deadline).await {
                 Ok(response) => {
                     node.check_waits(watched, &response);
-                    // This action leaves no record that the stored checks could see.
+                    // This action writes no record, so the checks of stored records would miss it.
                     if let (Some((start_ts, key)), Response::CheckTxnStatus(status)) =
                         (checked, &response)
                         && status.action() == Action::TtlExpirePessimisticRollback
@@ -137,7 +138,7 @@ impl Host for SimHost {
         Ok(())
     }
 
-    /// Transactional runs do not split by load.
+    /// Does nothing, because transactional runs do not split by load.
     fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
 
     fn led_regions(&self) -> Vec<(Region, u64)> {
@@ -200,7 +201,7 @@ impl Host for SimHost {
     }
 }
 
-/// A snapshot of which nothing is cached.
+/// A snapshot for which every cached read misses.
 struct Cold(Arc<dyn ReadView + Send + Sync>);
 
 impl ReadView for Cold {
@@ -236,7 +237,8 @@ impl ReadView for Cold {
 }
 
 impl Cluster {
-    /// Gives a store that has started its service, if this is a transactional run.
+    /// Starts the transaction service of a store that has just started, if the run is
+    /// transactional.
     pub(crate) fn start_node(&mut self, id: u64) {
         let (Some(txn), Some(view)) = (&self.txn, self.view_of(id)) else {
             return;
@@ -244,7 +246,7 @@ impl Cluster {
         let store = self.store(id);
         let process = Process::Store {
             id,
-            life: store.life,
+            generation: store.generation,
         };
         let host = Arc::new(SimHost {
             port: txn.executor.port(process),
@@ -268,7 +270,8 @@ impl Cluster {
         self.spawn(process, Box::pin(collect));
     }
 
-    /// Drops a store's service with all its tasks, and with the snapshots and latches that they hold.
+    /// Drops a store's service with all its tasks, and with the snapshots and latches that they
+    /// hold.
     pub(crate) fn end_node(&mut self, id: u64) {
         let Some(txn) = &mut self.txn else { return };
         if let Some(node) = txn.nodes.remove(&id) {
@@ -292,7 +295,8 @@ impl Cluster {
         })
     }
 
-    /// Prepares a poll of a store's task, and returns the store's monotonic time.
+    /// Refreshes a node's view before one of its tasks is polled, and returns the store's monotonic
+    /// time.
     pub(super) fn refresh_node(&mut self, id: u64) -> Duration {
         let view = self.view_of(id).expect("only running stores have tasks");
         let furthest = &mut self.txn_mut().furthest_wall_ms;
@@ -318,8 +322,8 @@ impl Cluster {
         }
         let (now, count) = (self.now(), effects.len() as u64);
         self.trace.note(now, "execute", [id, region_id, count, 0]);
-        self.carry_out(id, effects);
-        // A request without effects has gone to its shard.
+        self.execute_effects(id, effects);
+        // A request without effects was queued in its shard's inbox.
         if count == 0 {
             self.schedule_step(id);
         }

@@ -1,9 +1,9 @@
 //! Checks that garbage collection, by a client or a store, never aborts a live transaction.
 //!
-//! A transaction is live while its primary lock is unexpired at the newest timestamp, and it started after the
-//! transaction safe point. Only a client that has a reason of its own may roll it back: its coordinator, or one that
-//! resolves a lock that it has met. A transaction that has stopped being live never counts as live again, so a replica
-//! that applies a record late causes no false report.
+//! A transaction is live while its primary lock has not expired at the newest timestamp, and it
+//! started after the transaction safe point. Only its coordinator, or a client that resolves a lock
+//! that it has encountered, may roll it back. Once a transaction has stopped being live, it never
+//! counts as live again, so a replica that applies a record late causes no false report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,14 +15,14 @@ use strata_txn::Timestamp;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
-/// What is known about the transactions that have held locks, by start timestamp.
+/// Tracks the transactions that have held locks, by start timestamp.
 #[derive(Default)]
 pub(super) struct LiveTransactions {
-    /// The highest timestamp that region 1 has given out.
+    /// The highest timestamp that region 1 has allocated.
     pub newest_ts: u64,
     /// The key and TTL of the primary lock. A former primary's lock has a lower TTL.
     primaries: BTreeMap<u64, (Bytes, u64)>,
-    /// Those that are committed, have been expired, or that a client has given up.
+    /// Transactions that have committed, have expired, or were abandoned by a client.
     ended: BTreeSet<u64>,
 }
 
@@ -31,12 +31,13 @@ pub(super) fn has_expired(start_ts: u64, ttl_ms: u64, current_ts: u64) -> bool {
 }
 
 impl LiveTransactions {
-    /// From now on, rollbacks of the transaction's keys are not violations.
+    /// Exempts a transaction from the check, so that rollbacks of its keys are no longer
+    /// violations.
     pub(super) fn exempt(&mut self, start_ts: u64) {
         self.ended.insert(start_ts);
     }
 
-    /// The production client sends a request.
+    /// Exempts a transaction when the production client sends a request that may roll it back.
     pub(super) fn on_request(&mut self, request: &Request) {
         self.exempt(match request {
             Request::BatchRollback(request) => request.start_version,
@@ -47,14 +48,14 @@ impl LiveTransactions {
         });
     }
 
-    /// A store has applied a lock.
+    /// Records a lock that a store has applied.
     pub(super) fn on_lock(&mut self, key: Bytes, lock: &LockRecord) {
         let (start_ts, known) = (lock.start_ts, self.primaries.get(&lock.start_ts));
         if lock.primary != key || known.is_some_and(|(_, ttl_ms)| *ttl_ms >= lock.ttl_ms) {
             return;
         }
         let earlier = self.primaries.insert(start_ts, (key, lock.ttl_ms));
-        // A resolver may have seen it expired before this heartbeat.
+        // A resolver may have seen the lock as expired before this heartbeat extended it.
         if earlier.is_some_and(|(key, ttl_ms)| {
             key == lock.primary && has_expired(start_ts, ttl_ms, self.newest_ts)
         }) {
@@ -64,12 +65,14 @@ impl LiveTransactions {
 }
 
 impl Cluster {
-    /// A store has rolled back a key, or with `is_release` has removed its pessimistic lock without a record.
+    /// Checks that a transaction was not live when a store rolled back one of its keys.
+    /// `is_release` means that the store removed a pessimistic lock without writing a record.
     pub(super) fn check_not_live(&mut self, start_ts: u64, key: &Bytes, is_release: bool) {
         let mut journal = self.journal();
         let (safe_point, live) = (journal.txn_safe_point, &mut journal.live);
         let Some((primary, ttl_ms)) = live.primaries.get(&start_ts).cloned() else {
-            // The primary key is not locked yet, and now the transaction is bound to fail.
+            // The primary key is not locked yet, and this rollback guarantees that the transaction
+            // fails.
             return live.exempt(start_ts);
         };
         let now = live.newest_ts;

@@ -1,12 +1,13 @@
-//! Transactional runs: the production client, service, coordinator and garbage collection in a simulated cluster.
+//! Transactional runs: the production client, service, coordinator and garbage collection in a
+//! simulated cluster.
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | `executor`, `rpc` | run futures on the event queue, and carry their calls |
-//! | `host`, `system` | the node around each store's service, and around the coordinator on region 1's leader |
+//! | `host`, `system` | host each store's service, and the coordinator on region 1's leader |
 //! | `backend` | the environment of the production client |
 //! | `workload`, `snapshots`, `session` | draw transactions, and record them in a [`TxnHistory`] |
-//! | `tikv` | what the published TiKV clients do, and the production client does not |
+//! | `tikv` | behaviors of the published TiKV clients that the production client lacks |
 //! | `faults` | splits, leader transfers and stalled proposals |
 //! | `live`, `waits` | checks that GC spares live transactions, and that a cancelled waiter gets no lock |
 //! | `stored`, `finish` | checks of stored records, and the end of a run |
@@ -47,12 +48,12 @@ use executor::{Executor, Process};
 use host::Node;
 use live::LiveTransactions;
 
-/// The process that restarts clients, and never ends.
+/// The process that restarts clients. It never ends.
 const SUPERVISOR: Process = Process::Client(0);
 /// First bytes of the groups of keys. With API v1 they lie in three of the bootstrap regions.
 const GROUP_PREFIXES: [char; 3] = ['a', 's', 'y'];
 
-/// What the transactions in a key space do.
+/// The kind of transactions that run in a key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TxnWorkload {
@@ -78,27 +79,28 @@ pub struct TxnSettings {
     pub lock_ttl_ms: u64,
     /// The size at which regions split, in bytes.
     pub region_split_bytes: u64,
-    /// True: every sync of a log takes up to 120 ms, so that entries stay in flight for long.
+    /// Whether every log sync takes up to 120 ms, so that entries stay in flight for a long time.
     pub slow_syncs: bool,
-    /// True: clients also set service safe points, and request safe points.
+    /// Whether clients also set service safe points and request safe points.
     pub has_services: bool,
-    /// Share of transactions that are pessimistic.
+    /// Percentage of transactions that are pessimistic.
     pub pessimistic_percent: u32,
-    /// Share of transactions that commit in two phases. The others try async commit or 1PC.
+    /// Percentage of transactions that commit in two phases. The rest try async commit or 1PC.
     pub two_phase_percent: u32,
-    /// Share of transactions whose coordinator is stopped.
+    /// Percentage of transactions whose coordinator is stopped.
     pub stopped_percent: u32,
-    /// Share of transactions that last longer than the GC life time.
+    /// Transactions that last longer than the GC life time, per thousand.
     pub long_permille: u32,
-    /// Share of the clients' requests and responses that are lost, also without a fault.
+    /// Client requests and responses that are lost even without a fault, per thousand.
     pub lost_permille: u32,
-    /// Share of them that are delayed by up to hundreds of milliseconds.
+    /// Client requests and responses that are delayed by up to hundreds of milliseconds, per
+    /// thousand.
     pub stragglers_permille: u32,
-    /// Share of requests that arrive a second time.
+    /// Requests that arrive a second time, per thousand.
     pub duplicated_permille: u32,
-    /// Share of changes whose thread stalls before it proposes them.
+    /// Changes whose thread stalls before proposing them, per thousand.
     pub stalled_permille: u32,
-    /// What the clients do as the published TiKV clients do.
+    /// The behaviors of the published TiKV clients that the simulated clients imitate.
     #[serde(default)]
     pub tikv: TikvBehaviors,
 }
@@ -107,18 +109,18 @@ pub struct TxnSettings {
 pub(crate) struct Transactions {
     settings: TxnSettings,
     executor: Executor,
-    /// By running store.
+    /// The node of each running store.
     nodes: BTreeMap<u64, Arc<Node>>,
     journal: Arc<Mutex<Journal>>,
     /// The keys of each key space, sorted.
     keys: Arc<[Bytes]>,
-    /// Number of client processes so far.
+    /// Number of client processes started so far.
     processes: u64,
-    /// No timestamp is much later than this.
+    /// An approximate upper bound on the physical time of all timestamps.
     furthest_wall_ms: u64,
 }
 
-/// What the clients share with the cluster.
+/// State that the clients share with the cluster.
 #[derive(Default)]
 struct Journal {
     spaces: Vec<Space>,
@@ -126,7 +128,7 @@ struct Journal {
     live: LiveTransactions,
     /// The transactions that their clients have tried to roll back after an unknown outcome.
     rolled_back: BTreeSet<u64>,
-    /// The highest that region 1 has returned.
+    /// The highest transaction safe point that region 1 has returned.
     txn_safe_point: u64,
     gc_safe_point: u64,
     short_deadlines_permille: u32,
@@ -144,7 +146,7 @@ struct Space {
 }
 
 impl Journal {
-    /// Whether a client may start another transaction.
+    /// Returns whether a client may start another transaction, and if so, counts that transaction.
     fn take_turn(&mut self) -> bool {
         let may_start = !self.is_stopping && self.transactions_left > 0;
         self.transactions_left -= u64::from(may_start);
@@ -152,7 +154,7 @@ impl Journal {
     }
 }
 
-/// What the client puts before a key.
+/// Returns the prefix that the client adds to each key.
 fn key_prefix(api: ApiVersion) -> &'static [u8] {
     match api {
         ApiVersion::V2 => b"x\0\0\0",
@@ -160,13 +162,13 @@ fn key_prefix(api: ApiVersion) -> &'static [u8] {
     }
 }
 
-/// A client's key as the stores see it.
+/// Converts a client's key to the form that the stores see.
 fn prefixed(api: ApiVersion, key: &[u8]) -> Bytes {
     [key_prefix(api), key].concat().into()
 }
 
 impl Cluster {
-    /// Makes this a transactional run, before any time has passed.
+    /// Makes the run transactional. Must be called before any simulated time has passed.
     pub(crate) fn start_transactions(&mut self, settings: TxnSettings, clients: &Clients) {
         let spaces = [(ApiVersion::V1, settings.v1), (ApiVersion::V2, settings.v2)];
         let spaces = Vec::from_iter(spaces.into_iter().filter_map(|(api, workload)| {
@@ -178,7 +180,8 @@ impl Cluster {
         }));
         let mut keys = Vec::new();
         for (group, prefix) in (0..clients.groups).zip(GROUP_PREFIXES.iter().cycle()) {
-            // Each key is a prefix of the next, and some cross a group of the memcomparable encoding.
+            // Each key is a prefix of the next, and some cross a group boundary of the
+            // memcomparable encoding.
             let key = |at: usize| Bytes::from(format!("{prefix}{group:02}{}", "key".repeat(at)));
             keys.extend((0..clients.group_keys).map(key));
         }

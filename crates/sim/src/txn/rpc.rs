@@ -1,7 +1,8 @@
 //! Calls from a client or a store to a store.
 //!
-//! A request or its response may be delayed or lost. The caller notices a loss at its timeout, or sooner if the
-//! connection is reset. If it stops waiting, the store either drops the handler, as gRPC does, or never learns of it.
+//! A request or its response may be delayed or lost. The caller notices a loss when it times out,
+//! or sooner if the connection is reset. If the caller stops waiting, the store either drops the
+//! handler, as gRPC does, or never notices.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,16 +19,17 @@ use super::host::Node;
 use crate::cluster::Cluster;
 
 /// Latency between clients and stores.
-const TRAVEL: (Duration, Duration) = (Duration::from_micros(50), Duration::from_micros(600));
+const CLIENT_LATENCY: (Duration, Duration) =
+    (Duration::from_micros(50), Duration::from_micros(600));
 /// Extra latency of a straggler.
 const STRAGGLE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(600));
-/// Share of losses that reset the connection, and the time until the caller notices.
+/// Fraction of losses that reset the connection, and the delay until the caller notices.
 const RESETS: f64 = 0.8;
 const RESET_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(20));
-/// Share of calls whose handler is dropped when the caller stops waiting.
+/// Fraction of calls whose handler is dropped when the caller stops waiting.
 const CANCELLABLE: f64 = 0.5;
 
-/// Whom a call is for.
+/// The target of a call.
 #[derive(Clone, Copy)]
 pub(super) enum Callee {
     Store(u64),
@@ -44,7 +46,7 @@ pub(super) enum Lost {
     Unknown,
 }
 
-/// Serves a call on a store, given its deadline by that store's clock.
+/// Serves a call on a store. The deadline argument is on that store's clock.
 pub(super) trait Handler<T>:
     FnOnce(Arc<Node>, Duration) -> BoxFuture<'static, T> + Send + 'static
 {
@@ -52,10 +54,10 @@ pub(super) trait Handler<T>:
 
 impl<T, F: FnOnce(Arc<Node>, Duration) -> BoxFuture<'static, T> + Send + 'static> Handler<T> for F {}
 
-/// The caller sees [`Lost::Unknown`] when this is dropped.
+/// The reply channel of a call. The caller sees [`Lost::Unknown`] if it is dropped.
 type Reply<T> = oneshot::Sender<Result<T, Lost>>;
 
-/// Makes one attempt. The request is sent by the first poll.
+/// Sends one request and waits for the response. The request is sent on the first poll.
 pub(super) async fn call<T: Send + 'static>(
     port: &Port,
     callee: Callee,
@@ -83,7 +85,7 @@ impl Cluster {
             Callee::Store(id) => id,
             Callee::SystemLeader => self.draw_system_leader(),
         };
-        let Some(mut delay) = self.draw_travel(caller, Some(store)) else {
+        let Some(mut delay) = self.draw_latency(caller, Some(store)) else {
             return self.lose(reply, timeout);
         };
         if let (None, Some((share, hold))) = (caller, self.options.held_requests)
@@ -113,7 +115,7 @@ impl Cluster {
         let (port, is_cancellable) = (node.host.port.clone(), self.rng.random_bool(CANCELLABLE));
         let process = port.process;
         let serve = async move {
-            // The store gives up first, so that its error can reach the caller.
+            // The store times out first, so that its error can still reach the caller.
             let running = handler(node, port.now() + timeout * 9 / 10);
             let response = match is_cancellable {
                 false => Some(running.await),
@@ -126,7 +128,7 @@ impl Cluster {
                 let Some(response) = response else {
                     return cluster.journal().counters.cancelled_calls += 1;
                 };
-                match cluster.draw_travel(Some(store), caller) {
+                match cluster.draw_latency(Some(store), caller) {
                     Some(delay) => cluster.after(delay, move |_| drop(reply.send(Ok(response)))),
                     None => cluster.lose(reply, timeout),
                 }
@@ -144,26 +146,28 @@ impl Cluster {
         self.after(delay, move |_| drop(reply));
     }
 
-    /// The latency of a message between stores or clients (`None`). `None`: it is lost.
-    fn draw_travel(&mut self, from: Option<u64>, to: Option<u64>) -> Option<Duration> {
+    /// Draws the latency of a message, or returns `None` if the message is lost. An endpoint of
+    /// `None` is a client.
+    fn draw_latency(&mut self, from: Option<u64>, to: Option<u64>) -> Option<Duration> {
         let Some((from, to)) = from.zip(to) else {
             let settings = self.txn().settings;
             let share = |permille: u32| f64::from(permille) / 1000.0 * f64::from(!self.healed);
             let lost = self.options.client_loss.max(share(settings.lost_permille));
             let straggles = share(settings.stragglers_permille);
             let straggles = self.rng.random_bool(straggles);
-            let delay = self.draw_time(if straggles { STRAGGLE } else { TRAVEL });
+            let delay = self.draw_time(if straggles { STRAGGLE } else { CLIENT_LATENCY });
             return (!self.rng.random_bool(lost)).then_some(delay);
         };
         if from == to {
             return Some(Duration::ZERO);
         }
         let is_lost =
-            self.network.is_cut(from, to) || self.rng.random_bool(self.network.weather().lost);
+            self.network.is_cut(from, to) || self.rng.random_bool(self.network.conditions().lost);
         (!is_lost).then(|| self.network.frame_delay(from, to, &mut self.rng))
     }
 
-    /// A deposed leader is as likely as its successor.
+    /// Picks a store that believes it leads region 1. A deposed leader is as likely as its
+    /// successor.
     fn draw_system_leader(&mut self) -> u64 {
         let mut ids = self.store_ids();
         ids.retain(|id| {

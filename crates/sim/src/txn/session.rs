@@ -1,6 +1,7 @@
 //! A production transaction whose reads, writes and outcome are recorded in the history.
 //!
-//! Everything is recorded before the next await, because the future may be dropped at any of them.
+//! Everything is recorded before the next await, because the future may be dropped at any await
+//! point.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,7 +17,7 @@ use super::executor::Port;
 use crate::checks::violation::Violation;
 use crate::txn_history::{Change, Outcome, Read, TxnRecord, Write};
 
-/// Longest value that is stored in its write record.
+/// Maximum length of a value that is stored inline in its write record.
 const SHORT_VALUE_BYTES_MAX: usize = 255;
 
 /// A client of one key space.
@@ -58,7 +59,7 @@ impl Recorder {
         Ok(self.open(record, Source::Transaction(Box::new(transaction))))
     }
 
-    /// A read-only session at a timestamp that has been given out or passed.
+    /// Opens a read-only session at a timestamp that is not in the future.
     pub(super) fn snapshot(&self, start_ts: u64) -> Session<'_> {
         let record = TxnRecord {
             start_ts,
@@ -124,7 +125,8 @@ impl Session<'_> {
         );
     }
 
-    /// `covered`: the keys that were asked for, in the order in which they must be returned.
+    /// Records the result of a multi-key read. `covered` holds the requested keys, in the order in
+    /// which they must be returned.
     fn on_pairs(&self, covered: &[Bytes], pairs: Vec<(Bytes, Bytes)>) {
         let returned = Vec::from_iter(pairs.iter().map(|(key, _)| key.clone()));
         let mut values = BTreeMap::from_iter(pairs);
@@ -167,7 +169,7 @@ impl Session<'_> {
         Ok(value)
     }
 
-    /// The keys are sorted and distinct.
+    /// Reads several keys, which must be sorted and distinct.
     pub(super) async fn batch_get(&self, keys: &[Bytes]) -> TxnResult<()> {
         let pairs = match &self.source {
             Source::Transaction(transaction) => transaction.batch_get(keys).await?,
@@ -177,7 +179,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Scans the keys at these positions. A range that includes the first or last key is unbounded there.
+    /// Scans the keys at these positions. If the range includes the first or last key, it is
+    /// unbounded on that side.
     pub(super) async fn scan(
         &self,
         range: Range<usize>,
@@ -226,7 +229,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// `None` deletes the key.
+    /// Writes a value, or deletes the key if `value` is `None`.
     pub(super) async fn set(&mut self, key: &Bytes, value: Option<Bytes>) -> TxnResult<()> {
         match &value {
             Some(value) => self.transaction().put(key, value.clone()).await?,
@@ -236,12 +239,12 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Whether the transaction has a primary key, and has not locked this key.
+    /// Returns whether the transaction already has a primary key, and has not locked this key.
     pub(super) fn may_skip_lock(&mut self, key: &Bytes) -> bool {
         self.lock_ts(key).is_none() && self.record(|record| !record.writes.is_empty())
     }
 
-    /// The backend has skipped the lock of a key that was just written.
+    /// Records that the backend skipped the lock of a key that was just written.
     pub(super) fn on_lock_skipped(&self, key: &Bytes) {
         self.record(|record| record.writes.get_mut(key).expect("a write").since_ts = None);
     }

@@ -1,6 +1,6 @@
-//! A client's reads at timestamps of its own choice: in the future, in the past, and under a service safe point.
+//! Client reads at chosen timestamps: in the future, in the past, and under a service safe point.
 //!
-//! Each function returns `None` if a fault has cut it short.
+//! Each function returns `None` if a fault interrupted it.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use super::workload::Client;
 use crate::txn_history::Outcome;
 use crate::world::network::between;
 
-/// Distance of a future timestamp. Wall clocks never jump this far.
+/// How far ahead a future timestamp is. Wall clocks never jump this far.
 const FUTURE_MS: i64 = 500 * 365 * 24 * 3_600_000;
 /// TTL of a service safe point.
 const SERVICE_TTL_MS: u64 = 1_200;
-/// Time from setting it to reading its snapshot.
+/// Delay between setting a service safe point and reading its snapshot.
 const SERVICE_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 
 impl Client {
@@ -59,12 +59,13 @@ impl Client {
         };
         let session = recorder.snapshot(start_ts.clamp(1, now));
         let result = self.read_all(&session).await;
-        self.judge(start_ts, result)?;
+        self.check_result(start_ts, result)?;
         recorder.journal.lock().counters.past_reads += 1;
         Some(())
     }
 
-    /// Holds a snapshot as a backup does, requests a later safe point, and reads the snapshot after a pause.
+    /// Holds a snapshot as a backup does, requests a later safe point, and reads the snapshot after
+    /// a pause.
     pub(super) async fn hold_snapshot(&mut self, recorder: &Recorder) -> Option<()> {
         let held = recorder.client.timestamp().await.ok()?;
         let (held_ts, now_ms) = (held.version(), held.physical as u64);
@@ -84,7 +85,7 @@ impl Client {
         let pause = between(&mut self.rng, SERVICE_PAUSE);
         recorder.port.sleep(pause).await;
         let result = self.read_all(&recorder.snapshot(held_ts)).await;
-        let was_read = self.judge(held_ts, result).is_some();
+        let was_read = self.check_result(held_ts, result).is_some();
         let safe_point = recorder.journal.lock().txn_safe_point;
         let now = recorder.client.timestamp().await.ok()?;
         if safe_point > held_ts && (now.physical as u64) < now_ms + SERVICE_TTL_MS {

@@ -1,4 +1,5 @@
-//! Checks the stored records of transactions. It decodes them itself, so that it shares no bug with their readers.
+//! Checks the stored records of transactions. This module has its own decoder, so that it cannot
+//! share a bug with the production readers.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -24,10 +25,10 @@ const FAMILIES: [(ApiVersion, [Cf; 3]); 2] = [
     (ApiVersion::V1, [Cf::Lock, Cf::Write, Cf::Default]),
     (ApiVersion::V2, [Cf::Lock2, Cf::Write2, Cf::Default2]),
 ];
-/// The flag of a write record that holds its value.
+/// The flag that marks a write record with an inline value.
 const SHORT_VALUE: u8 = 2;
 
-/// The key and timestamp in an engine key. Locks have the timestamp 0.
+/// Parses the key and timestamp from an engine key. The timestamp of a lock is 0.
 fn parse_key(engine_key: &[u8]) -> (Bytes, u64) {
     let encoded = keys::parse_data_key(engine_key).expect("a data key");
     let (key, length) = memcomparable::decode(encoded).expect("an encoded key");
@@ -35,7 +36,7 @@ fn parse_key(engine_key: &[u8]) -> (Bytes, u64) {
     (key.into(), ts.map_or(0, |inverted| !inverted))
 }
 
-/// The kind (`None`: a rollback) and start timestamp of a write record.
+/// Parses the kind and start timestamp of a write record. The kind is `None` for a rollback.
 fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
     let kind = match stored[0] {
         b'P' => Some(CommitKind::Put),
@@ -47,7 +48,7 @@ fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
     (kind, u64::from_be_bytes(start_ts))
 }
 
-/// A replica that has applied everything that any replica of its region has.
+/// A replica that has applied as much as any other replica of its region.
 struct Replica<'a> {
     kv: &'a MemEngine,
     range: (Vec<u8>, Vec<u8>),
@@ -76,7 +77,8 @@ impl Replica<'_> {
         })
     }
 
-    /// A record other than the latest put of a key and its value.
+    /// Describes a record that GC should have deleted, if any. Only the latest put of each key and
+    /// its value may remain.
     fn garbage(&self) -> Option<String> {
         for (_, [_, writes, values]) in FAMILIES {
             let (mut previous, mut needed) = (None, BTreeSet::new());
@@ -134,7 +136,8 @@ impl Cluster {
         }
     }
 
-    /// Checks the locks at once if a batch has written an old one: its client may remove it within milliseconds.
+    /// Checks the locks immediately if a batch has written a lock at or below the GC safe point,
+    /// because its client may remove it within milliseconds.
     pub(crate) fn observe_locks(&mut self, batch: &WriteBatch) {
         let Some(txn) = &self.txn else { return };
         let safe_point = txn.journal.lock().gc_safe_point;
@@ -146,13 +149,14 @@ impl Cluster {
             } => LockRecord::decode(value.clone()).is_ok_and(|lock| lock.start_ts <= safe_point),
             _ => false,
         };
-        // A replica that lags may write it rightly.
+        // A lagging replica may legitimately write such a lock, so check the newest replicas
+        // instead.
         if batch.changes().iter().any(is_old_lock) {
             self.check_old_locks();
         }
     }
 
-    /// Region 1 has returned these safe points.
+    /// Records the safe points that region 1 has returned.
     pub(super) fn on_safe_points(&mut self, txn: u64, gc: u64) {
         let mut journal = self.journal();
         journal.txn_safe_point = journal.txn_safe_point.max(txn);
@@ -164,7 +168,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that no lock is at or before the GC safe point. Its primary's commit record may be deleted at any time.
+    /// Checks that no lock is at or below the GC safe point, because the commit record of such a
+    /// lock's primary key may be deleted at any time.
     fn check_old_locks(&mut self) {
         let safe_point = self.journal().gc_safe_point;
         let mut replicas = self.newest_replicas().flatten();
@@ -176,7 +181,8 @@ impl Cluster {
         }
     }
 
-    /// What is left to delete, once the GC safe point has passed all transactions.
+    /// Describes any remaining garbage. Call this only after the GC safe point has passed all
+    /// transactions.
     pub(super) fn garbage(&self) -> Option<String> {
         self.newest_replicas().find_map(|replica| match replica {
             Some(replica) => replica.garbage(),
@@ -198,7 +204,8 @@ impl Cluster {
             }
             let kv = &store.engines.kv;
             if let Err(EngineError::ReadFailed { .. }) = kv.get(Cf::Raft, b"") {
-                // This read has met a fault that was meant for the store.
+                // This read consumed an injected error that was meant for the store, so inject it
+                // again.
                 kv.fail_next(Fault::Read);
                 return None;
             }

@@ -1,7 +1,7 @@
-//! What the leader of region 1 serves: timestamps, the [`Coordinator`], and the directory of regions.
+//! The services of region 1's leader: timestamps, the [`Coordinator`], and the region directory.
 //!
-//! A store keeps its oracle and coordinator until it leads a later term: safety must not depend on how soon it
-//! notices that it was deposed.
+//! A store keeps its oracle and coordinator until it leads a later term, because safety must not
+//! depend on how soon it notices that it was deposed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(super) struct SystemTerm {
     coordinator: Coordinator,
 }
 
-/// One call to the leader.
+/// The context of one call to the leader of region 1.
 struct System {
     node: Arc<Node>,
     term: Arc<SystemTerm>,
@@ -61,7 +61,7 @@ impl System {
         result.map_err(|error| error.to_string())
     }
 
-    /// Tells the checkers a timestamp before anyone can use it.
+    /// Reports a timestamp to the checkers before any client can use it.
     fn publish_timestamp(&self, physical: i64, logical: i64) -> Timestamp {
         let ts = Timestamp::compose(physical as u64, logical as u64);
         self.node.host.port.submit(move |cluster| {
@@ -71,7 +71,7 @@ impl System {
         ts
     }
 
-    /// Tells the checkers the safe points before any store can learn them.
+    /// Reports the safe points to the checkers before any store can learn them.
     fn publish(&self, state: GcState) -> GcState {
         let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
         let port = &self.node.host.port;
@@ -154,7 +154,8 @@ pub(super) async fn coordinate(
     result.map_err(|lost| format!("{lost:?}"))?
 }
 
-/// Sets a service's safe point or requests one, as the safe-point calls do. `None`: it has failed, or may have.
+/// Sets a service safe point or requests a safe point, like the safe point RPCs. Returns `None` if
+/// the call failed or its outcome is unknown.
 pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) -> Option<GcState> {
     let handler = |node, deadline| -> BoxFuture<'static, Result<_, String>> {
         Box::pin(async move { System::new(node, deadline)?.update_gc(update).await })
@@ -163,7 +164,8 @@ pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) 
     result.ok()?.ok()
 }
 
-/// Requests a safe point as AdvanceTxnSafePoint does, and returns the point that no hold is before.
+/// Requests a safe point like AdvanceTxnSafePoint, and returns the highest point that nothing holds
+/// back.
 pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Duration) -> Option<u64> {
     let handler = move |node, deadline| -> BoxFuture<'static, Result<_, String>> {
         Box::pin(async move {
@@ -181,7 +183,7 @@ pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Durati
     result.ok()?.ok()
 }
 
-/// The region at a position and its leader, as the scheduler knows them.
+/// Looks up the region at a position and its leader in the scheduler.
 pub(super) async fn locate(
     port: &Port,
     position: Position,
@@ -198,7 +200,7 @@ pub(super) async fn locate(
     result.ok()?
 }
 
-/// Whether a region holds the keys at a position.
+/// Returns whether a region contains the keys at a position.
 pub(super) fn covers(region: &Region, position: &Position) -> bool {
     let (start, end) = (&region.start_key, &region.end_key);
     match position {
@@ -209,7 +211,7 @@ pub(super) fn covers(region: &Region, position: &Position) -> bool {
 }
 
 impl Cluster {
-    /// A store has read the records of region 1 in a new term.
+    /// Creates the term state of a store that has read the records of region 1 in a new term.
     pub(crate) fn open_system_term(&mut self, id: u64, oracle: TimestampOracle) {
         let now = self.store(id).clock.monotonic(self.now());
         let term = SystemTerm {

@@ -1,6 +1,7 @@
-//! Checks that a request never gets its lock if it was waiting on a store when its transaction's rollback arrived there.
+//! Checks that a request never acquires its lock if it was waiting on a store when its
+//! transaction's rollback arrived there.
 //!
-//! Its client has gone, so nobody would release that lock before it expires.
+//! The client is gone by then, so nothing would release that lock before it expires.
 
 use std::sync::{Arc, Weak};
 
@@ -23,16 +24,16 @@ pub(super) struct LockRequest {
 #[derive(Default)]
 pub(super) struct LockRequests(Mutex<Vec<Weak<LockRequest>>>);
 
-/// What is checked when a request has its response.
+/// State that is saved when a request arrives, and checked when it completes.
 pub(super) enum Watched {
     Lock(Arc<LockRequest>),
-    /// The requests that were waiting when it arrived.
+    /// The lock requests that were waiting when the rollback arrived.
     Rollback(Vec<Arc<LockRequest>>),
     Other,
 }
 
 impl Node {
-    /// Before the service gets a request.
+    /// Starts tracking a request. Called before the service receives it.
     pub(super) fn watch(&self, request: &Request) -> Watched {
         let mut running = self.lock_requests.0.lock();
         running.retain(|request| request.strong_count() > 0);
@@ -55,7 +56,8 @@ impl Node {
                     requests.retain(|one| one.start_ts == start_ts && one.keys.contains(key));
                     let waits = waiters.iter();
                     let waits = waits.filter(|wait| wait.txn == start_ts && wait.key == key);
-                    // The store does not say which of several requests is waiting.
+                    // The store does not report which of several requests is waiting, so track them
+                    // only if all are.
                     if waits.count() == requests.len() {
                         waiting.extend(requests);
                     }
@@ -67,7 +69,7 @@ impl Node {
         }
     }
 
-    /// The service has responded.
+    /// Checks a tracked request after the service has responded.
     pub(super) fn check_waits(&self, watched: Watched, response: &Response) {
         let port = &self.host.port;
         match (watched, response) {

@@ -1,7 +1,8 @@
 //! The clients of a transactional run.
 //!
-//! Each draws one transaction after another and never retries. It may be stopped after any of its calls: either its
-//! process crashes, or only the transaction's future is dropped and its cleanup still runs.
+//! Each client runs one random transaction after another, and never retries. A client may be
+//! stopped after any of its calls: either its process crashes, or only the transaction's future is
+//! dropped and its cleanup still runs.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,19 +25,21 @@ use crate::cluster::effects::INJECTED;
 use crate::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
 use crate::world::network::between;
 
-/// Timeout of one step of a transaction, with its retries.
+/// Timeout of one step of a transaction, including retries.
 const OPERATION_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Longest backoff.
+/// Maximum backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Most calls before a coordinator is stopped, counted from the start of its transaction or its commit.
+/// Maximum number of calls before a coordinator is stopped, counted from the start of its
+/// transaction or its commit.
 const CALLS_BEFORE_STOP_MAX: u32 = 8;
-/// Time after which an impatient client gives up its transaction, even while it waits for a lock.
+/// Time after which an impatient client abandons its transaction, even while it is waiting for a
+/// lock.
 const PATIENCE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
-/// Padding of a long value.
+/// Length to which a long value is padded.
 const LONG_VALUE_BYTES: usize = 300;
 
 pub(super) struct Client {
-    /// Outlives the client's processes.
+    /// The supervisor's port, which outlives the client's processes.
     supervisor: Port,
     recorder: Recorder,
     backend: Arc<SimBackend>,
@@ -46,7 +49,7 @@ pub(super) struct Client {
 }
 
 impl Cluster {
-    /// A new client process for a key space.
+    /// Starts a new client process for a key space.
     pub(super) fn start_process(&mut self, space: usize) -> (Recorder, Arc<SimBackend>) {
         let seed = self.rng.random();
         let txn = self.txn_mut();
@@ -118,8 +121,9 @@ impl Client {
         self.rng.random_ratio(percent, 100)
     }
 
-    /// Accepts the errors that a correct cluster may return under faults.
-    pub(super) fn judge<T>(&self, start_ts: u64, result: TxnResult<T>) -> Option<T> {
+    /// Unwraps a result. Reports a violation for any error that a correct cluster would not return
+    /// under faults.
+    pub(super) fn check_result<T>(&self, start_ts: u64, result: TxnResult<T>) -> Option<T> {
         let error = match result {
             Ok(value) => return Some(value),
             Err(error) => error,
@@ -130,7 +134,8 @@ impl Client {
                 journal.counters.too_old += 1;
                 start_ts <= journal.txn_safe_point
             }
-            // The rollback of a whole region leaves a record on the pessimistic locks that it removes.
+            // Rolling back a whole region leaves a rollback record for each pessimistic lock that
+            // it removes.
             TxnError::Refused(text) if text.contains("it is already rolled back") => {
                 self.settings.tikv.resolves_regions
             }
@@ -160,7 +165,7 @@ impl Client {
         options.lock_ttl = Duration::from_millis(self.settings.lock_ttl_ms);
         options.strict_commit_order = self.chance(20);
         if self.chance(10) {
-            // Some regions then fall back to two phases.
+            // With such a short window, some regions fall back to two-phase commit.
             options.commit_window = Duration::from_millis(self.rng.random_range(0..5));
         }
         options
@@ -170,7 +175,7 @@ impl Client {
         let options = self.draw_options();
         let (is_pessimistic, mode, tikv) =
             (options.pessimistic, options.commit_mode, self.settings.tikv);
-        let mut session = self.judge(0, recorder.begin(options).await)?;
+        let mut session = self.check_result(0, recorder.begin(options).await)?;
         let (start_ts, position) = (session.start_ts(), session.position);
         let mut leftover = None;
         if is_pessimistic && tikv.resolves_regions && self.chance(25) {
@@ -200,10 +205,10 @@ impl Client {
             Ok(result) => result,
         };
         if let Some(lock) = leftover {
-            backend.meet_soon(lock);
+            backend.encounter_soon(lock);
         }
         if result
-            .and_then(|result| self.judge(start_ts, result))
+            .and_then(|result| self.check_result(start_ts, result))
             .is_none()
             || self.chance(3)
         {
@@ -212,14 +217,14 @@ impl Client {
         }
         let mut stop = stop.map(|(stop, calls)| (stop, calls.div_ceil(2)));
         if tikv.rolls_back_unknown && self.chance(15) {
-            // The published clients give up much sooner than the production client.
+            // The published clients time out much sooner than the production client.
             stop = Some((
                 Stop::Drop,
                 self.rng.random_range(1..=CALLS_BEFORE_STOP_MAX / 2),
             ));
         }
         let stop = match until_stopped(&backend, &supervisor, stop, session.commit()).await {
-            Ok(result) => self.judge(start_ts, result).and(None),
+            Ok(result) => self.check_result(start_ts, result).and(None),
             Err(stop) => Some(stop),
         };
         if tikv.rolls_back_unknown && stop != Some(Stop::Crash) {
@@ -252,7 +257,7 @@ impl Client {
             .roll_back_all(start_ts, keys, uses_cleanup)
             .await;
         let mut journal = recorder.journal.lock();
-        // A store cannot know of a commit whose records GC has deleted.
+        // A store cannot detect a commit whose records GC has deleted.
         if is_rolled_back && start_ts > journal.gc_safe_point {
             journal.spaces[recorder.space].history.transactions[position].outcome =
                 Outcome::Aborted;
@@ -276,11 +281,11 @@ impl Client {
             }
         }
         let pause_ms = match self.rng.random_range(0..1000) {
-            // Only heartbeats keep the safe point from passing it.
+            // Pause so long that only heartbeats keep the safe point from passing the transaction.
             drawn if drawn < self.settings.long_permille => {
                 self.settings.life_time_ms + self.rng.random_range(700..1_000)
             }
-            // Later transactions read its keys first.
+            // Pause briefly, so that later transactions read these keys before the commit.
             800.. => self.rng.random_range(1..30),
             _ => 0,
         };
@@ -294,7 +299,7 @@ impl Client {
         let amount = self.rng.random_range(1..=2);
         for (account, change) in accounts.iter().zip([-amount, amount]) {
             let value = self.read_to_write(session, account, is_pessimistic).await?;
-            // The check of the total reports a malformed balance.
+            // A malformed balance is reported by the check of the total.
             let balance = balance_of(value.as_ref()).unwrap_or_default() + change;
             let value = (balance != OPENING_BALANCE).then(|| self.value(session, balance));
             session.set(account, value).await?;
@@ -334,7 +339,8 @@ impl Client {
         }
     }
 
-    /// Only a write that depends on no read may skip its lock: it can overwrite a concurrent commit.
+    /// Writes a key without reading it. Only such a write may skip its lock, because it can
+    /// overwrite a concurrent commit.
     async fn write_blindly(
         &mut self,
         session: &mut Session<'_>,
@@ -357,7 +363,8 @@ impl Client {
         Ok(())
     }
 
-    /// An optimistic transaction's write conflicts by itself. A pessimistic one must read under its lock.
+    /// Reads a key that will be written. An optimistic transaction detects conflicts at commit, but
+    /// a pessimistic transaction must read under its lock.
     async fn read_to_write(
         &mut self,
         session: &mut Session<'_>,
@@ -388,7 +395,7 @@ impl Client {
         self.keys(1).remove(0)
     }
 
-    /// Distinct and sorted.
+    /// Picks `count` distinct keys, and returns them sorted.
     fn keys(&mut self, count: usize) -> Vec<Bytes> {
         let mut keys = self.recorder.keys.to_vec();
         keys.shuffle(&mut self.rng);
@@ -397,7 +404,7 @@ impl Client {
         keys
     }
 
-    /// A value that names its writer, and ends with a number.
+    /// Builds a value that identifies its writer and ends with `number`.
     fn value(&mut self, session: &Session<'_>, number: i64) -> Bytes {
         let width = if self.chance(25) { LONG_VALUE_BYTES } else { 0 };
         format!("{:width$} {number}", session.position).into()
@@ -407,13 +414,13 @@ impl Client {
 /// How a coordinator is stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
-    /// Its process ends, with all cleanup.
+    /// The process ends, so no cleanup runs.
     Crash,
-    /// Its future is dropped.
+    /// Only the transaction's future is dropped.
     Drop,
 }
 
-/// Runs a future, and drops it after the timeout if there is one.
+/// Runs a future, and drops it if the optional timeout expires.
 async fn within<T>(
     port: &Port,
     timeout: Option<Duration>,
@@ -428,7 +435,7 @@ async fn within<T>(
     }
 }
 
-/// Runs a future, unless it is stopped after so many calls.
+/// Runs a future, and stops it after the given number of calls if `stop` is set.
 async fn until_stopped<T>(
     backend: &SimBackend,
     supervisor: &Port,
@@ -439,7 +446,7 @@ async fn until_stopped<T>(
         return Ok(future.await);
     };
     let future = pin!(future);
-    if let Either::Right((output, _)) = select(backend.light_fuse(calls), future).await {
+    if let Either::Right((output, _)) = select(backend.start_countdown(calls), future).await {
         return Ok(output);
     }
     if stop == Stop::Crash {

@@ -1,4 +1,4 @@
-//! The invariant of the bank workload: transfers keep the sum of all balances.
+//! The invariant of the bank workload: transfers preserve the sum of all balances.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::{Anomaly, TxnHistory};
 /// The balance of an account whose key has no value.
 pub const OPENING_BALANCE: i64 = 100;
 
-/// The balance in a value, which is its last word. `None`: the value is malformed.
+/// Parses the balance from the last word of a value. Returns `None` if the value is malformed.
 #[must_use]
 pub fn balance_of(value: Option<&Bytes>) -> Option<i64> {
     let Some(value) = value else {
@@ -22,7 +22,7 @@ pub fn balance_of(value: Option<&Bytes>) -> Option<i64> {
 /// Checks the total of every snapshot from which all `accounts` were read.
 ///
 /// # Errors
-/// The first wrong total.
+/// Returns the first wrong total.
 pub fn check_bank(history: &TxnHistory, accounts: usize) -> Result<(), Anomaly> {
     let expected = OPENING_BALANCE * accounts as i64;
     for txn in &history.transactions {

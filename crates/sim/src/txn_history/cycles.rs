@@ -1,8 +1,10 @@
-//! Checks a list-append history for the anomalies of Adya's thesis, by the method of Elle (Kingsbury and Alvaro, 2020).
+//! Checks a list-append history for the anomalies of Adya's thesis, by the method of Elle
+//! (Kingsbury and Alvaro, 2020).
 //!
-//! Every value is a list of the transactions that have appended to it, so a read reveals the order of the key's versions.
-//! That order gives the dependencies: write-write, write-read, and read-write (an anti-dependency: the reader missed the
-//! write). Snapshot isolation allows a cycle only if it has at least two anti-dependencies, as write skew does.
+//! Every value is a list of the transactions that have appended to it, so a read reveals the order
+//! of the key's versions. That order gives the dependencies: write-write, write-read, and
+//! read-write (an anti-dependency: the reader missed the write). Snapshot isolation allows a cycle
+//! only if it has at least two anti-dependencies, as write skew does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +12,18 @@ use bytes::Bytes;
 
 use super::{Anomaly, Change, Outcome, TxnHistory, TxnRecord, shown};
 
-/// Bytes of an element, which is a position in [`TxnHistory::transactions`].
+/// Size of a list element in bytes. An element is a position in [`TxnHistory::transactions`].
 const ELEMENT_BYTES: usize = 4;
 
-/// A list after the transaction at this position in the history has appended to it.
+/// Returns the list that results when the transaction at this position in the history appends to
+/// `list`.
 #[must_use]
 pub fn appended(list: Option<&Bytes>, position: usize) -> Bytes {
     let list = list.map_or(&[][..], |list| list);
     [list, &(position as u32).to_be_bytes()].concat().into()
 }
 
-/// The writers of a list's versions, oldest first.
+/// Returns the writers of a list's versions, oldest first.
 fn writers(list: &[u8]) -> Vec<usize> {
     let number = |element: &[u8]| {
         let bytes = element.iter();
@@ -34,7 +37,7 @@ fn writers(list: &[u8]) -> Vec<usize> {
 /// Checks a history that ends with a read of all keys.
 ///
 /// # Errors
-/// The first anomaly.
+/// Returns the first anomaly.
 pub fn check_cycles(history: &TxnHistory) -> Result<(), Anomaly> {
     let transactions = &history.transactions[..];
     let orders = version_orders(transactions)?;
@@ -50,7 +53,8 @@ pub fn check_cycles(history: &TxnHistory) -> Result<(), Anomaly> {
         let is_committed =
             matches!(txn.outcome, Outcome::Committed(_)) || visible.contains(&reader);
         for read in &txn.reads {
-            // A pessimistic transaction takes effect at its locks if it commits, and else only has its snapshot.
+            // A pessimistic transaction that commits is ordered by its locked reads. Otherwise,
+            // only its snapshot reads count.
             let is_at_locks = txn.is_pessimistic && is_committed;
             if read.lock_ts.is_some() && !is_at_locks {
                 continue;
@@ -130,11 +134,11 @@ fn version_orders(transactions: &[TxnRecord]) -> Result<Orders<'_>, Anomaly> {
     Ok(orders)
 }
 
-/// Dependencies between positions in the history.
+/// The dependency graph. Transactions are identified by their positions in the history.
 struct Graph {
-    /// Write-write and write-read.
+    /// Write-write and write-read dependencies.
     successors: Vec<BTreeSet<usize>>,
-    /// Read-write, from the reader to the writer.
+    /// Read-write dependencies, from the reader to the writer.
     anti: BTreeSet<(usize, usize)>,
 }
 

@@ -6,7 +6,7 @@
 //! | [`check_cycles`] | only the values of a list-append workload | G0, G1 and G-single, lost appends |
 //! | [`check_bank`] | only the values of a bank workload | a wrong total |
 //!
-//! The last two do not rely on the timestamps that the cluster under test has chosen.
+//! The last two checks do not rely on the timestamps that the cluster under test has chosen.
 
 mod bank;
 mod cycles;
@@ -35,60 +35,64 @@ pub struct TxnHistory {
 /// A transaction as its client saw it.
 #[derive(Clone, Debug, Default)]
 pub struct TxnRecord {
-    /// The timestamp of its snapshot.
+    /// The timestamp of the transaction's snapshot.
     pub start_ts: u64,
-    /// When that timestamp was requested and received. `None`: a read-only snapshot at a past timestamp.
+    /// When the start timestamp was requested and received, or `None` for a read-only snapshot at a
+    /// past timestamp.
     pub begin: Option<(Duration, Duration)>,
     /// When a successful commit was called and returned.
     pub commit: Option<(Duration, Duration)>,
-    /// It locks keys before its commit, at timestamps after its snapshot.
+    /// Whether the transaction locks keys before its commit, at timestamps later than its snapshot.
     pub is_pessimistic: bool,
-    /// Its commit timestamp is promised not to precede that of any commit that returned before `commit` was called.
+    /// Whether the commit timestamp must be at least as high as that of every commit that returned
+    /// before `commit` was called.
     pub has_strict_order: bool,
-    /// Reads of keys that it had not written.
+    /// Reads of keys that the transaction had not written.
     pub reads: Vec<Read>,
-    /// Its last change of each key.
+    /// The transaction's last change to each key.
     pub writes: BTreeMap<Bytes, Write>,
-    /// What its client was told.
+    /// The outcome that was reported to the client.
     pub outcome: Outcome,
 }
 
-/// The value of one key. A scan is recorded as a read of every key that it covers.
+/// The result of reading one key. A scan is recorded as a read of every key that it covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
     /// The key.
     pub key: Bytes,
-    /// The timestamp of the pessimistic lock with which it was read; `None`: it was read from the snapshot.
+    /// The timestamp of the pessimistic lock under which the key was read, or `None` for a snapshot
+    /// read.
     pub lock_ts: Option<u64>,
-    /// `None`: the key had no value.
+    /// The value, or `None` if the key did not exist.
     pub value: Option<Bytes>,
 }
 
-/// What a transaction does to a key.
+/// A transaction's write to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The change.
+    /// The change that the transaction makes to the key.
     pub change: Change,
-    /// No other transaction may commit the key after this timestamp: that of the snapshot or the pessimistic lock.
-    /// `None`: a pessimistic transaction has written the key without locking it, so it may follow any commit.
+    /// No other transaction may commit the key between this timestamp and the commit. It is the
+    /// timestamp of the snapshot or of the pessimistic lock. `None` means that a pessimistic
+    /// transaction wrote the key without locking it, so the write may follow any commit.
     pub since_ts: Option<u64>,
-    /// The key must have had no value.
+    /// Whether the write requires that the key did not exist.
     pub is_insert: bool,
 }
 
-/// A change of a key.
+/// A change to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It keeps its value, but conflicts with other writers.
+    /// The key keeps its value, but the transaction conflicts with other writers.
     Lock,
-    /// It gets a value.
+    /// The key is set to this value.
     Put(Bytes),
-    /// It loses its value.
+    /// The key is deleted.
     Delete,
 }
 
 impl Change {
-    /// The key's value afterwards; `None`: it is unchanged.
+    /// Returns the key's new value, or `None` if the value is unchanged.
     #[must_use]
     pub fn value(&self) -> Option<Option<&Bytes>> {
         match self {
@@ -107,26 +111,26 @@ impl Change {
     }
 }
 
-/// What a client knows about its transaction.
+/// The outcome of a transaction, as known to its client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Outcome {
-    /// Its commit was never called, or has failed.
+    /// The commit was never called, or has failed.
     #[default]
     Aborted,
-    /// Its commit has not returned, or has reported an unknown outcome.
+    /// The commit has not returned, or has reported an unknown outcome.
     Unknown,
-    /// It is committed at this timestamp.
+    /// The transaction committed at this timestamp.
     Committed(u64),
 }
 
 /// A record of the `write` column family, other than a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitRecord {
-    /// Identifies the transaction.
+    /// The start timestamp, which identifies the transaction.
     pub start_ts: u64,
     /// The key.
     pub key: Bytes,
-    /// The timestamp from which it is visible.
+    /// The timestamp from which the change is visible.
     pub commit_ts: u64,
     /// The kind of change.
     pub kind: CommitKind,
@@ -135,18 +139,19 @@ pub struct CommitRecord {
 /// A [`Change`] without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CommitKind {
-    /// See [`Change::Lock`].
+    /// The key was only locked ([`Change::Lock`]).
     Lock,
-    /// See [`Change::Put`].
+    /// The key was set ([`Change::Put`]).
     Put,
-    /// See [`Change::Delete`].
+    /// The key was deleted ([`Change::Delete`]).
     Delete,
 }
 
 /// A deviation from snapshot isolation. Transactions are named by their start timestamps.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Anomaly {
-    /// A transaction is committed in part, at two timestamps, or otherwise than its client was told.
+    /// A transaction is committed partially, at two timestamps, or differently than was reported to
+    /// its client.
     #[error("atomicity: {0}")]
     Atomicity(String),
     /// A read did not return the last commit at or before its timestamp.
@@ -158,7 +163,7 @@ pub enum Anomaly {
     /// Timestamps contradict the order in which calls returned.
     #[error("real-time order: {0}")]
     RealTime(String),
-    /// A list was read that no committed transaction wrote (G1a, G1b), or an append is lost.
+    /// A read returned a list that no committed transaction wrote (G1a, G1b), or an append is lost.
     #[error("list: {0}")]
     List(String),
     /// A cycle of dependencies with at most one anti-dependency (G0, G1c, G-single).
@@ -169,7 +174,7 @@ pub enum Anomaly {
     Total(String),
 }
 
-/// A value for a message.
+/// Formats a value for an error message.
 fn shown(value: Option<&Bytes>) -> String {
     const SHOWN_BYTES_MAX: usize = 24;
     value.map_or_else(

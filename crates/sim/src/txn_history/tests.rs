@@ -1,4 +1,5 @@
-//! Hand-made histories: each checker accepts what snapshot isolation allows, and names each anomaly.
+//! Hand-written histories. Each checker must accept what snapshot isolation allows, and name each
+//! anomaly.
 
 use super::*;
 
@@ -10,7 +11,7 @@ fn at(ms: u64) -> (Duration, Duration) {
     (Duration::from_millis(ms), Duration::from_millis(ms))
 }
 
-/// A transaction whose calls return at the times of their timestamps.
+/// Builds a transaction whose calls return at times equal to their timestamps.
 fn txn(start_ts: u64) -> TxnRecord {
     TxnRecord {
         start_ts,
@@ -19,7 +20,8 @@ fn txn(start_ts: u64) -> TxnRecord {
     }
 }
 
-/// The list with the elements of these positions in the history; `None` if there are none.
+/// Builds the list that the transactions at these positions appended, or returns `None` for an
+/// empty list.
 fn list(positions: &[usize]) -> Option<Bytes> {
     let append = |list: Option<Bytes>, position: &usize| Some(appended(list.as_ref(), *position));
     positions.iter().fold(None, append)
@@ -61,7 +63,7 @@ impl TxnRecord {
         self.write(key, Change::Put(list(positions).expect("not empty")))
     }
 
-    /// The transaction has locked the key at this timestamp, and made its last read with that lock.
+    /// Marks the key as locked at this timestamp, and the last read as made under that lock.
     fn locked_at(mut self, key: &str, ts: u64) -> Self {
         self.is_pessimistic = true;
         self.reads.last_mut().expect("a read").lock_ts = Some(ts);
@@ -75,7 +77,7 @@ impl TxnRecord {
     }
 }
 
-/// With the commit records of the transactions that are committed.
+/// Builds a history, including the commit records of its committed transactions.
 fn history<const N: usize>(transactions: [TxnRecord; N]) -> TxnHistory {
     let mut commits = BTreeSet::new();
     for txn in &transactions {
@@ -101,7 +103,7 @@ fn assert_finds(result: Result<(), Anomaly>, words: &str) {
 }
 
 #[test]
-fn a_read_must_see_the_last_commit_at_or_before_its_timestamp() {
+fn read_must_see_the_last_commit_at_or_before_its_timestamp() {
     let with_read = |ts, value| {
         check_timestamps(&history([
             txn(10).put("a", "1").committed(20),
@@ -136,7 +138,7 @@ fn writers_of_a_key_must_not_overlap() {
 }
 
 #[test]
-fn an_unlocked_key_may_follow_a_concurrent_commit_and_nothing_more() {
+fn unlocked_write_may_only_commit_after_a_concurrent_writer() {
     let unlocked = |commit_ts| {
         let mut txn = txn(20).put("a", "2").put("b", "2").committed(commit_ts);
         txn.writes.get_mut(&bytes("a")).expect("a write").since_ts = None;
@@ -156,7 +158,7 @@ fn an_unlocked_key_may_follow_a_concurrent_commit_and_nothing_more() {
 }
 
 #[test]
-fn an_insert_must_not_replace_a_value() {
+fn insert_must_not_replace_a_value() {
     let mut insert = txn(30).put("a", "2").committed(40);
     insert.writes.values_mut().for_each(|w| w.is_insert = true);
     assert_eq!(check_timestamps(&history([insert.clone()])), Ok(()));
@@ -165,7 +167,7 @@ fn an_insert_must_not_replace_a_value() {
 }
 
 #[test]
-fn an_unknown_outcome_is_all_or_nothing_at_one_timestamp() {
+fn transaction_with_unknown_outcome_must_commit_atomically() {
     let with = |value, change: fn(&mut BTreeSet<CommitRecord>)| {
         let writer = txn(10).put("a", "1").put("b", "1").committed(20);
         let mut history = history([writer, txn(30).read("a", value)]);
@@ -188,7 +190,7 @@ fn an_unknown_outcome_is_all_or_nothing_at_one_timestamp() {
 }
 
 #[test]
-fn the_records_must_match_what_the_client_was_told() {
+fn commit_records_must_match_the_reported_outcome() {
     let with = |change: fn(&mut TxnHistory)| {
         let mut history = history([txn(10).put("a", "1").committed(20)]);
         change(&mut history);
@@ -233,7 +235,7 @@ fn write_skew_is_allowed() {
 }
 
 #[test]
-fn cycles_of_writes_and_reads_are_found() {
+fn write_and_read_dependency_cycles_are_detected() {
     let g0 = history([
         txn(1).leaves("a", &[0]).leaves("b", &[1, 0]).committed(3),
         txn(2).leaves("a", &[0, 1]).leaves("b", &[1]).committed(4),
@@ -248,7 +250,7 @@ fn cycles_of_writes_and_reads_are_found() {
 }
 
 #[test]
-fn read_skew_is_found_also_through_other_transactions() {
+fn read_skew_is_detected_across_several_transactions() {
     let with_reader = |reader| {
         check_cycles(&history([
             txn(1).leaves("a", &[0]).committed(2),
@@ -260,13 +262,13 @@ fn read_skew_is_found_also_through_other_transactions() {
     assert_eq!(with_reader(txn(5).sees("a", &[0]).sees("b", &[])), Ok(()));
     let skewed = || txn(5).sees("a", &[]).sees("b", &[1]);
     assert_finds(with_reader(skewed()), "G-single");
-    // A read under a pessimistic lock is later than the snapshot by design.
+    // A read under a pessimistic lock is meant to see newer data than the snapshot.
     let locking = skewed().write("b", Change::Lock).locked_at("b", 6);
     assert_eq!(with_reader(locking.committed(7)), Ok(()));
 }
 
 #[test]
-fn aborted_intermediate_and_lost_appends_are_found() {
+fn aborted_intermediate_and_lost_appends_are_detected() {
     let aborted = history([txn(1).leaves("a", &[0]), txn(2).sees("a", &[0])]);
     assert_finds(check_cycles(&aborted), "G1a");
     let intermediate = history([
@@ -284,7 +286,7 @@ fn aborted_intermediate_and_lost_appends_are_found() {
 }
 
 #[test]
-fn the_total_of_every_complete_snapshot_is_checked() {
+fn bank_total_is_checked_for_every_complete_snapshot() {
     let with = |second| {
         let reader = txn(1).read("a", Some("7 98")).read("b", second);
         let partial = txn(2).read("a", Some("7 98"));

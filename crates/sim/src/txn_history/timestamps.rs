@@ -1,7 +1,7 @@
-//! Checks a history against its timestamps, which leave exactly one correct result for every read.
+//! Checks a history against its timestamps, which determine the only correct result of every read.
 //!
-//! The commit records tell the outcome of transactions whose clients do not know it. So the history must be complete:
-//! no lock may be left.
+//! The commit records determine the outcome of transactions whose clients do not know it. The
+//! history must therefore be complete: no lock may remain.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ type Versions<'a> = BTreeMap<&'a Bytes, Vec<Version<'a>>>;
 /// Checks real-time order, atomicity, conflicts between writers, and every read.
 ///
 /// # Errors
-/// The first anomaly.
+/// Returns the first anomaly.
 pub fn check_timestamps(history: &TxnHistory) -> Result<(), Anomaly> {
     check_real_time(&history.transactions)?;
     let versions = committed_versions(history)?;
@@ -70,7 +70,8 @@ fn committed_versions(history: &TxnHistory) -> Result<Versions<'_>, Anomaly> {
     Ok(versions)
 }
 
-/// `None`: the transaction has committed nothing.
+/// Checks a transaction's commit records, and returns its commit timestamp, or `None` if it
+/// committed nothing.
 fn commit_timestamp(txn: &TxnRecord, records: &[&CommitRecord]) -> Result<Option<u64>, String> {
     let commit_ts = match (txn.outcome, records.first()) {
         (Outcome::Aborted | Outcome::Unknown, None) => return Ok(None),
@@ -147,7 +148,7 @@ fn check_reads(transactions: &[TxnRecord], versions: &Versions<'_>) -> Result<()
     Ok(())
 }
 
-/// The highest timestamp that clients had received by each moment.
+/// The highest timestamp that clients had received, as a function of time.
 struct Received(Vec<(Duration, u64)>);
 
 impl Received {

@@ -1,34 +1,35 @@
-//! Simulated time: one true time for the whole run, and the clocks of each store.
+//! Simulated clocks: one global simulation time, and the local clocks of each store.
 //!
-//! True time orders the events. Only the simulator and its checkers read it. A store has a
+//! Simulation time orders the events. Only the simulator and its checkers read it. A store has a
 //! monotonic clock, which may run fast or slow, and a wall clock, which may be wrong and may be
 //! stepped. The monotonic clock continues while the store is down, as CLOCK_BOOTTIME does.
 //!
-//! Invariant: a store's monotonic clock never goes back, also when its rate changes.
+//! Invariant: a store's monotonic clock never goes backward, even when its rate changes.
 
 use std::time::Duration;
 
 use strata_raftstore::Now;
 
-/// Correct wall clock at true time zero: 2026-01-01, in milliseconds since 1970.
+/// Correct wall clock at simulation time zero: 2026-01-01, in milliseconds since 1970.
 const WALL_START_MS: u64 = 1_767_225_600_000;
 
-/// The rate of a correct clock, in microseconds per true second.
+/// The rate of a correct clock, in microseconds per second of simulation time.
 pub const RATE_ONE: u64 = 1_000_000;
 
 /// The clocks of one store.
 #[derive(Clone, Debug)]
 pub struct StoreClock {
-    /// Microseconds that the monotonic clock advances in a true second.
+    /// Microseconds that the monotonic clock advances per second of simulation time.
     rate: u64,
-    /// True and monotonic time when the rate was set.
+    /// The simulation time and the monotonic time at which the rate was last set.
     since: (Duration, Duration),
-    /// Error of the wall clock in milliseconds; positive if it is ahead.
+    /// Offset of the wall clock in milliseconds, positive if it is ahead.
     wall_offset_ms: i64,
 }
 
 impl StoreClock {
-    /// Clocks whose monotonic one shows `start` at true time zero and runs at the correct rate.
+    /// Creates clocks whose monotonic clock reads `start` at simulation time zero and runs at the
+    /// correct rate.
     #[must_use]
     pub fn new(start: Duration, wall_offset_ms: i64) -> Self {
         StoreClock {
@@ -38,10 +39,10 @@ impl StoreClock {
         }
     }
 
-    /// Sets the rate of the monotonic clock, in microseconds per true second.
+    /// Sets the rate of the monotonic clock, in microseconds per second of simulation time.
     ///
     /// # Panics
-    /// If the rate is 0, or if a rate was set for a later time.
+    /// If the rate is 0, or if `now` is before the previous rate change.
     pub fn set_rate(&mut self, now: Duration, rate: u64) {
         assert!(rate > 0, "a clock must advance");
         assert!(
@@ -58,25 +59,25 @@ impl StoreClock {
         self.wall_offset_ms = self.wall_offset_ms.saturating_add(by_ms);
     }
 
-    /// Sets the error of the wall clock; positive if it is ahead.
+    /// Sets the offset of the wall clock. A positive offset puts it ahead.
     pub fn set_wall_offset(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
     }
 
-    /// The store's monotonic clock at a true time.
+    /// Returns the store's monotonic time at the given simulation time.
     #[must_use]
     pub fn monotonic(&self, now: Duration) -> Duration {
         let passed = now.saturating_sub(self.since.0).as_nanos();
         self.since.1 + nanoseconds(passed * u128::from(self.rate) / u128::from(RATE_ONE))
     }
 
-    /// True time that passes while the store's clock advances by `local`.
+    /// Returns the simulation time that passes while the store's clock advances by `local`.
     #[must_use]
     pub fn true_length(&self, local: Duration) -> Duration {
         nanoseconds(local.as_nanos() * u128::from(RATE_ONE) / u128::from(self.rate))
     }
 
-    /// Both clocks at a true time.
+    /// Reads both clocks at the given simulation time.
     #[must_use]
     pub fn now(&self, now: Duration) -> Now {
         let wall_ms = WALL_START_MS + now.as_millis() as u64;
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_clock_takes_longer_for_a_tick() {
+    fn tick_takes_longer_on_a_slow_clock() {
         let mut clock = StoreClock::new(Duration::ZERO, 0);
         clock.set_rate(Duration::ZERO, 500_000);
         let tick = Duration::from_millis(50);

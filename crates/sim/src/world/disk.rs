@@ -1,4 +1,4 @@
-//! Simulated disks: how long writes take, and what a crash leaves.
+//! Simulated disks: how long writes take, and which data survives a crash.
 //!
 //! Both engines of a store are in memory.
 
@@ -10,18 +10,19 @@ use strata_storage::{Engines, MemEngine};
 /// Latencies of a store's disk and of the threads that use it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Disk {
-    /// Shortest and longest sync of the raft engine.
+    /// Minimum and maximum duration of a Raft engine sync.
     pub sync: (Duration, Duration),
-    /// Shortest and longest time until an apply shard starts, and again until its batch is written.
+    /// Minimum and maximum delay before an apply shard starts, and again before its batch is
+    /// written.
     pub apply: (Duration, Duration),
-    /// Shortest and longest time until a reader serves a read.
+    /// Minimum and maximum delay before a reader serves a read.
     pub read: (Duration, Duration),
-    /// Shortest and longest time until the region worker or the log gc worker continues.
+    /// Minimum and maximum delay between steps of the region worker or the log GC worker.
     pub worker: (Duration, Duration),
 }
 
 impl Disk {
-    /// A good disk: syncs of up to 2 ms.
+    /// Returns a healthy disk, whose syncs take up to 2 ms.
     #[must_use]
     pub fn good() -> Self {
         Disk {
@@ -32,7 +33,7 @@ impl Disk {
         }
     }
 
-    /// A disk that stalls: syncs take up to 120 ms, apply and reads up to 60 ms.
+    /// Returns a slow disk: syncs take up to 120 ms, and applies and reads up to 60 ms.
     #[must_use]
     pub fn slow() -> Self {
         Disk {
@@ -43,8 +44,8 @@ impl Disk {
         }
     }
 
-    /// A good disk of a machine that starves threads: apply shards, readers and workers start up to a
-    /// second late.
+    /// Returns a healthy disk on a machine that starves threads: apply shards, readers and workers
+    /// start up to a second late.
     #[must_use]
     pub fn late_workers() -> Self {
         Disk {
@@ -59,14 +60,15 @@ impl Disk {
 /// How a store crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The power goes: each engine keeps a random prefix of its unsynced batches.
+    /// The power fails: each engine keeps a random prefix of its unsynced batches.
     Power,
     /// The process is killed: the operating system still writes everything.
     Kill,
 }
 
-/// The engines after a crash. Each keeps its own prefix of unsynced batches. `lying`: the disk has done
-/// no sync.
+/// Returns the engines as they are after a crash. Each engine independently keeps a prefix of its
+/// unsynced batches. If `lying` is set, the disk has ignored syncs and a power cut keeps none of
+/// them.
 pub(crate) fn after_crash(
     engines: &Engines<MemEngine>,
     crash: Crash,

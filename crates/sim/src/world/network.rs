@@ -1,11 +1,13 @@
 //! The simulated network between stores.
 //!
-//! The network decides for every Raft message when it is delivered, and how often: first by the
-//! links that are cut, then by the filters in the order in which they were added, then at random.
-//! As on a TCP stream, messages of one link keep their order, unless they are reordered on purpose.
+//! The network decides when and how many times each Raft message is delivered. It considers cut
+//! links first, then the filters in the order in which they were added, and then the random
+//! conditions. As on a TCP stream, the messages of one link stay in order, unless they are
+//! deliberately reordered.
 //!
-//! Invariants
-//! * A cut link delivers no message that is sent while it is cut. Earlier ones still arrive.
+//! Invariants:
+//! * A message that is sent while its link is cut is never delivered. Messages sent earlier still
+//!   arrive.
 //! * All randomness comes from the generator that is passed in.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,24 +21,25 @@ use strata_proto::raft_serverpb::RaftMessage;
 
 /// Random delay, loss, duplication and reordering of messages.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Weather {
-    /// Shortest and longest transmission time.
+pub struct NetworkConditions {
+    /// Minimum and maximum transmission time.
     pub delay: (Duration, Duration),
-    /// Share of messages that are lost, 0 to 1.
+    /// Fraction of messages that are lost, from 0 to 1.
     pub lost: f64,
-    /// Share of messages that arrive twice.
+    /// Fraction of messages that arrive twice.
     pub duplicated: f64,
-    /// Share of messages that are delayed by up to `reorder_delay_max`, so that later ones overtake them.
+    /// Fraction of messages that are delayed by up to `reorder_delay_max`, so that later messages
+    /// overtake them.
     pub reordered: f64,
-    /// Longest extra delay of a reordered message.
+    /// Maximum extra delay of a reordered message.
     pub reorder_delay_max: Duration,
 }
 
-impl Weather {
-    /// Short delays, no loss, messages in order.
+impl NetworkConditions {
+    /// Returns conditions with short delays, no loss and no reordering.
     #[must_use]
-    pub fn fair() -> Self {
-        Weather {
+    pub fn reliable() -> Self {
+        NetworkConditions {
             delay: (Duration::from_micros(100), Duration::from_micros(900)),
             lost: 0.0,
             duplicated: 0.0,
@@ -45,11 +48,11 @@ impl Weather {
         }
     }
 
-    /// A tenth is lost, some are duplicated, a third is reordered; delays up to 27 ms. Modelled on the
-    /// "unreliable" network of the 6.824 labs.
+    /// Returns conditions that drop a tenth of the messages, duplicate some, reorder a third, and
+    /// delay each by up to 27 ms. They are modelled on the "unreliable" network of the 6.824 labs.
     #[must_use]
     pub fn unreliable() -> Self {
-        Weather {
+        NetworkConditions {
             delay: (Duration::from_micros(100), Duration::from_millis(27)),
             lost: 0.1,
             duplicated: 0.05,
@@ -62,16 +65,16 @@ impl Weather {
 /// A message as filters see it.
 #[derive(Clone, Copy, Debug)]
 pub struct Envelope<'a> {
-    /// Store that sends.
+    /// The sending store.
     pub from: u64,
-    /// Store that is to receive.
+    /// The receiving store.
     pub to: u64,
     /// The message.
     pub message: &'a RaftMessage,
 }
 
 impl Envelope<'_> {
-    /// Kind of the raft message; `None` for one without.
+    /// Returns the type of the Raft message, or `None` if the envelope carries none.
     #[must_use]
     pub fn kind(&self) -> Option<MessageType> {
         self.message
@@ -84,45 +87,46 @@ impl Envelope<'_> {
 /// What a filter does with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Passes it on to the next filter.
+    /// Passes the message on to the next filter.
     Pass,
-    /// Drops it.
+    /// Drops the message.
     Drop,
     /// Delivers one more copy.
     Duplicate,
-    /// Delays it; later messages may overtake it.
+    /// Delays the message, so that later messages may overtake it.
     Delay(Duration),
 }
 
-/// Identifies a filter, to remove it.
+/// Identifies a filter, so that it can be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FilterId(u64);
 
 type Filter = Box<dyn FnMut(&Envelope<'_>) -> Verdict>;
 
-/// The delay of each copy of a message that is delivered; empty if it is lost.
+/// The delay of each delivered copy of a message. Empty if the message is lost.
 pub type Deliveries = Vec<Duration>;
 
-/// The network.
+/// The simulated network between stores.
 pub struct Network {
-    weather: Weather,
+    conditions: NetworkConditions,
     cut: BTreeSet<(u64, u64)>,
-    /// Shortest and longest extra delay of slow links, by direction.
+    /// Minimum and maximum extra delay of slow links, by direction.
     slow: BTreeMap<(u64, u64), (Duration, Duration)>,
     filters: BTreeMap<FilterId, Filter>,
     next_filter: u64,
-    /// Arrival of the last message of each link that later ones must not overtake, in true time.
+    /// Arrival time of each link's last in-order message, which later messages must not
+    /// overtake.
     last_arrival: BTreeMap<(u64, u64), Duration>,
     sent: u64,
     lost: u64,
 }
 
 impl Network {
-    /// A network without cuts and filters.
+    /// Creates a network with no cut links and no filters.
     #[must_use]
-    pub fn new(weather: Weather) -> Self {
+    pub fn new(conditions: NetworkConditions) -> Self {
         Network {
-            weather,
+            conditions,
             cut: BTreeSet::new(),
             slow: BTreeMap::new(),
             filters: BTreeMap::new(),
@@ -133,15 +137,15 @@ impl Network {
         }
     }
 
-    /// The random behaviour.
+    /// Returns the current network conditions.
     #[must_use]
-    pub fn weather(&self) -> Weather {
-        self.weather
+    pub fn conditions(&self) -> NetworkConditions {
+        self.conditions
     }
 
-    /// Changes the random behaviour from now on.
-    pub fn set_weather(&mut self, weather: Weather) {
-        self.weather = weather;
+    /// Sets the network conditions for future messages.
+    pub fn set_conditions(&mut self, conditions: NetworkConditions) {
+        self.conditions = conditions;
     }
 
     /// Cuts one direction of a link.
@@ -155,7 +159,7 @@ impl Network {
         self.cut(other, one);
     }
 
-    /// Cuts a store off from all others of `stores`.
+    /// Cuts the links between a store and all other stores in `stores`.
     pub fn isolate(&mut self, store: u64, stores: &[u64]) {
         for other in stores.iter().filter(|other| **other != store) {
             self.cut_both(store, *other);
@@ -175,32 +179,32 @@ impl Network {
         }
     }
 
-    /// Slows one direction of a link down by a random time within these bounds.
+    /// Adds a random delay within these bounds to one direction of a link.
     pub fn slow_down(&mut self, from: u64, to: u64, by: (Duration, Duration)) {
         self.slow.insert((from, to), by);
     }
 
-    /// Heals one direction of a link: it is neither cut nor slow any more.
+    /// Heals one direction of a link, so that it is neither cut nor slow.
     pub fn heal_link(&mut self, from: u64, to: u64) {
         self.cut.remove(&(from, to));
         self.slow.remove(&(from, to));
     }
 
-    /// Heals all cut and slow links; filters and random behaviour stay.
+    /// Heals all cut and slow links. Filters and network conditions are unchanged.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow.clear();
     }
 
-    /// True while some direction of some link is cut.
+    /// Returns whether any link is cut in either direction.
     #[must_use]
     pub fn has_cuts(&self) -> bool {
         !self.cut.is_empty()
     }
 
-    /// Random transmission time of a frame of a stream.
+    /// Draws the transmission time of a stream frame.
     pub(crate) fn frame_delay(&self, from: u64, to: u64, rng: &mut ChaCha8Rng) -> Duration {
-        between(rng, self.weather.delay) + self.slowness((from, to), rng)
+        between(rng, self.conditions.delay) + self.slowness((from, to), rng)
     }
 
     fn slowness(&self, link: (u64, u64), rng: &mut ChaCha8Rng) -> Duration {
@@ -208,8 +212,8 @@ impl Network {
         slow.map_or(Duration::ZERO, |by| between(rng, *by))
     }
 
-    /// The common delay of messages that are sent together. `None` if each must be decided alone,
-    /// by [`Self::deliveries`]; only otherwise they are counted as sent.
+    /// Returns a common delay for messages that are sent together, and counts them as sent. Returns
+    /// `None`, and counts nothing, if each message must go through [`Self::deliveries`].
     pub(crate) fn common_arrival(
         &mut self,
         now: Duration,
@@ -217,19 +221,20 @@ impl Network {
         count: u64,
         rng: &mut ChaCha8Rng,
     ) -> Option<Duration> {
-        let weather = self.weather;
-        let chance = weather.lost > 0.0 || weather.duplicated > 0.0 || weather.reordered > 0.0;
+        let conditions = self.conditions;
+        let chance =
+            conditions.lost > 0.0 || conditions.duplicated > 0.0 || conditions.reordered > 0.0;
         if chance || !self.filters.is_empty() || self.is_cut(from, to) {
             return None;
         }
         self.sent += count;
         let slow = self.slowness((from, to), rng);
-        let delay = between(rng, weather.delay) + slow;
+        let delay = between(rng, conditions.delay) + slow;
         let last_arrival = self.last_arrival.entry((from, to)).or_default();
         Some(in_order(last_arrival, now, delay))
     }
 
-    /// True if this direction of the link is cut.
+    /// Returns whether this direction of the link is cut.
     #[must_use]
     pub fn is_cut(&self, from: u64, to: u64) -> bool {
         self.cut.contains(&(from, to))
@@ -251,7 +256,7 @@ impl Network {
         self.filters.remove(&id);
     }
 
-    /// Numbers of messages sent, and lost among them.
+    /// Returns the number of messages sent, and how many of them were lost.
     #[must_use]
     pub fn counts(&self) -> (u64, u64) {
         (self.sent, self.lost)
@@ -276,13 +281,13 @@ impl Network {
                 Verdict::Delay(delay) => extra += delay,
             }
         }
-        let weather = self.weather;
-        lost |= weather.lost > 0.0 && rng.random_bool(weather.lost);
+        let conditions = self.conditions;
+        lost |= conditions.lost > 0.0 && rng.random_bool(conditions.lost);
         if lost {
             self.lost += 1;
             return Vec::new();
         }
-        if weather.duplicated > 0.0 && rng.random_bool(weather.duplicated) {
+        if conditions.duplicated > 0.0 && rng.random_bool(conditions.duplicated) {
             copies += 1;
         }
         (0..copies)
@@ -297,12 +302,12 @@ impl Network {
         extra: Duration,
         rng: &mut ChaCha8Rng,
     ) -> Duration {
-        let weather = self.weather;
+        let conditions = self.conditions;
         let link = (envelope.from, envelope.to);
         let slow = self.slowness(link, rng);
-        let delay = between(rng, weather.delay) + extra + slow;
-        if weather.reordered > 0.0 && rng.random_bool(weather.reordered) {
-            return delay + between(rng, (Duration::ZERO, weather.reorder_delay_max));
+        let delay = between(rng, conditions.delay) + extra + slow;
+        if conditions.reordered > 0.0 && rng.random_bool(conditions.reordered) {
+            return delay + between(rng, (Duration::ZERO, conditions.reorder_delay_max));
         }
         if extra > Duration::ZERO {
             return delay;
@@ -311,7 +316,8 @@ impl Network {
     }
 }
 
-/// The delay of a message that must not arrive before the previous one, whose arrival it replaces.
+/// Extends a message's delay so that it does not overtake the previous message, and updates
+/// `last_arrival`.
 pub(crate) fn in_order(last_arrival: &mut Duration, now: Duration, delay: Duration) -> Duration {
     *last_arrival = (*last_arrival).max(now + delay);
     *last_arrival - now
@@ -320,14 +326,14 @@ pub(crate) fn in_order(last_arrival: &mut Duration, now: Duration, delay: Durati
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Network")
-            .field("weather", &self.weather)
+            .field("conditions", &self.conditions)
             .field("cut", &self.cut)
             .field("filters", &self.filters.len())
             .finish_non_exhaustive()
     }
 }
 
-/// A random length of time within bounds, both inclusive.
+/// Draws a random duration within the inclusive bounds.
 pub(crate) fn between(rng: &mut ChaCha8Rng, (least, most): (Duration, Duration)) -> Duration {
     let (least, most) = (least.as_nanos() as u64, most.as_nanos() as u64);
     Duration::from_nanos(rng.random_range(least..=most.max(least)))
@@ -350,9 +356,9 @@ mod tests {
     }
 
     #[test]
-    fn cuts_have_a_direction_and_heal() {
+    fn cut_link_drops_messages_in_one_direction_until_healed() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let mut network = Network::new(Weather::fair());
+        let mut network = Network::new(NetworkConditions::reliable());
         let message = message(MessageType::MsgHeartbeat);
         let there = Envelope {
             from: 1,
@@ -387,9 +393,9 @@ mod tests {
     }
 
     #[test]
-    fn fair_links_keep_their_order() {
+    fn reliable_link_delivers_messages_in_order() {
         let mut rng = ChaCha8Rng::seed_from_u64(2);
-        let mut network = Network::new(Weather::fair());
+        let mut network = Network::new(NetworkConditions::reliable());
         let message = message(MessageType::MsgAppend);
         let envelope = Envelope {
             from: 1,
@@ -406,9 +412,9 @@ mod tests {
     }
 
     #[test]
-    fn filters_choose_by_kind() {
+    fn filter_can_drop_or_duplicate_messages_by_type() {
         let mut rng = ChaCha8Rng::seed_from_u64(3);
-        let mut network = Network::new(Weather::fair());
+        let mut network = Network::new(NetworkConditions::reliable());
         let (append, vote) = (
             message(MessageType::MsgAppend),
             message(MessageType::MsgRequestVote),

@@ -1,18 +1,18 @@
 //! The event queue, ordered by simulated time.
 //!
-//! Invariant: events leave in the order of their times; events of the same time leave in the order in
-//! which they were pushed. So equal seeds give equal runs.
+//! Invariant: events are popped in time order, and events with the same time in the order in which
+//! they were pushed. The same seed therefore gives the same run.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-/// A queue of events, ordered by true time.
+/// A queue of events, ordered by simulation time.
 #[derive(Debug)]
 pub struct EventQueue<T> {
     heap: BinaryHeap<Reverse<Entry<T>>>,
     /// Number of events pushed so far.
-    entered: u64,
+    pushed: u64,
     now: Duration,
 }
 
@@ -24,17 +24,17 @@ struct Entry<T> {
 }
 
 impl<T> EventQueue<T> {
-    /// An empty queue at time zero.
+    /// Creates an empty queue at time zero.
     #[must_use]
     pub fn new() -> Self {
         EventQueue {
             heap: BinaryHeap::new(),
-            entered: 0,
+            pushed: 0,
             now: Duration::ZERO,
         }
     }
 
-    /// The time to which [`Self::pop_until`] has moved.
+    /// Returns the time to which [`Self::pop_until`] has advanced.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.now
@@ -42,16 +42,16 @@ impl<T> EventQueue<T> {
 
     /// Adds an event that happens `delay` from now.
     pub fn push(&mut self, delay: Duration, event: T) {
-        self.entered += 1;
+        self.pushed += 1;
         self.heap.push(Reverse(Entry {
             at: self.now + delay,
-            number: self.entered,
+            number: self.pushed,
             event,
         }));
     }
 
-    /// Takes the next event and moves the time to it. If there is none up to `until`, moves the time there
-    /// and returns `None`.
+    /// Pops the next event and advances the time to it. If no event is due by `until`, advances the
+    /// time to `until` and returns `None`.
     pub fn pop_until(&mut self, until: Duration) -> Option<T> {
         let due = self.heap.peek().is_some_and(|entry| entry.0.at <= until);
         if !due {
@@ -61,7 +61,7 @@ impl<T> EventQueue<T> {
         let entry = self.heap.pop()?.0;
         assert!(
             entry.at >= self.now,
-            "an event of {:?} leaves at {:?}",
+            "an event due at {:?} is popped at {:?}",
             entry.at,
             self.now
         );
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_leave_by_time_then_by_entry() {
+    fn events_are_popped_by_time_then_insertion_order() {
         let mut queue = EventQueue::new();
         let ms = Duration::from_millis;
         queue.push(ms(2), "c");

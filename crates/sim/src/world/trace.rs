@@ -1,7 +1,7 @@
-//! The events of a run: a hash over all of them, and the last ones as text.
+//! The trace of a run: a hash over all events, and the most recent events for display.
 //!
-//! Two runs with the same seed must have the same hash. Otherwise something outside the seed has
-//! influenced them, and a failing seed cannot be repeated.
+//! Two runs with the same seed must have the same hash. Otherwise something other than the seed has
+//! influenced them, and a failing seed cannot be reproduced.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Number of events that are kept for display.
 const KEPT_MAX: usize = 400;
 
-/// An event: a word, and four numbers whose meaning depends on it.
+/// An event: a label, and four numbers whose meaning depends on the label.
 #[derive(Clone, Copy, Debug)]
 struct Event {
     at: Duration,
@@ -24,18 +24,18 @@ pub struct Trace {
     hash: u64,
     count: u64,
     last: VecDeque<Event>,
-    /// Highest number of events in `last`; the oldest are dropped.
+    /// Maximum number of events in `last`. The oldest events are dropped first.
     kept_max: usize,
 }
 
 impl Trace {
-    /// An empty trace that keeps the last events.
+    /// Creates an empty trace that keeps only the most recent events.
     #[must_use]
     pub fn new() -> Self {
         Trace::keeping(KEPT_MAX)
     }
 
-    /// An empty trace that keeps all events.
+    /// Creates an empty trace that keeps all events.
     #[must_use]
     pub fn whole() -> Self {
         Trace::keeping(usize::MAX)
@@ -50,13 +50,13 @@ impl Trace {
         }
     }
 
-    /// Notes an event.
+    /// Records an event.
     ///
     /// # Panics
-    /// If a later event was noted before.
+    /// If a later event has already been recorded.
     pub fn note(&mut self, at: Duration, what: &'static str, numbers: [u64; 4]) {
         let last = self.last.back().map_or(Duration::ZERO, |event| event.at);
-        assert!(at >= last, "{what} at {at:?} is noted after {last:?}");
+        assert!(at >= last, "{what} at {at:?} is recorded after {last:?}");
         self.mix(at.as_nanos() as u64);
         for byte in what.bytes() {
             self.mix(u64::from(byte));
@@ -71,13 +71,13 @@ impl Trace {
         self.last.push_back(Event { at, what, numbers });
     }
 
-    /// Hash of all events so far.
+    /// Returns the hash of all events so far.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Number of events so far.
+    /// Returns the number of events so far.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.count

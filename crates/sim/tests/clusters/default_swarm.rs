@@ -1,7 +1,7 @@
 //! Runs 400 fixed seeds of the default swarm; `make soak` runs new ones.
 //!
-//! The first 200 must reach every counted situation often enough, the others must only be clean. A failing
-//! seed is printed with the command that repeats it.
+//! The first 200 seeds must also reach every counted situation often enough; the rest only need to
+//! be free of violations. A failing seed is printed with the command that reproduces it.
 
 use std::ops::Range;
 
@@ -9,16 +9,16 @@ use crate::common::seeds_or;
 use strata_sim::Counters;
 use strata_sim::swarm::{Failure, Plan};
 
-/// Number of seeds of each test.
+/// Number of seeds per test.
 const SEEDS: u64 = 200;
 /// How often the fixed seeds together must reach each counted situation.
 const REACHED_MIN: u64 = 100;
-/// Simulated seconds between two faults, at most.
+/// Maximum average time between two faults, in simulated seconds.
 const SECONDS_BETWEEN_FAULTS: f64 = 5.0;
-/// Acknowledged operations of a simulated second.
+/// Minimum number of acknowledged operations per simulated second.
 const OPERATIONS_MIN: f64 = 50.0;
 
-/// Prints a failing seed, and its plan without the faults that do not matter.
+/// Prints a failing seed, and its plan after shrinking.
 fn show(seed: u64, failure: Box<Failure>) {
     println!("seed {seed} failed: {failure}");
     println!("again with: strata sim --seeds {seed}..{}", seed + 1);
@@ -30,9 +30,9 @@ fn show(seed: u64, failure: Box<Failure>) {
     );
 }
 
-/// Plays seeds, which must be clean. Returns the sums of their counters, acknowledged operations and
-/// simulated seconds.
-fn play(seeds: Range<u64>) -> (Counters, u64, f64) {
+/// Runs the seeds and asserts that none has a violation. Returns the totals of their counters,
+/// acknowledged operations and simulated seconds.
+fn run_seeds(seeds: Range<u64>) -> (Counters, u64, f64) {
     let (mut counters, mut seconds, mut acknowledged) = (Counters::default(), 0.0, 0);
     let mut failed = Vec::new();
     for seed in seeds {
@@ -55,27 +55,28 @@ fn play(seeds: Range<u64>) -> (Counters, u64, f64) {
     println!("{seconds:.0} simulated seconds, {rate:.0} operations acknowledged in each");
     assert!(
         failed.is_empty(),
-        "failing seeds: {failed:?}; again with: strata sim --seeds SEED..SEED+1"
+        "failing seeds: {failed:?}; reproduce with: strata sim --seeds SEED..SEED+1"
     );
     (counters, acknowledged, seconds)
 }
 
 #[test]
-fn default_swarm_of_further_seeds_is_clean() {
-    play(seeds_or(SEEDS..2 * SEEDS));
+fn default_swarm_finds_no_violation_in_additional_seeds() {
+    run_seeds(seeds_or(SEEDS..2 * SEEDS));
 }
 
-/// 719: a leader reports while it steps down. 7581: a leader removes itself, and commits with the others.
+/// In seed 719, a leader reports while it steps down. In seed 7581, a leader removes itself and
+/// commits with the remaining voters.
 #[test]
-fn seeds_that_have_failed_are_clean() {
+fn previously_failing_seeds_now_pass() {
     for seed in [719, 7581] {
-        play(seed..seed + 1);
+        run_seeds(seed..seed + 1);
     }
 }
 
 #[test]
-fn default_swarm_gets_everywhere() {
-    let (counters, acknowledged, seconds) = play(0..SEEDS);
+fn default_swarm_reaches_every_counted_situation() {
+    let (counters, acknowledged, seconds) = run_seeds(0..SEEDS);
     let missed = counters
         .rows()
         .into_iter()

@@ -1,5 +1,6 @@
-//! Reads see every write that was acknowledged before they began: on leaders under a lease, and on
-//! replicas by ReadIndex, while clocks drift within their bound and the network fails.
+//! Reads see every write that was acknowledged before they began. These tests cover lease reads on
+//! leaders and ReadIndex reads on replicas, while clocks drift within their bound and the network
+//! fails.
 
 use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started};
 use rand::{Rng, SeedableRng};
@@ -9,7 +10,7 @@ use strata_sim::{
     ClientOperation, Cluster, Crash, FaultKind, Mix, RATE_ONE, Scenario, Verdict, Workload,
 };
 
-/// Many reads and few writes.
+/// Returns a mix of many reads and few writes.
 fn reading() -> Mix {
     Mix {
         get: 10,
@@ -42,14 +43,14 @@ fn replica_reads_are_never_stale() {
 }
 
 #[test]
-fn replica_read_waits_until_it_has_applied() {
+fn replica_read_waits_until_the_write_is_applied() {
     let mut cluster = started(3, 1);
     let leader = leader_at(&mut cluster, "k");
     let follower = (1..=3)
         .find(|store| *store != leader)
         .expect("three stores");
     cluster.put("k", "first");
-    // The follower is far behind with applying; its read waits for the write.
+    // The follower applies slowly, so its read must wait for the write.
     cluster.store_mut(follower).disk.apply = (ms(400), ms(400));
     cluster.put("k", "second");
     let before = cluster.now();
@@ -84,9 +85,9 @@ fn replica_without_a_leader_refuses_reads() {
     cluster.finish_clean();
 }
 
-/// A replica may have applied what the leader, whose disk is slow, has not.
+/// A follower may apply an entry before the leader does, if the leader's disk is slow.
 #[test]
-fn lease_read_sees_what_replicas_have_shown() {
+fn lease_read_is_at_least_as_fresh_as_an_earlier_replica_read() {
     let mut cluster = started(3, 3);
     move_leader(&mut cluster, "k", 1);
     cluster.put("k", "old");
@@ -106,7 +107,7 @@ fn lease_read_sees_what_replicas_have_shown() {
     cluster.wait_for(put);
 }
 
-/// New clients read, each at a random store that it takes for the leader.
+/// Starts new clients that each read from a random store, assuming that it is the leader.
 fn read_everywhere(cluster: &mut Cluster, rng: &mut ChaCha8Rng) {
     for _ in 0..6 {
         let store = rng.random_range(1..=3);
@@ -115,14 +116,14 @@ fn read_everywhere(cluster: &mut Cluster, rng: &mut ChaCha8Rng) {
 }
 
 #[test]
-fn lease_reads_hold_under_drift_within_the_bound() {
+fn lease_reads_stay_fresh_under_bounded_clock_drift() {
     for seed in 0..12 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut cluster = started(3, seed);
         for round in 0..4 {
             let leader = leader_at(&mut cluster, "k");
             let now = cluster.now();
-            // The leader's clock is slow and the others' fast, 9 % apart.
+            // The leader's clock runs slow and the other clocks run fast, 9 % apart.
             for store in 1..=3 {
                 let rate = if store == leader { 955 } else { 1045 };
                 cluster
@@ -133,7 +134,7 @@ fn lease_reads_hold_under_drift_within_the_bound() {
             cluster.run_for(SECOND);
             cluster.network.isolate(leader, &[1, 2, 3]);
             let others: Vec<u64> = (1..=3).filter(|store| *store != leader).collect();
-            // The dangerous moment is when another leader accepts its first writes.
+            // A stale read is most likely when the new leader accepts its first writes.
             for step in 0..12 {
                 let value = format!("{round}.{step}").into();
                 let put = ClientOperation::Put("k".into(), value);
@@ -147,23 +148,23 @@ fn lease_reads_hold_under_drift_within_the_bound() {
     }
 }
 
-/// One follower does not hear the leader and campaigns. The other one hears it, and has the deciding vote.
-/// Meanwhile clients read at the leader.
-fn read_while_one_is_deaf(seed: u64, voter_restarts: bool) {
+/// One follower is cut off from the leader and campaigns. The other follower still hears from the
+/// leader, and has the deciding vote. Meanwhile, clients read at the leader.
+fn read_while_a_follower_is_cut_off(seed: u64, voter_restarts: bool) {
     let mut cluster = started(3, seed);
     let region = cluster.region_of(b"k").id;
     for round in 0..6 {
         let leader = leader_at(&mut cluster, "k");
-        let (deaf, voter) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let (cut_off, voter) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         cluster.put("k", &format!("{round}"));
         cluster.run_for(ms(700));
-        cluster.network.cut_both(leader, deaf);
+        cluster.network.cut_both(leader, cut_off);
         for step in 0..400 {
-            // Nothing is written before it leads, so its log is up to date.
-            let entry = cluster.store(deaf).entry(region);
+            // Nothing is written until the cut-off follower leads, so its log stays up to date.
+            let entry = cluster.store(cut_off).entry(region);
             if entry.expect("it holds the region").leads() {
                 let put = ClientOperation::Put("k".into(), format!("{round}.{step}").into());
-                cluster.execute_at(deaf, put, ms(50));
+                cluster.execute_at(cut_off, put, ms(50));
             }
             cluster.execute_at(leader, ClientOperation::Get("k".into()), ms(5));
             if voter_restarts && step % 25 == 10 {
@@ -177,24 +178,24 @@ fn read_while_one_is_deaf(seed: u64, voter_restarts: bool) {
     cluster.finish_clean();
 }
 
-/// A voter that hears the leader does not vote while that leader may hold a lease.
+/// A voter that hears from the leader does not vote while that leader may hold a lease.
 #[test]
-fn lease_reads_hold_while_one_follower_is_deaf() {
+fn lease_reads_stay_fresh_while_a_follower_is_cut_off() {
     for seed in 0..8 {
-        read_while_one_is_deaf(seed, false);
+        read_while_a_follower_is_cut_off(seed, false);
     }
 }
 
-/// A voter that has just restarted does not know whether it has heard a leader before.
+/// A voter that has just restarted does not know whether it recently heard from a leader.
 #[test]
-fn lease_reads_hold_while_a_voter_restarts() {
+fn lease_reads_stay_fresh_while_a_voter_restarts() {
     for seed in 0..12 {
-        read_while_one_is_deaf(seed, true);
+        read_while_a_follower_is_cut_off(seed, true);
     }
 }
 
 #[test]
-fn lease_reads_hold_while_processes_stand_still() {
+fn lease_reads_stay_fresh_while_processes_pause() {
     for seed in 0..6 {
         Scenario {
             stores: 3,
@@ -215,14 +216,14 @@ fn lease_reads_hold_while_processes_stand_still() {
 }
 
 #[test]
-fn leader_that_hands_over_reads_by_quorum() {
+fn old_leader_serves_no_stale_read_after_a_transfer() {
     for seed in 0..8 {
         let mut cluster = started(3, seed);
         move_leader(&mut cluster, "k", 1);
         cluster.put("k", "old");
         cluster.run_for(SECOND);
-        // The old leader never hears of the new one, and its lease would still run.
-        let deaf = cluster.network.add_filter(|envelope| {
+        // The old leader never learns of the new leader, and its lease would not have expired yet.
+        let cut_off = cluster.network.add_filter(|envelope| {
             if envelope.to == 1 {
                 Verdict::Drop
             } else {
@@ -247,14 +248,14 @@ fn leader_that_hands_over_reads_by_quorum() {
                 "seed {seed}: a stale read"
             );
         }
-        cluster.network.remove_filter(deaf);
+        cluster.network.remove_filter(cut_off);
         cluster.finish_clean();
     }
 }
 
-/// A batch of one region is one atomic step, and so is a scan.
+/// A batch within one region is atomic, and so is a scan.
 #[test]
-fn scans_see_whole_batches() {
+fn scans_never_see_a_partial_batch() {
     for seed in 0..4 {
         let mut cluster = started(3, seed);
         let keys: Vec<bytes::Bytes> = (0..5).map(|key| format!("b{key}").into()).collect();
@@ -265,7 +266,8 @@ fn scans_see_whole_batches() {
             };
             let mut workload = Workload::new(vec![keys.clone()], mix);
             workload.values = client * 1_000;
-            // Every batch writes all keys, so that a scan would show a mix of two batches.
+            // Every batch writes all keys, so a non-atomic scan would return values from two
+            // batches.
             workload.whole_batches = true;
             cluster.add_client(workload);
         }
@@ -282,7 +284,7 @@ fn scans_see_whole_batches() {
             };
             let response = cluster.must(scan);
             let strata_raftstore::RegionResponse::Pairs(pairs) = response else {
-                panic!("{response:?} answers a scan");
+                panic!("unexpected response to a scan: {response:?}");
             };
             let whole = pairs.windows(2).all(|two| two[0].1 == two[1].1);
             assert!(

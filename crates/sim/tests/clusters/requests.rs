@@ -13,7 +13,7 @@ fn timeout(timeout: std::time::Duration) -> CallOptions {
     }
 }
 
-/// A cluster whose stores do not hear each other and know no leader.
+/// Starts a cluster whose stores are partitioned from each other and know no leader.
 fn leaderless(seed: u64) -> Cluster {
     let mut cluster = started(3, seed);
     cluster.network.partition(&[&[1], &[2], &[3]]);
@@ -39,7 +39,7 @@ fn parked_request_is_never_proposed_past_its_deadline() {
     let calls: Vec<_> = (1..=3)
         .map(|store| cluster.call(store, region, put_body("k", "late"), &timeout(ms(120))))
         .collect();
-    // The leader is back right after the deadline, while the requests still wait.
+    // Heal the network right after the deadline, while the requests are still parked.
     cluster.run_for(ms(125));
     cluster.network.heal();
     for call in calls {
@@ -91,7 +91,7 @@ fn parked_request_is_served_when_a_leader_appears() {
     );
     let result = cluster.wait_for(put);
     match result {
-        AttemptResult::Answered(RegionResponse::Written(_)) => {
+        AttemptResult::Responded(RegionResponse::Written(_)) => {
             let value = get_at(&mut cluster, to_store_id, "k", true);
             assert_eq!(
                 value.expect("a replica read").as_deref(),
@@ -109,7 +109,7 @@ fn parked_request_is_served_when_a_leader_appears() {
 }
 
 #[test]
-fn cancelled_before_propose_never_takes_effect() {
+fn write_cancelled_before_its_proposal_never_takes_effect() {
     let mut cluster = leaderless(4);
     let region = cluster.region_of(b"k").id;
     let call = cluster.call(
@@ -130,7 +130,7 @@ fn cancelled_before_propose_never_takes_effect() {
 }
 
 #[test]
-fn cancelled_after_propose_takes_effect_or_not_but_never_lies() {
+fn cancelled_writes_keep_the_history_linearizable() {
     for seed in 0..6 {
         Scenario {
             stores: 3,
@@ -154,11 +154,11 @@ fn swap(key: &str, expected: Option<&str>, new: &str) -> strata_raftstore::Reque
 }
 
 #[test]
-fn small_writes_share_entries_and_keep_their_verdicts() {
+fn small_writes_share_log_entries_but_get_individual_results() {
     let mut cluster = started(3, 6);
     let leader = leader_at(&mut cluster, "k");
     let region = cluster.region_of(b"k").id;
-    // The leader is paused while they arrive, so it finds all of them in its inbox.
+    // The leader is paused while the writes arrive, so it finds all of them in its inbox.
     cluster.pause_store(leader, ms(30));
     let options = CallOptions::default();
     let first = cluster.last_index(leader, region);
@@ -177,7 +177,7 @@ fn small_writes_share_entries_and_keep_their_verdicts() {
     let mut lost = 0;
     for (place, call) in calls.into_iter().enumerate() {
         match cluster.wait_for(call) {
-            AttemptResult::Answered(RegionResponse::Written(outcomes)) => match &outcomes[..] {
+            AttemptResult::Responded(RegionResponse::Written(outcomes)) => match &outcomes[..] {
                 [CommandOutcome::Done] => {}
                 [
                     CommandOutcome::CompareAndSwap {
@@ -215,7 +215,7 @@ fn small_writes_share_entries_and_keep_their_verdicts() {
 }
 
 #[test]
-fn concurrent_swaps_have_one_winner_each() {
+fn concurrent_swaps_are_linearizable() {
     for seed in 0..4 {
         Scenario {
             stores: 3,

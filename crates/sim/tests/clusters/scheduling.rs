@@ -1,5 +1,5 @@
-//! Stores that join and leave at bad moments. The final checks require a fully replicated cluster without
-//! stale replicas.
+//! Stores join and leave at awkward moments. The final checks require a fully replicated cluster
+//! without stale replicas.
 
 use bytes::Bytes;
 use strata_proto::metapb::{NodeState, PeerRole};
@@ -11,7 +11,7 @@ use crate::common::{SECOND, appends, ms, seeds_or, started_with};
 /// The region of the clients' keys.
 const REGION: u64 = 2;
 
-fn scenario(stores: u64, play: impl Fn(&mut Cluster)) {
+fn scenario(stores: u64, run: impl Fn(&mut Cluster)) {
     for seed in seeds_or(0..4) {
         let mut cluster = started_with(ClusterOptions::new(stores, seed).with_scheduling());
         let mut workload = Workload::new(
@@ -20,7 +20,7 @@ fn scenario(stores: u64, play: impl Fn(&mut Cluster)) {
         );
         workload.pause = (ms(10), ms(100));
         cluster.add_clerk(Some(workload));
-        play(&mut cluster);
+        run(&mut cluster);
         assert!(cluster.finish_clean().acknowledged > 0);
     }
 }
@@ -46,7 +46,7 @@ fn join(cluster: &mut Cluster) -> u64 {
 }
 
 fn role(cluster: &Cluster, store: u64) -> Option<PeerRole> {
-    let region = cluster.present_region(REGION);
+    let region = cluster.current_region(REGION);
     region
         .peers
         .iter()
@@ -54,7 +54,7 @@ fn role(cluster: &Cluster, store: u64) -> Option<PeerRole> {
         .map(|peer| peer.role())
 }
 
-/// Starts to move everything from store 1 to store 4, and waits until that has a role in the region.
+/// Starts draining store 1 to store 4, and waits until store 4 has the given role in the region.
 fn move_until(cluster: &mut Cluster, reached: PeerRole) {
     join(cluster);
     cluster.change_cluster(Change::Drain(1));
@@ -62,19 +62,19 @@ fn move_until(cluster: &mut Cluster, reached: PeerRole) {
 }
 
 #[test]
-fn one_store_grows_to_six_and_the_first_three_leave() {
+fn cluster_grows_from_one_store_to_six_and_drains_three() {
     scenario(1, |cluster| {
         (2..=3).for_each(|_| _ = join(cluster));
         cluster.change_cluster(Change::Replicas(3));
         (4..=6).for_each(|_| _ = join(cluster));
         (1..=3).for_each(|id| cluster.change_cluster(Change::Drain(id)));
         (1..=3).for_each(|id| wait_state(cluster, id, NodeState::Removed));
-        assert_eq!(cluster.present_region(REGION).peers.len(), 3);
+        assert_eq!(cluster.current_region(REGION).peers.len(), 3);
     });
 }
 
 #[test]
-fn a_sole_leader_removes_itself() {
+fn store_with_the_only_replica_can_be_drained() {
     scenario(1, |cluster| {
         join(cluster);
         cluster.change_cluster(Change::Drain(1));
@@ -83,7 +83,7 @@ fn a_sole_leader_removes_itself() {
 }
 
 #[test]
-fn a_move_races_a_split() {
+fn drain_completes_when_a_region_splits_during_a_move() {
     scenario(3, |cluster| {
         move_until(cluster, PeerRole::Learner);
         cluster.split_region(REGION, vec!["b".into()]);
@@ -93,7 +93,7 @@ fn a_move_races_a_split() {
 }
 
 #[test]
-fn a_manual_move_survives_a_split_and_a_new_scheduler() {
+fn manual_move_survives_a_split_and_a_scheduler_failover() {
     scenario(3, |cluster| {
         cluster.change_cluster(Change::Paused(true));
         join(cluster);
@@ -113,7 +113,7 @@ fn a_manual_move_survives_a_split_and_a_new_scheduler() {
 }
 
 #[test]
-fn the_scheduler_changes_twice_during_a_drain() {
+fn drain_survives_two_scheduler_failovers() {
     scenario(3, |cluster| {
         move_until(cluster, PeerRole::Learner);
         for _ in 0..2 {
@@ -128,7 +128,7 @@ fn the_scheduler_changes_twice_during_a_drain() {
 }
 
 #[test]
-fn the_target_dies_in_a_joint_configuration() {
+fn drain_completes_when_the_target_dies_in_a_joint_configuration() {
     scenario(3, |cluster| {
         cluster
             .store_ids()
@@ -143,13 +143,13 @@ fn the_target_dies_in_a_joint_configuration() {
 }
 
 #[test]
-fn a_peer_returns_to_a_store_that_is_still_clearing() {
+fn peer_can_return_to_a_store_that_is_still_clearing_its_data() {
     scenario(3, |cluster| {
         cluster.options.replicas = 1;
         for _ in 0..3 {
             cluster.change_cluster(Change::Replicas(1));
             wait(cluster, |cluster| {
-                cluster.present_region(REGION).peers.len() == 1
+                cluster.current_region(REGION).peers.len() == 1
             });
             cluster
                 .store_ids()
@@ -163,9 +163,10 @@ fn a_peer_returns_to_a_store_that_is_still_clearing() {
     });
 }
 
-/// No member that it knows is left to tell it, so it has to ask the scheduler.
+/// None of the members that the store knows remain to report its removal, so it must ask the
+/// scheduler.
 #[test]
-fn a_removed_store_restarts_after_all_its_peers_have_left() {
+fn removed_store_drops_its_replicas_after_all_known_peers_left() {
     scenario(3, |cluster| {
         wait_state(cluster, 1, NodeState::Serving);
         cluster.crash_store(1, Crash::Power);

@@ -1,4 +1,5 @@
-//! Random short scenarios, and some with logs so short that stores need snapshots after a crash.
+//! Short random scenarios, including some with logs so short that stores need snapshots after a
+//! crash.
 //!
 //! `SIM_SEEDS=A..B` runs other seeds. A failing seed is printed with its violations.
 
@@ -7,9 +8,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::common::seeds_or;
 use strata_sim::Scenario;
 
-/// Seeds of an ordinary run.
+/// The default seeds.
 const SEEDS: std::ops::Range<u64> = 0..100;
-/// Those with short logs.
+/// The default seeds for scenarios with short logs.
 const SHORT_LOG_SEEDS: std::ops::Range<u64> = 0..60;
 
 /// Sums over all seeds.
@@ -20,8 +21,8 @@ struct Sums {
     snapshots: u64,
 }
 
-/// Runs the scenarios of some seeds.
-fn play(seeds: std::ops::Range<u64>, draw: impl Fn(u64) -> Scenario) -> Sums {
+/// Runs the scenario that `draw` returns for each seed.
+fn run_seeds(seeds: std::ops::Range<u64>, draw: impl Fn(u64) -> Scenario) -> Sums {
     let mut failed = Vec::new();
     let mut sums = Sums::default();
     for seed in seeds {
@@ -49,23 +50,23 @@ fn play(seeds: std::ops::Range<u64>, draw: impl Fn(u64) -> Scenario) -> Sums {
     );
     assert!(
         failed.is_empty(),
-        "failing seeds: {failed:?}; again with SIM_SEEDS=SEED..SEED+1"
+        "failing seeds: {failed:?}; reproduce with SIM_SEEDS=SEED..SEED+1"
     );
     assert!(
         sums.acknowledged >= sums.runs * 20,
-        "the swarm hardly did anything"
+        "the swarm acknowledged too few operations"
     );
     sums
 }
 
 #[test]
-fn swarm_of_seeds_with_all_faults() {
-    play(seeds_or(SEEDS), Scenario::drawn);
+fn random_scenarios_with_all_faults_have_no_violations() {
+    run_seeds(seeds_or(SEEDS), Scenario::drawn);
 }
 
 #[test]
-fn swarm_of_seeds_with_snapshots() {
-    let sums = play(seeds_or(SHORT_LOG_SEEDS), Scenario::drawn_with_snapshots);
+fn random_scenarios_with_snapshots_have_no_violations() {
+    let sums = run_seeds(seeds_or(SHORT_LOG_SEEDS), Scenario::drawn_with_snapshots);
     assert!(
         sums.snapshots > sums.runs,
         "only {} snapshots in {} runs",

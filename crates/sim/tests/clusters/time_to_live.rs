@@ -1,4 +1,5 @@
-//! Values expire by the log: once, on every replica, and for good.
+//! Values expire at a position in the log, so they expire identically on every replica and never
+//! reappear.
 
 use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started_with};
 use bytes::Bytes;
@@ -6,8 +7,8 @@ use strata_proto::stratapb::RawSpace;
 use strata_raftstore::{ReadCommand, RegionResponse, RequestBody};
 use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash};
 
-/// A cluster whose wall clocks agree until the test steps them.
-fn agreed(stores: u64, seed: u64) -> Cluster {
+/// Starts a cluster whose wall clocks agree until the test steps them.
+fn with_equal_clocks(stores: u64, seed: u64) -> Cluster {
     let options = ClusterOptions {
         wall_spread_ms: 0,
         ..ClusterOptions::new(stores, seed)
@@ -46,21 +47,21 @@ fn checksum_at(cluster: &mut Cluster, store: u64, key: &str) -> (u64, u64) {
     };
     let call = cluster.call(store, region, RequestBody::Read(command), &options);
     match cluster.wait_for(call) {
-        AttemptResult::Answered(RegionResponse::Checksum { crc64, pairs, .. }) => (crc64, pairs),
+        AttemptResult::Responded(RegionResponse::Checksum { crc64, pairs, .. }) => (crc64, pairs),
         other => panic!("checksum at store {store}: {other:?}"),
     }
 }
 
 #[test]
-fn ttl_expires_by_region_clock() {
-    let mut cluster = agreed(3, 1);
+fn ttl_expires_by_the_region_clock() {
+    let mut cluster = with_equal_clocks(3, 1);
     let leader = leader_at(&mut cluster, "k");
     put_expiring(&mut cluster, "k", "short", 3);
     cluster.run_for(2 * SECOND);
     assert_eq!(get_at(&mut cluster, leader, "k", false), Ok(held("short")));
 
-    // The wall clock passes the expiry. Without writes the region's clock does not advance, until a read
-    // at the leader adds an entry to the log.
+    // The wall clock passes the expiry time. Without writes, the region clock does not advance
+    // until a read at the leader adds an entry to the log.
     let before = region_clock(&cluster, leader, "k");
     cluster.run_for(2 * SECOND);
     assert_eq!(region_clock(&cluster, leader, "k"), before);
@@ -70,11 +71,11 @@ fn ttl_expires_by_region_clock() {
 }
 
 #[test]
-fn ttl_swap_judges_by_region_clock() {
-    let mut cluster = agreed(3, 2);
+fn swap_checks_ttl_against_the_region_clock() {
+    let mut cluster = with_equal_clocks(3, 2);
     put_expiring(&mut cluster, "k", "short", 1);
     cluster.run_for(2 * SECOND);
-    // The swap's own entry moves the clock first, so it meets an absent key.
+    // The swap's own entry advances the region clock first, so the swap finds the key expired.
     let swap = ClientOperation::CompareAndSwap {
         key: "k".into(),
         expected: None,
@@ -82,7 +83,7 @@ fn ttl_swap_judges_by_region_clock() {
     };
     let response = cluster.must(swap);
     let RegionResponse::Written(outcomes) = response else {
-        panic!("{response:?} answers a swap")
+        panic!("unexpected response to a swap: {response:?}")
     };
     assert_eq!(
         outcomes,
@@ -95,9 +96,9 @@ fn ttl_swap_judges_by_region_clock() {
 }
 
 #[test]
-fn ttl_same_on_every_replica() {
-    let mut cluster = agreed(3, 3);
-    // The wall clocks differ by 80 s; the region has one clock.
+fn ttl_expiry_is_the_same_on_every_replica() {
+    let mut cluster = with_equal_clocks(3, 3);
+    // The wall clocks differ by 80 s, but all replicas share the region clock.
     for (store, by) in [(1, -40_000), (3, 40_000)] {
         cluster.store_mut(store).clock.step_wall(by);
     }
@@ -134,11 +135,11 @@ fn ttl_same_on_every_replica() {
 }
 
 #[test]
-fn ttl_never_comes_back_after_failover() {
+fn value_past_its_ttl_never_comes_back_after_failover() {
     for seed in 0..10 {
-        let mut cluster = agreed(3, 100 + seed);
+        let mut cluster = with_equal_clocks(3, 100 + seed);
         move_leader(&mut cluster, "k", 1);
-        // The leader's wall clock is a minute ahead of the others'.
+        // The leader's wall clock is a minute ahead of the other stores.
         cluster.store_mut(1).clock.step_wall(60_000);
         cluster.put("k-clock", "moves the region's clock");
         put_expiring(&mut cluster, "k", "short", 2);
@@ -146,7 +147,8 @@ fn ttl_never_comes_back_after_failover() {
         cluster.run_for(3 * SECOND);
         assert_eq!(get_at(&mut cluster, 1, "k", false), Ok(None));
 
-        // The value stays expired, although the next leader's clock is before the expiry.
+        // The value stays expired, although the next leader's clock has not reached the expiry
+        // time.
         match seed % 3 {
             0 => cluster.crash_store(1, Crash::Power),
             1 => cluster.network.isolate(1, &[1, 2, 3]),
@@ -156,7 +158,7 @@ fn ttl_never_comes_back_after_failover() {
         let moved = cluster.run_until(20 * SECOND, |cluster| {
             cluster.leader_of(region).is_some_and(|leader| leader != 1)
         });
-        assert!(moved, "seed {seed}: nobody takes over");
+        assert!(moved, "seed {seed}: no new leader is elected");
         for _ in 0..20 {
             let value = cluster.must(ClientOperation::Get("k".into()));
             assert!(

@@ -1,8 +1,8 @@
 //! A plan gives the same run, event by event, on every machine.
 //!
-//! The hashes cover all events of a run. They change with the behaviour of a store, a client or the
-//! simulator; then replace them by those that the test prints. They must not differ between machines, builds
-//! or runs.
+//! The hashes cover all events of a run, and must not differ between machines, builds or runs. They
+//! change when the behaviour of a store, a client or the simulator changes. In that case, replace
+//! them with the hashes that the test prints.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn trace_hashes_are_the_same_on_every_machine() {
     for (seed, hash) in found {
         println!("    ({seed}, 0x{hash:016x}),");
     }
-    assert_eq!(found, HASHES, "found, and written in this test");
+    assert_eq!(found, HASHES, "actual hashes, and the hashes in this test");
 }
 
 #[test]
@@ -44,16 +44,16 @@ fn equal_plans_give_equal_traces_byte_for_byte() {
         trace_file::write(&plan, &trace)
     });
     assert!(texts[0] == texts[1], "the texts of two runs differ");
-    assert!(texts[0].lines().count() > 10_000, "a trace of some length");
+    assert!(texts[0].lines().count() > 10_000, "the trace is too short");
     let (_, events) = trace_file::read(&texts[0]).expect("a trace as it was written");
     let (_, trace) = plan.run_traced();
     assert_eq!(trace_file::compare(&events, &trace), Ok(()));
 }
 
-/// A hibernating peer skips only ticks that would do nothing: with every tick handled, the trace of a run is
-/// the same.
+/// A hibernating peer skips only ticks that would do nothing, so the trace is the same as when
+/// every tick is handled.
 #[test]
-fn peers_at_rest_miss_nothing() {
+fn hibernation_does_not_change_the_trace() {
     let hash = |seed, hibernate| {
         let scenario = Scenario {
             mix: Mix::all(),
@@ -69,8 +69,8 @@ fn peers_at_rest_miss_nothing() {
             },
             ..Scenario::new(seed)
         };
-        // `play`, as `run_clean` would demand more progress than some of these runs make.
-        scenario.play().finish_clean().hash
+        // Avoid `run_clean`, which requires more progress than some of these runs make.
+        scenario.run_rounds().finish_clean().hash
     };
     for seed in 30..40 {
         assert_eq!(hash(seed, true), hash(seed, false), "seed {seed}");
@@ -78,7 +78,7 @@ fn peers_at_rest_miss_nothing() {
 }
 
 #[test]
-fn equal_seeds_of_rows_give_equal_traces() {
+fn scenarios_with_equal_seeds_give_equal_traces() {
     let hash = |seed| {
         let scenario = Scenario {
             mix: Mix::all(),

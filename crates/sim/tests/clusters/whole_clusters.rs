@@ -1,4 +1,5 @@
-//! Many regions, the system region, leader transfers, and stores that restart or lose their folder.
+//! Many regions, the system region, leader transfers, and stores that restart or lose their data
+//! directory.
 
 use crate::common::{
     SECOND, leader_at, move_leader, ms, short_logs, started, started_with, stored,
@@ -11,7 +12,7 @@ use strata_sim::{
 };
 
 #[test]
-fn many_regions_on_three_stores() {
+fn many_regions_on_three_stores_survive_restarts() {
     Scenario {
         stores: 3,
         regions: 60,
@@ -24,7 +25,7 @@ fn many_regions_on_three_stores() {
 }
 
 #[test]
-fn many_regions_on_five_stores() {
+fn many_regions_on_five_stores_survive_restarts_and_message_loss() {
     Scenario {
         regions: 60,
         mix: Mix::all(),
@@ -37,7 +38,7 @@ fn many_regions_on_five_stores() {
 }
 
 #[test]
-fn more_stores_than_replicas() {
+fn cluster_with_more_stores_than_replicas_survives_a_crash() {
     let options = ClusterOptions {
         replicas: 3,
         regions: 12,
@@ -60,7 +61,7 @@ fn more_stores_than_replicas() {
 }
 
 #[test]
-fn single_store_serves_alone() {
+fn single_store_keeps_its_data_across_a_power_cut() {
     let mut cluster = started(1, 4);
     cluster.put("k", "v");
     cluster.crash_store(1, Crash::Power);
@@ -94,7 +95,7 @@ fn system_region_replicates_its_state_machine() {
 }
 
 #[test]
-fn keys_of_version_two_are_kept_apart() {
+fn api_v2_keyspaces_are_isolated_from_each_other() {
     let options = ClusterOptions {
         space: RawSpace::RawV2,
         ..ClusterOptions::new(3, 5)
@@ -120,8 +121,21 @@ fn keys_of_version_two_are_kept_apart() {
     assert_eq!(report.keys, 6);
 }
 
+/// This scenario comes from TinyKV project 3B.
 #[test]
-fn leaders_move_and_nothing_is_lost() {
+fn leader_can_be_transferred_to_any_store() {
+    let mut cluster = started(5, 301);
+    for (turn, store) in [3, 1, 5, 2].into_iter().enumerate() {
+        move_leader(&mut cluster, "k", store);
+        assert_eq!(leader_at(&mut cluster, "k"), store);
+        cluster.put("k", &turn.to_string());
+    }
+    assert_eq!(cluster.get("k").as_deref(), Some(&b"3"[..]));
+    cluster.finish_clean();
+}
+
+#[test]
+fn leader_transfers_under_load_lose_no_writes() {
     let mut cluster = started(3, 6);
     let keys = ["a", "b", "c"];
     for client in 0..4u64 {
@@ -147,7 +161,7 @@ fn leaders_move_and_nothing_is_lost() {
 }
 
 #[test]
-fn restart_of_all_stores_keeps_everything() {
+fn restart_of_all_stores_loses_no_writes() {
     for (seed, crash) in [(7, Crash::Power), (8, Crash::Kill)] {
         let mut cluster = started(3, seed);
         for round in 0..5 {
@@ -171,7 +185,7 @@ fn restart_of_all_stores_keeps_everything() {
 }
 
 #[test]
-fn late_store_catches_up_from_the_log() {
+fn lagging_store_catches_up_from_the_log() {
     let mut cluster = started(3, 9);
     let leader = leader_at(&mut cluster, "k");
     let late = leader % 3 + 1;
@@ -189,9 +203,9 @@ fn late_store_catches_up_from_the_log() {
     cluster.finish_clean();
 }
 
-/// Number of snapshots that a store installs until it has caught up with a region under constant writes;
-/// `None` if it does not catch up. `change` is applied before the store is back.
-fn snapshots_beside_writes(
+/// Returns how many snapshots a store installs before it catches up with a region under constant
+/// writes, or `None` if it never catches up. `change` is applied before the store is reconnected.
+fn snapshots_during_writes(
     store: StoreOptions,
     change: impl FnOnce(&mut Cluster, u64),
 ) -> Option<u64> {
@@ -204,7 +218,7 @@ fn snapshots_beside_writes(
     let away = leader % 3 + 1;
     cluster.network.isolate(away, &[1, 2, 3]);
     let value = "v".repeat(200);
-    // So much data that the simulated network and workers need a second for it.
+    // Write enough data that the simulated network and workers need a second to transfer it.
     for number in 0..600 {
         cluster.put(&format!("k{number}"), &value);
     }
@@ -231,7 +245,7 @@ fn snapshots_beside_writes(
     None
 }
 
-/// Logs are compacted at 1 KiB, which clients write in some milliseconds.
+/// Returns options that compact logs at 1 KiB, which clients write in a few milliseconds.
 fn small_logs() -> StoreOptions {
     StoreOptions {
         log_gc_size_limit: 1 << 10,
@@ -240,30 +254,32 @@ fn small_logs() -> StoreOptions {
 }
 
 #[test]
-fn large_snapshot_beside_writes_is_the_last_one() {
-    assert_eq!(snapshots_beside_writes(small_logs(), |_, _| {}), Some(1));
+fn follower_catches_up_with_one_snapshot_during_writes() {
+    assert_eq!(snapshots_during_writes(small_logs(), |_, _| {}), Some(1));
 }
 
-/// The leader may keep only four times the limit for the store: less than clients write during the install.
+/// The leader may retain only 4 KiB of log for the store, which is less than clients write during
+/// the install.
 #[test]
-fn large_snapshot_beside_writes_needs_the_next_one_without_its_log() {
+fn follower_cannot_catch_up_if_too_little_log_is_retained() {
     let store = StoreOptions {
         held_log_bytes_max: 4 << 10,
         ..small_logs()
     };
-    assert_eq!(snapshots_beside_writes(store, |_, _| {}), None);
+    assert_eq!(snapshots_during_writes(store, |_, _| {}), None);
 }
 
-/// All replicas keep the log that the leader does not truncate, so the fullest disk decides.
+/// Every replica keeps the entries that the leader does not truncate, so the fullest disk sets the
+/// limit.
 #[test]
-fn log_is_held_as_far_as_the_fullest_disk_has_room() {
+fn fullest_disk_limits_the_log_retained_for_a_snapshot() {
     let full = |cluster: &mut Cluster, away: u64| {
         let leader = leader_at(cluster, "k");
         let other = 6 - leader - away;
         let core = cluster.store(other).core.as_ref().expect("it runs");
         core.held_logs().set_free_space(8 << 10);
     };
-    assert_eq!(snapshots_beside_writes(small_logs(), full), None);
+    assert_eq!(snapshots_during_writes(small_logs(), full), None);
 }
 
 #[test]
@@ -271,14 +287,14 @@ fn wiped_store_does_not_vote() {
     let mut cluster = started(3, 10);
     move_leader(&mut cluster, "k", 1);
     cluster.network.isolate(3, &[1, 2, 3]);
-    // Stores 1 and 2 alone hold this write.
+    // Only stores 1 and 2 hold this write.
     cluster.put("k", "acknowledged");
     cluster.crash_store(2, Crash::Power);
     cluster.wipe_store(2);
     cluster.start_store(2);
     cluster.network.heal();
     cluster.network.isolate(1, &[1, 2, 3]);
-    // Store 2 has lost the write. With its vote, store 3 would lead without it.
+    // Store 2 has lost the write. If it voted, store 3 could become leader without the write.
     let region = cluster.region_of(b"k").id;
     let led = cluster.run_until(10 * SECOND, |cluster| {
         [2, 3].iter().any(|store| {
@@ -291,7 +307,8 @@ fn wiped_store_does_not_vote() {
     assert_eq!(cluster.get("k").as_deref(), Some(&b"acknowledged"[..]));
 }
 
-/// If the wiped store voted, the checkers would find the lost write. So the test above can fail.
+/// If the wiped store votes, the checkers detect the lost write. This shows that the test above can
+/// fail.
 #[test]
 fn wiped_store_that_votes_loses_a_write() {
     let mut cluster = started(3, 10);
@@ -318,11 +335,11 @@ fn wiped_store_that_votes_loses_a_write() {
 }
 
 #[test]
-fn crash_rule_applied_synced_in_clusters() {
+fn crash_rule_applied_entries_are_synced_on_every_store() {
     for seed in 0..8 {
         let mut cluster: Cluster = started(3, 200 + seed);
         for store in 1..=3 {
-            // Applying is much faster than syncing, so that only the rule delays it.
+            // Applying is much faster than syncing, so only the rule `apply-after-sync` delays it.
             let disk = &mut cluster.store_mut(store).disk;
             disk.sync = (ms(5), ms(40));
             disk.apply = (ms(0), ms(0));
@@ -352,7 +369,8 @@ fn crash_rule_applied_synced_in_clusters() {
     }
 }
 
-/// A vote takes two syncs, one after the other. On these disks that is longer than an election timeout.
+/// An election takes two consecutive syncs, which on these disks is longer than an election
+/// timeout.
 #[test]
 fn leaders_are_elected_on_slow_disks() {
     for (seed, sync_ms) in [(1, 300), (2, 300), (3, 1_000), (4, 1_000)] {
@@ -366,7 +384,7 @@ fn leaders_are_elected_on_slow_disks() {
         let moved = cluster.run_until(30 * SECOND, |cluster| {
             cluster.leader_of(region).is_some_and(|next| next != leader)
         });
-        assert!(moved, "seed {seed}: nobody takes over");
+        assert!(moved, "seed {seed}: no new leader is elected");
         cluster.start_store(leader);
         cluster.put("a", "2");
         cluster.finish_clean();

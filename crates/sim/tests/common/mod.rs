@@ -1,6 +1,6 @@
-//! Shared by the tests: settings, calls to a chosen store, and reads of a store's data.
+//! Helpers shared by the tests: settings, calls to a chosen store, and reads of a store's data.
 
-#![allow(dead_code)] // Every test program uses some of it.
+#![allow(dead_code)] // Each test binary uses only some of these helpers.
 
 pub mod peers;
 
@@ -14,7 +14,7 @@ use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOp
 
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// The seeds in `SIM_SEEDS=A..B`, or those of an ordinary run.
+/// Returns the seeds in `SIM_SEEDS=A..B`, or the given default.
 pub fn seeds_or(ordinary: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var("SIM_SEEDS") else {
         return ordinary;
@@ -23,17 +23,17 @@ pub fn seeds_or(ordinary: Range<u64>) -> Range<u64> {
     first.parse().expect("a number")..end.parse().expect("a number")
 }
 
-/// Milliseconds.
+/// Returns a duration of `count` milliseconds.
 pub fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// A cluster that has elected leaders everywhere.
+/// Starts a cluster with default options, and waits until every region has a leader.
 pub fn started(stores: u64, seed: u64) -> Cluster {
     started_with(ClusterOptions::new(stores, seed))
 }
 
-/// A cluster that has elected leaders everywhere.
+/// Starts a cluster with these options, and waits until every region has a leader.
 pub fn started_with(options: ClusterOptions) -> Cluster {
     let mut cluster = Cluster::new(options);
     let converged = cluster.run_until(20 * SECOND, |cluster| cluster.why_unconverged().is_none());
@@ -59,18 +59,18 @@ pub fn get_at(
     };
     let call = cluster.call(store, region, RequestBody::Read(command), &options);
     match cluster.wait_for(call) {
-        AttemptResult::Answered(RegionResponse::Value(value)) => Ok(value),
+        AttemptResult::Responded(RegionResponse::Value(value)) => Ok(value),
         AttemptResult::Refused(error) => Err(error),
         other => panic!("get of {key} at store {store}: {other:?}"),
     }
 }
 
-/// The body of a put.
+/// Builds the request body of a put.
 pub fn put_body(key: &str, value: &str) -> RequestBody {
     ClientOperation::Put(key.to_owned().into(), value.to_owned().into()).body(RawSpace::RawV1)
 }
 
-/// The store that leads the region of a key, once there is one.
+/// Waits until the region of a key has a leader, and returns the leader's store.
 pub fn leader_at(cluster: &mut Cluster, key: &str) -> u64 {
     let region = cluster.region_of(key.as_bytes()).id;
     assert!(
@@ -90,17 +90,20 @@ pub fn move_leader(cluster: &mut Cluster, key: &str, to_store_id: u64) {
         }
         let body = RequestBody::TransferLeader { to_store_id };
         let call = cluster.call(leader, region, body, &CallOptions::default());
-        if let AttemptResult::Answered(RegionResponse::Done) = cluster.wait_for(call) {
+        if let AttemptResult::Responded(RegionResponse::Done) = cluster.wait_for(call) {
             let moved = cluster.run_until(SECOND, |c| c.leader_of(region) == Some(to_store_id));
-            assert!(moved, "the hand-over was acknowledged and is not seen");
+            assert!(
+                moved,
+                "the transfer was acknowledged, but the leader has not changed"
+            );
             return;
         }
         cluster.run_for(ms(100));
     }
-    panic!("region {region}: the leadership does not go to store {to_store_id}");
+    panic!("region {region}: leadership cannot be transferred to store {to_store_id}");
 }
 
-/// The value of a key in a store's kv engine; `None` if there is none.
+/// Reads a key directly from a store's data engine.
 pub fn stored(cluster: &Cluster, store: u64, key: &str) -> Option<Bytes> {
     use strata_storage::{ReadView, keys, raw_value};
     let engine_key = keys::raw_key(RawSpace::RawV1, key.as_bytes());
@@ -114,7 +117,7 @@ pub fn stored(cluster: &Cluster, store: u64, key: &str) -> Option<Bytes> {
     )
 }
 
-/// Logs of at most `count` entries, checked every 50 ms.
+/// Returns options that limit logs to `count` entries, checked every 50 ms.
 pub fn short_logs(count: u64) -> StoreOptions {
     StoreOptions {
         log_gc_count_limit: count,
@@ -124,13 +127,13 @@ pub fn short_logs(count: u64) -> StoreOptions {
     }
 }
 
-/// The truncated index of a region's log on a store.
+/// Returns the truncated index of a region's log on a store.
 pub fn truncated(cluster: &Cluster, store: u64, region: u64) -> u64 {
     let state = strata_storage::read_apply_state(&cluster.store(store).engines.kv, region).unwrap();
     state.expect("the region is there").truncated_index
 }
 
-/// Appends and reads, as the lab's generic test has them.
+/// Returns a mix of appends and reads, as in the generic test of the 6.824 labs.
 pub fn appends() -> Mix {
     Mix {
         append: 1,
@@ -139,7 +142,7 @@ pub fn appends() -> Mix {
     }
 }
 
-/// All operations of a clerk.
+/// Returns a mix of the single-key operations that a clerk supports.
 pub fn random_keys() -> Mix {
     Mix {
         append: 4,
@@ -151,9 +154,9 @@ pub fn random_keys() -> Mix {
     }
 }
 
-/// Asserts that every value contains each appended piece once, and the pieces of one clerk in their order.
-/// Returns the number of pieces.
-pub fn check_pieces(cluster: &mut Cluster) -> usize {
+/// Asserts that every value contains each append at most once, and each clerk's appends in order.
+/// Returns the number of appends.
+pub fn check_appends(cluster: &mut Cluster) -> usize {
     let keys: Vec<Bytes> = cluster.history.by_key().into_keys().collect();
     let mut count = 0;
     for key in keys {
@@ -169,7 +172,7 @@ pub fn check_pieces(cluster: &mut Cluster) -> usize {
             let before = last.insert(clerk.to_owned(), number);
             assert!(
                 before.is_none_or(|before| before < number),
-                "key {key:?}: piece {piece} stands behind {before:?}"
+                "key {key:?}: append {piece} comes after {before:?}"
             );
             count += 1;
         }

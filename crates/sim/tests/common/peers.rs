@@ -1,4 +1,4 @@
-//! Changes of a region's peers while a cluster runs.
+//! Helpers that change a region's peers while a cluster runs.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use strata_sim::{AttemptResult, CallOptions, Cluster};
 
 use super::{SECOND, ms};
 
-/// The store that leads a region, and the region as it has it.
+/// Returns the store that leads a region, and that store's version of the region.
 pub fn region_at_leader(cluster: &Cluster, region_id: u64) -> Option<(u64, Region)> {
     let leader = cluster.leader_of(region_id)?;
     let entry = cluster.store(leader).entry(region_id)?;
     Some((leader, (*entry.region).clone()))
 }
 
-/// Asks a region's leader for changes of members; true if they were acknowledged.
+/// Sends membership changes to a region's leader, and returns whether they were acknowledged.
 pub fn change_peers(
     cluster: &mut Cluster,
     leader: u64,
@@ -30,7 +30,7 @@ pub fn change_peers(
     let call = cluster.call(leader, region_id, body, &options);
     matches!(
         cluster.wait_for(call),
-        AttemptResult::Answered(RegionResponse::Region(_))
+        AttemptResult::Responded(RegionResponse::Region(_))
     )
 }
 
@@ -42,8 +42,8 @@ fn change(kind: PeerChangeKind, peer: &Peer) -> PeerChange {
     PeerChange { kind, peer: *peer }
 }
 
-/// Swaps the roles of a voter, perhaps the leader, and the learner. Without a learner, a follower
-/// becomes one.
+/// Returns changes that swap the roles of the learner and a voter, which may be the leader. If
+/// there is no learner, they demote a follower instead.
 pub fn swap_roles(region: &Region, leader: u64, turn: usize) -> Vec<PeerChange> {
     let voters: Vec<_> = of_role(region, PeerRole::Voter).collect();
     let chosen = voters[turn % voters.len()];
@@ -60,8 +60,8 @@ pub fn swap_roles(region: &Region, leader: u64, turn: usize) -> Vec<PeerChange> 
     }
 }
 
-/// The next change towards a voter on each of `stores`; `None` if the region has them. A new peer gets
-/// `new_id`.
+/// Returns the next change towards having a voter on each of `stores`, or `None` if the region
+/// already has them all. A new peer gets the ID `new_id`.
 pub fn fill_up(region: &Region, stores: &[u64], new_id: u64) -> Option<Vec<PeerChange>> {
     if let Some(learner) = of_role(region, PeerRole::Learner).next() {
         return Some(vec![change(PeerChangeKind::AddVoter, learner)]);
@@ -77,7 +77,8 @@ pub fn fill_up(region: &Region, stores: &[u64], new_id: u64) -> Option<Vec<PeerC
     Some(vec![change(PeerChangeKind::AddLearner, &peer)])
 }
 
-/// Completes the region's members, the new one with a new id, or removes a follower if none is missing.
+/// Returns a change that adds or promotes a missing member, or removes a follower if no member is
+/// missing.
 pub fn replace(
     region: &Region,
     leader: u64,
@@ -94,13 +95,13 @@ pub fn replace(
     })
 }
 
-/// Adds or removes a peer in each of some turns. Returns the number of acknowledged changes.
+/// Adds or removes one peer in each of `turns` turns. Returns the number of acknowledged changes.
 pub fn replace_for(cluster: &mut Cluster, turns: usize, new_ids: &mut u64) -> u64 {
     let stores = cluster.store_ids();
     let mut applied = 0;
     for turn in 0..turns {
         cluster.run_for(ms(150));
-        // Two regions only, so that each peer is removed and added more than once.
+        // Use only two regions, so that each peer is removed and added more than once.
         let region_id = cluster.regions()[1 + turn % 2].id;
         if let Some((leader, region)) = region_at_leader(cluster, region_id) {
             *new_ids += 1;
@@ -111,12 +112,12 @@ pub fn replace_for(cluster: &mut Cluster, turns: usize, new_ids: &mut u64) -> u6
     applied
 }
 
-/// Waits until no membership is joint, and then gives every region a voter on every store. False if that
-/// takes more than a minute.
+/// Waits until no membership is joint, and then gives every region a voter on every store. Returns
+/// false if this takes more than a minute.
 pub fn settle(cluster: &mut Cluster, new_ids: &mut u64) -> bool {
     let end = cluster.now() + Duration::from_secs(60);
     loop {
-        // An earlier change without a waiting client may still be applied after the first check.
+        // An earlier change that timed out may still be applied after the first pass.
         match settle_once(cluster, new_ids, end) {
             Some(true) => {}
             Some(false) => return true,
@@ -125,7 +126,7 @@ pub fn settle(cluster: &mut Cluster, new_ids: &mut u64) -> bool {
     }
 }
 
-/// Returns whether there was anything to do; `None` if it was not done in time.
+/// Returns whether any change was needed, or `None` if the regions did not settle in time.
 fn settle_once(cluster: &mut Cluster, new_ids: &mut u64, end: Duration) -> Option<bool> {
     cluster.run_for(2 * SECOND);
     let stores = cluster.store_ids();

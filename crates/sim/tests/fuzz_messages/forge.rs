@@ -11,7 +11,8 @@ use strata_proto::stratapb::SnapshotMeta;
 use strata_sim::Cluster;
 use strata_storage::snapshot::{Offered, snapshot_id, to_raft};
 
-/// A forged form of a message; `None` if it does not decode, so that a transport would drop it.
+/// Returns a forged version of a message, or `None` if it does not decode, in which case a
+/// transport would drop it.
 pub fn forge(mutator: &mut Mutator, real: &RaftMessage) -> Option<RaftMessage> {
     let mut message = real.clone();
     match rand::Rng::random_range(mutator.rng(), 0..8) {
@@ -28,7 +29,8 @@ fn redecode<M: prost::Message + Default>(mutator: &mut Mutator, real: &M) -> Opt
     M::decode(&mutator.message(&real.encode_to_vec())[..]).ok()
 }
 
-/// An append from the real leader at the right index, with random content.
+/// Corrupts one entry of a message, keeping the real sender. Adds an entry at the next index if
+/// there is none.
 fn change_entry(mutator: &mut Mutator, message: &mut Message) -> Option<()> {
     if message.entries.is_empty() {
         let entry = Entry {
@@ -51,7 +53,7 @@ fn change_entry(mutator: &mut Mutator, message: &mut Message) -> Option<()> {
     Some(())
 }
 
-/// Another region, peer or membership, or the claim that the peer was removed.
+/// Changes the region, peer or epoch of a message, or makes it claim that the peer was removed.
 fn change_address(mutator: &mut Mutator, message: &mut RaftMessage) {
     match rand::Rng::random_range(mutator.rng(), 0..7) {
         0 => message.region_id = mutator.near(message.region_id),
@@ -87,7 +89,7 @@ fn change_address(mutator: &mut Mutator, message: &mut RaftMessage) {
     }
 }
 
-/// A first message to a peer that does not exist yet.
+/// Forges an initial message to a peer that does not exist yet.
 pub fn invite(mutator: &mut Mutator, real: &RaftMessage) -> Option<RaftMessage> {
     let mut message = real.clone();
     let to = message.to_peer.as_mut()?;
@@ -106,7 +108,7 @@ pub fn invite(mutator: &mut Mutator, real: &RaftMessage) -> Option<RaftMessage> 
     Some(message)
 }
 
-/// The same fields with another message type.
+/// Changes the type of a message, and sometimes its term or `reject` flag.
 fn change_kind(mutator: &mut Mutator, message: &mut Message) {
     let kinds = [
         MessageType::MsgAppend,
@@ -129,8 +131,9 @@ fn change_kind(mutator: &mut Mutator, message: &mut Message) {
     message.reject = mutator.one_in(4);
 }
 
-/// Transfers the files of a real snapshot with a forged description, and returns the message for the
-/// receiver. `None` if there is no snapshot, or if no store accepts the forged one.
+/// Transfers the files of a real snapshot with forged metadata, and returns the message for the
+/// receiver. Returns `None` if there is no snapshot, or if the receiver refuses the forged
+/// snapshot.
 pub fn forge_snapshot(
     cluster: &Cluster,
     mutator: &mut Mutator,
@@ -160,7 +163,8 @@ pub fn forge_snapshot(
     if !mutator.one_in(4) {
         meta = redecode(mutator, &meta)?;
     }
-    // Newer than the receiver's state, so that the receiver accepts it.
+    // Sometimes raise the index above the receiver's state, so that the receiver accepts the
+    // snapshot.
     meta.index = meta
         .index
         .saturating_add(u64::from(mutator.one_in(2)) * 1_000);

@@ -1,10 +1,12 @@
 //! Old and forged Raft messages, sent to running stores.
 //!
-//! Repeated  A message may arrive at any time, and any number of times. Messages are repeated seconds later,
-//!           while members change and stores lose power. No checker may report a violation.
-//! Forged    Real messages with some changed fields are sent to running stores. They may ruin their region,
-//!           but must not stop a store. A store may end itself only if it has committed an entry that it
-//!           cannot read, and says so. It never panics, and can restart from its disk.
+//! * Repeated messages: a message may arrive at any time, and any number of times. Messages are
+//!   repeated seconds later, while leaders change and stores lose power. No checker may report a
+//!   violation.
+//! * Forged messages: real messages with some fields changed are sent to running stores. They may
+//!   corrupt their region, but must not stop a store. A store may stop only if it has committed an
+//!   entry that it cannot decode, and must report that reason. It never panics, and can restart
+//!   from its disk.
 //!
 //! `FUZZ_CASES=N` runs more seeds.
 
@@ -27,13 +29,13 @@ use strata_sim::{
     Cluster, ClusterOptions, Crash, FaultKind, Mix, Scenario, Verdict, Violation, Workload,
 };
 
-/// Number of messages that are kept, to be repeated or changed.
+/// Maximum number of messages that are kept for repeating or forging.
 const KEPT_MAX: usize = 2_000;
 
-/// Real messages with the store that each was sent to, the oldest first.
+/// Real messages with their destination stores, oldest first.
 type Kept = Rc<RefCell<VecDeque<(u64, RaftMessage)>>>;
 
-/// Keeps one in `share` of the messages that a cluster's stores send.
+/// Keeps one out of every `share` messages that a cluster's stores send.
 fn keep_messages(cluster: &mut Cluster, share: u64) -> Kept {
     let kept = Kept::default();
     let into = kept.clone();
@@ -52,7 +54,7 @@ fn keep_messages(cluster: &mut Cluster, share: u64) -> Kept {
     kept
 }
 
-/// A cluster with short logs, so that stores send snapshots, too.
+/// Returns options with short logs, so that stores also send snapshots.
 fn store_options() -> StoreOptions {
     StoreOptions {
         log_gc_count_limit: 20,
@@ -64,7 +66,7 @@ fn store_options() -> StoreOptions {
 }
 
 #[test]
-fn repeated_messages_break_no_promise() {
+fn repeated_messages_cause_no_violation() {
     let mut repeated = 0;
     run("repeated messages", 60, |mutator| {
         let seed = mutator.number();
@@ -84,13 +86,13 @@ fn repeated_messages_break_no_promise() {
             ..Scenario::new(seed)
         };
         let mut kept = None;
-        let mut cluster = scenario.play_with(|cluster| {
+        let mut cluster = scenario.run_rounds_with(|cluster| {
             let kept = kept.get_or_insert_with(|| keep_messages(cluster, 3));
             for _ in 0..20 {
                 cluster.run_for(ms(100));
                 let kept = kept.borrow();
                 for _ in 0..30.min(kept.len()) {
-                    // Messages of any age, also of terms that ended long ago.
+                    // Pick messages of any age, including those from terms that ended long ago.
                     let at = rand::Rng::random_range(mutator.rng(), 0..kept.len());
                     let (to, message) = &kept[at];
                     cluster.inject(*to, message.clone());
@@ -103,15 +105,15 @@ fn repeated_messages_break_no_promise() {
     assert!(repeated > 500, "only {repeated} messages were repeated");
 }
 
-/// True for violations that forged messages may cause. A store may end itself only because of a
-/// committed entry that it cannot read.
-fn is_unreadable_entry(violation: &Violation) -> bool {
+/// Returns whether forged messages may legitimately cause this violation. A store may stop only
+/// because of a committed entry that it cannot decode.
+fn is_tolerated(violation: &Violation) -> bool {
     match violation {
         Violation::StoreStopped { reason, .. } => {
             reason.contains("cannot be decoded") || reason.contains("needs a newer version")
         }
         Violation::RunStopped(_) => false,
-        // Forged messages may ruin the data that clients and other stores see.
+        // Forged messages may corrupt the data that clients and other stores see.
         _ => true,
     }
 }
@@ -120,7 +122,8 @@ fn working_cluster(seed: u64) -> Cluster {
     let options = ClusterOptions {
         replicas: 3,
         store: store_options(),
-        // With more than three stores, each lacks some regions, of which a message may tell it.
+        // With more than three stores, each store lacks some regions, so a message may name a
+        // region that it does not know.
         ..ClusterOptions::new(3 + seed % 3, seed)
     };
     let mut cluster = Cluster::new(options);
@@ -161,7 +164,7 @@ impl Effects {
     }
 }
 
-/// Sends forged messages to a cluster, between pieces of its work.
+/// Repeatedly sends forged messages to a cluster, and lets it run in between.
 fn attack(cluster: &mut Cluster, mutator: &mut Mutator, kept: &Kept) {
     for turn in 0..12 {
         if turn % 3 == 0 {
@@ -196,12 +199,12 @@ fn attack(cluster: &mut Cluster, mutator: &mut Mutator, kept: &Kept) {
 }
 
 #[test]
-fn forged_messages_stop_no_store() {
+fn forged_messages_do_not_stop_a_store() {
     let mut effects = Effects::default();
     run("forged messages", 60, |mutator| {
         let mut cluster = working_cluster(mutator.number());
         let kept = keep_messages(&mut cluster, 2);
-        // One store is down for so long that it needs snapshots.
+        // Isolate one store for long enough that it needs snapshots.
         cluster.network.isolate(3, &cluster.store_ids());
         cluster.run_for(2 * SECOND);
         cluster.network.heal();
@@ -218,7 +221,7 @@ fn forged_messages_stop_no_store() {
         }
         cluster.run_for(ms(500));
         for violation in cluster.checker.violations() {
-            assert!(is_unreadable_entry(violation), "{violation}");
+            assert!(is_tolerated(violation), "{violation}");
         }
     });
     println!("{effects:?}");

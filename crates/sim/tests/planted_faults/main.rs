@@ -1,15 +1,16 @@
-//! The default swarm, or its transactional family, finds every planted fault within a bounded number of seeds.
+//! The default swarm, or its transactional variant, detects every planted fault within a bounded
+//! number of seeds.
 //!
-//! `make sim` prints which checker finds each fault, and the median number of seeds over several ranges.
-//! The first seeds, on which most faults are found, are also played without a fault.
+//! `make sim` prints which checker detects each fault, and the median number of seeds over several
+//! ranges. The first seeds, which detect most faults, are also run without a planted fault.
 
-mod play;
+mod search;
 
-use play::must_be_found;
+use search::must_be_found;
 use strata_raft::planted::{Fault, plant};
 use strata_sim::swarm::Plan;
 
-/// Declares a test for each fault, with a seed that finds it.
+/// Declares a test for each fault, with a seed that detects it.
 macro_rules! planted_faults {
     ($($test:ident $fault:ident $seed:literal,)+) => {
         $(
@@ -25,62 +26,62 @@ macro_rules! planted_faults {
 }
 
 planted_faults! {
-    planted_fault_acknowledge_before_sync AcknowledgeBeforeSync 0,
-    planted_fault_vote_twice_after_restart VoteTwiceAfterRestart 0,
-    planted_fault_lease_read_after_a_transfer LeaseReadAfterTransfer 3,
-    planted_fault_skip_the_session_table_in_a_snapshot SnapshotWithoutSessions 1,
-    planted_fault_delete_log_before_the_kv_engine_is_durable LogDeletedBeforeDurable 1,
-    planted_fault_commit_an_old_term_entry_by_counting OldTermCommittedByCounting 0,
-    planted_fault_apply_a_stale_snapshot StaleSnapshotApplied 352,
-    planted_fault_ignore_the_conf_state ConfStateIgnored 4,
-    planted_fault_compact_above_applied CompactAboveApplied 3,
-    planted_fault_count_the_own_log_before_its_sync OwnLogCountedBeforeSync 1,
-    planted_fault_apply_before_the_own_sync AppliedBeforeOwnSync 1,
-    planted_fault_forget_the_lease_after_a_restart LeaseForgottenAfterRestart 23,
-    planted_fault_lease_measured_from_the_answers_time LeaseFromAnswer 61,
-    planted_fault_burst_of_missed_ticks TickBurst 9,
-    planted_fault_timeout_now_accepted_late LateTimeoutNow 57,
-    planted_fault_read_without_the_second_generation_check ReadWithoutSecondCheck 26,
-    planted_fault_propose_a_parked_request_past_its_deadline ProposedPastDeadline 6,
-    planted_fault_cas_reads_past_the_pending_batch CasPastPendingBatch 2,
-    planted_fault_expiry_by_the_local_clock ExpiryByLocalClock 0,
-    planted_fault_unknown_session_treated_as_new UnknownSessionAsNew 48,
-    planted_fault_kv_state_of_a_conf_change_not_synced ConfChangeNotSynced 19,
-    planted_fault_snapshot_meta_in_one_engine_only SnapshotMetaInOneEngine 3,
-    planted_fault_vote_forgotten_when_a_peer_is_created_by_a_message VoteForgottenAtCreation 7,
-    planted_fault_applied_index_ahead_of_data_after_a_flush AppliedAheadOfData 0,
-    planted_fault_snapshots_index_taken_from_memory SnapshotIndexFromMemory 5,
-    planted_fault_resume_onto_another_snapshots_parts ResumeOntoForeignParts 30,
-    planted_fault_late_clear_over_a_new_peer LateClear 26,
-    planted_fault_read_index_before_the_own_terms_entry ReadIndexBeforeOwnTerm 1,
-    planted_fault_a_wiped_store_votes WipedStoreVotes 0,
-    planted_fault_truncated_entries_stay_in_memory TruncatedKeptInMemory 0,
-    planted_fault_clock_lost_by_a_split ClockLostBySplit 58,
-    planted_fault_peer_created_in_a_covered_range CoveredRangeIgnored 3,
-    planted_fault_directory_drops_what_a_report_does_not_cover UncoveredRangeDropped 13,
-    planted_fault_promotion_before_catch_up PromotedBeforeCatchUp 1,
-    planted_fault_removal_before_addition RemovedBeforeAdded 1,
-    planted_fault_step_without_its_epoch_check StepWithoutEpochCheck 117,
-    planted_fault_timestamp_without_a_lease TimestampWithoutLease 9,
-    planted_fault_changes_proposed_in_another_term ChangesInAnotherTerm 18,
-    planted_fault_latches_released_at_the_deadline LatchesReleasedAtDeadline 60,
-    planted_fault_snapshot_before_the_latches SnapshotBeforeLatches 0,
-    planted_fault_read_does_not_raise_max_ts ReadWithoutMaxTs 1,
-    planted_fault_read_ignores_in_flight_locks ReadIgnoresInFlight 1,
-    planted_fault_snapshot_before_the_wait_for_in_flight_locks SnapshotBeforeInFlightWait 2,
-    planted_fault_max_ts_read_before_the_locks_are_in_flight MaxTsBeforeInFlight 2,
-    planted_fault_new_leader_without_a_timestamp_or_safe_points NewLeaderNotSynced 52,
-    planted_fault_future_timestamp_accepted FutureTimestampAccepted 1,
-    planted_fault_lock_below_the_safe_point LockBelowSafePoint 2,
-    planted_fault_locks_resolved_before_earlier_commands_finish RoundWithoutBarrier 46,
-    planted_fault_versions_deleted_before_the_round_is_complete CollectedBeforeRoundEnds 1,
-    planted_fault_delete_marker_removed_first MarkerDeletedFirst 1,
-    planted_fault_read_below_the_safe_point ReadBelowSafePoint 1,
-    planted_fault_rollback_without_a_record RollbackWithoutRecord 5,
-    planted_fault_rollback_trusts_its_caller RollbackTrustsCaller 45,
-    planted_fault_lock_resolution_trusts_its_caller ResolveTrustsCaller 9,
-    planted_fault_waiter_survives_its_rollback WaiterSurvivesRollback 9,
-    planted_fault_gc_of_a_client_expires_a_live_lock MaximumExpiresLiveLock 18,
+    planted_fault_acknowledgement_before_sync_is_detected AcknowledgeBeforeSync 0,
+    planted_fault_second_vote_after_restart_is_detected VoteTwiceAfterRestart 0,
+    planted_fault_lease_read_after_a_transfer_is_detected LeaseReadAfterTransfer 3,
+    planted_fault_snapshot_without_sessions_is_detected SnapshotWithoutSessions 1,
+    planted_fault_log_deletion_before_data_is_durable_is_detected LogDeletedBeforeDurable 1,
+    planted_fault_commit_of_an_old_term_entry_is_detected OldTermCommittedByCounting 0,
+    planted_fault_applying_a_stale_snapshot_is_detected StaleSnapshotApplied 352,
+    planted_fault_ignored_conf_state_is_detected ConfStateIgnored 4,
+    planted_fault_compaction_above_the_applied_index_is_detected CompactAboveApplied 3,
+    planted_fault_leader_counting_its_unsynced_log_is_detected OwnLogCountedBeforeSync 1,
+    planted_fault_apply_before_the_local_sync_is_detected AppliedBeforeOwnSync 1,
+    planted_fault_lease_forgotten_after_restart_is_detected LeaseForgottenAfterRestart 23,
+    planted_fault_lease_starting_at_the_response_is_detected LeaseFromAnswer 61,
+    planted_fault_burst_of_missed_ticks_is_detected TickBurst 9,
+    planted_fault_accepting_a_late_timeout_now_is_detected LateTimeoutNow 57,
+    planted_fault_read_without_a_generation_recheck_is_detected ReadWithoutSecondCheck 26,
+    planted_fault_proposal_past_its_deadline_is_detected ProposedPastDeadline 6,
+    planted_fault_cas_ignoring_the_pending_batch_is_detected CasPastPendingBatch 2,
+    planted_fault_expiry_by_the_local_clock_is_detected ExpiryByLocalClock 0,
+    planted_fault_unknown_session_treated_as_new_is_detected UnknownSessionAsNew 48,
+    planted_fault_unsynced_conf_change_is_detected ConfChangeNotSynced 19,
+    planted_fault_snapshot_meta_in_only_one_engine_is_detected SnapshotMetaInOneEngine 3,
+    planted_fault_vote_forgotten_on_peer_creation_is_detected VoteForgottenAtCreation 7,
+    planted_fault_applied_index_ahead_of_the_data_is_detected AppliedAheadOfData 0,
+    planted_fault_snapshot_index_taken_from_memory_is_detected SnapshotIndexFromMemory 5,
+    planted_fault_resuming_from_the_wrong_snapshot_is_detected ResumeOntoForeignParts 30,
+    planted_fault_late_clear_of_a_new_peers_data_is_detected LateClear 26,
+    planted_fault_read_index_before_the_first_commit_is_detected ReadIndexBeforeOwnTerm 1,
+    planted_fault_vote_by_a_wiped_store_is_detected WipedStoreVotes 0,
+    planted_fault_caching_of_truncated_entries_is_detected TruncatedKeptInMemory 0,
+    planted_fault_region_clock_lost_in_a_split_is_detected ClockLostBySplit 58,
+    planted_fault_peer_created_in_an_occupied_range_is_detected CoveredRangeIgnored 3,
+    planted_fault_gap_in_the_region_directory_is_detected UncoveredRangeDropped 13,
+    planted_fault_promotion_before_catch_up_is_detected PromotedBeforeCatchUp 1,
+    planted_fault_removal_before_addition_is_detected RemovedBeforeAdded 1,
+    planted_fault_step_without_an_epoch_check_is_detected StepWithoutEpochCheck 117,
+    planted_fault_timestamp_without_a_lease_is_detected TimestampWithoutLease 9,
+    planted_fault_proposal_in_another_term_is_detected ChangesInAnotherTerm 18,
+    planted_fault_latch_release_at_the_deadline_is_detected LatchesReleasedAtDeadline 60,
+    planted_fault_snapshot_taken_before_latching_is_detected SnapshotBeforeLatches 0,
+    planted_fault_read_not_raising_max_ts_is_detected ReadWithoutMaxTs 1,
+    planted_fault_read_ignoring_in_flight_locks_is_detected ReadIgnoresInFlight 1,
+    planted_fault_snapshot_before_the_lock_wait_is_detected SnapshotBeforeInFlightWait 2,
+    planted_fault_reading_max_ts_too_early_is_detected MaxTsBeforeInFlight 2,
+    planted_fault_new_leader_with_stale_timestamps_is_detected NewLeaderNotSynced 52,
+    planted_fault_accepting_a_future_timestamp_is_detected FutureTimestampAccepted 1,
+    planted_fault_lock_below_the_safe_point_is_detected LockBelowSafePoint 2,
+    planted_fault_gc_round_without_a_barrier_is_detected RoundWithoutBarrier 46,
+    planted_fault_deletion_before_the_gc_round_ends_is_detected CollectedBeforeRoundEnds 1,
+    planted_fault_removing_the_delete_marker_first_is_detected MarkerDeletedFirst 1,
+    planted_fault_read_below_the_safe_point_is_detected ReadBelowSafePoint 1,
+    planted_fault_rollback_without_a_record_is_detected RollbackWithoutRecord 5,
+    planted_fault_unverified_rollback_is_detected RollbackTrustsCaller 45,
+    planted_fault_unverified_lock_resolution_is_detected ResolveTrustsCaller 9,
+    planted_fault_waiter_surviving_its_rollback_is_detected WaiterSurvivesRollback 9,
+    planted_fault_client_gc_expiring_a_live_lock_is_detected MaximumExpiresLiveLock 18,
 }
 
 #[test]
@@ -88,7 +89,8 @@ fn every_fault_has_a_test() {
     assert_eq!(TESTED, Fault::ALL);
 }
 
-/// Number of seeds that are played without a fault. Most faults are found in fewer.
+/// Number of seeds that are run without a planted fault. Most faults are detected within fewer
+/// seeds.
 const CLEAN_SEEDS: u64 = 60;
 
 #[test]

@@ -1,12 +1,12 @@
-//! Compares the search with a simple second one, which tries every order and every subset of the
-//! operations of unknown outcome. It can decide only tiny histories.
+//! Compares the search with a brute-force implementation, which tries every order and every subset
+//! of the operations with unknown outcomes. Brute force can decide only tiny histories.
 
 use std::collections::BTreeMap;
 
 use super::*;
 use crate::linearizability::bench::{self, BenchOptions};
 
-/// A value for each key that has one.
+/// The value of each key that exists.
 type State = BTreeMap<Bytes, Bytes>;
 
 fn explains(left: &mut Vec<Operation>, state: &State) -> bool {
@@ -41,7 +41,7 @@ fn step(operation: &Operation, state: &State) -> Option<State> {
     Some(after)
 }
 
-/// The value after a touch; `None` if `held` does not fit the answer.
+/// Returns the value after a touch, or `None` if `held` is inconsistent with the response.
 fn value_after(touch: &Touch, held: Option<&Bytes>) -> Option<Option<Bytes>> {
     match (&touch.action, &touch.outcome) {
         (Action::Get, Some(Outcome::Value(seen))) => (seen.as_ref() == held).then(|| held.cloned()),
@@ -77,7 +77,8 @@ fn brute_force(operations: &[Operation]) -> bool {
 const VALUES: [&str; 4] = ["a", "b", "ab", ""];
 
 fn some_value(rng: &mut ChaCha8Rng) -> Option<Bytes> {
-    // The empty value is rare, and tricky: an append to it is one to an absent key.
+    // The empty value is a rare edge case: appending to it gives the same result as appending to an
+    // absent key.
     let index = rng.random_range(0..=9);
     VALUES
         .get(index / 2)
@@ -85,7 +86,7 @@ fn some_value(rng: &mut ChaCha8Rng) -> Option<Bytes> {
         .map(|value| Bytes::from(*value))
 }
 
-/// An operation on a key with a random outcome, right or wrong.
+/// Generates an action on a key with a random outcome, which may be wrong.
 fn random_touch(key: Bytes, rng: &mut ChaCha8Rng) -> (Touch, Outcome) {
     let (action, outcome) = match rng.random_range(0..8) {
         0..3 => (Action::Get, Outcome::Value(some_value(rng))),
@@ -122,7 +123,7 @@ fn random_touch(key: Bytes, rng: &mut ChaCha8Rng) -> (Touch, Outcome) {
     (touch, outcome)
 }
 
-/// A few operations on up to `keys` keys with random answers at random places.
+/// Generates a few operations on up to `keys` keys, with random responses at random positions.
 fn random_history(keys: usize, rng: &mut ChaCha8Rng) -> Vec<Operation> {
     let count = rng.random_range(2..=6);
     let mut places: Vec<u64> = (1..=2 * count as u64).collect();
@@ -132,7 +133,7 @@ fn random_history(keys: usize, rng: &mut ChaCha8Rng) -> Vec<Operation> {
     let mut operations: Vec<Operation> = (0..count)
         .map(|index| {
             let (one, two) = (places[2 * index], places[2 * index + 1]);
-            let answered = rng.random_bool(0.7);
+            let responded = rng.random_bool(0.7);
             let mut names: Vec<usize> = (0..keys).collect();
             for place in (1..keys).rev() {
                 names.swap(place, rng.random_range(0..=place));
@@ -142,7 +143,7 @@ fn random_history(keys: usize, rng: &mut ChaCha8Rng) -> Vec<Operation> {
                 .into_iter()
                 .map(|name| {
                     let (touch, outcome) = random_touch(format!("k{name}").into(), rng);
-                    let outcome = answered.then_some(outcome);
+                    let outcome = responded.then_some(outcome);
                     Touch { outcome, ..touch }
                 })
                 .collect();
@@ -151,7 +152,7 @@ fn random_history(keys: usize, rng: &mut ChaCha8Rng) -> Vec<Operation> {
                 client: index as u64,
                 touches,
                 invoked,
-                returned: answered.then_some(returned),
+                returned: responded.then_some(returned),
                 at: (invoked, None),
             }
         })
@@ -188,7 +189,7 @@ fn agree_on_random_histories(keys: usize, rounds: usize) {
     }
     assert!(
         (rounds / 50..rounds * 49 / 50).contains(&good),
-        "{good} good histories of {rounds} say little"
+        "{good} of {rounds} histories are linearizable, which is too one-sided"
     );
 }
 
@@ -203,7 +204,7 @@ fn search_agrees_with_brute_force_on_several_keys() {
     agree_on_random_histories(3, 40_000);
 }
 
-/// A linearizable history of few operations.
+/// Generates a short linearizable history.
 fn real_history(rng: &mut ChaCha8Rng) -> Vec<Operation> {
     let options = BenchOptions {
         seed: rng.random(),
@@ -217,10 +218,10 @@ fn real_history(rng: &mut ChaCha8Rng) -> Vec<Operation> {
     bench::history(&options).operations().cloned().collect()
 }
 
-/// Changes one answer, or how long one operation took.
+/// Changes the response or the duration of one operation.
 fn mutate(operations: &mut [Operation], rng: &mut ChaCha8Rng) {
     for operation in operations.iter_mut() {
-        // Room between the places for another one.
+        // Double the positions to leave space for a new position between any two.
         operation.invoked *= 2;
         operation.returned = operation.returned.map(|place| place * 2);
     }
@@ -244,7 +245,7 @@ fn mutate(operations: &mut [Operation], rng: &mut ChaCha8Rng) {
         }
         (Some(Outcome::Swapped { succeeded, .. }), 0 | 1) => *succeeded = !*succeeded,
         _ => {
-            // The operation returns earlier.
+            // Make the operation return earlier.
             if let Some(returned) = operation.returned {
                 let steps = rng.random_range(0..(returned - operation.invoked) / 2);
                 operation.returned = Some(operation.invoked + 2 * steps + 1);
@@ -254,7 +255,7 @@ fn mutate(operations: &mut [Operation], rng: &mut ChaCha8Rng) {
 }
 
 #[test]
-fn search_agrees_with_brute_force_on_mutations_of_good_histories() {
+fn search_agrees_with_brute_force_on_mutated_histories() {
     let mut rng = ChaCha8Rng::seed_from_u64(11);
     let (mut good, mut bad) = (0, 0);
     for round in 0..20_000 {
@@ -272,7 +273,7 @@ fn search_agrees_with_brute_force_on_mutations_of_good_histories() {
 }
 
 #[test]
-fn executions_of_real_registers_are_accepted() {
+fn histories_of_real_registers_are_accepted() {
     for seed in 0..60 {
         let options = BenchOptions {
             seed,
@@ -290,10 +291,10 @@ fn executions_of_real_registers_are_accepted() {
     }
 }
 
-/// One answer of a long good history is changed to a value that was there at another time:
-/// the report must be about it, short, and wrong in itself.
+/// Changes one read of a long valid history to return no value. The report must be short, and must
+/// itself be a violation.
 #[test]
-fn planted_wrong_reads_in_long_histories_are_found_and_narrowed() {
+fn wrong_read_in_a_long_history_yields_a_short_report() {
     let mut found = 0;
     for seed in 0..40 {
         let options = BenchOptions {
@@ -308,7 +309,7 @@ fn planted_wrong_reads_in_long_histories_are_found_and_narrowed() {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let text = bench::history(&options).to_text();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-        // The last read of something is made a read of nothing.
+        // Make one of the last reads that found a value return null instead.
         let Some(line) = lines
             .iter()
             .rposition(|line| line.contains("\"outcome\":{\"value\":\"") && rng.random_bool(0.5))
@@ -322,7 +323,7 @@ fn planted_wrong_reads_in_long_histories_are_found_and_narrowed() {
         let end = start + 1 + lines[line][start + 1..].find('"').expect("a string ends") + 1;
         lines[line].replace_range(start..end, "null");
         let history = History::from_text(&lines.join("\n")).expect("still well-formed");
-        // A concurrent removal may explain it.
+        // A concurrent delete may explain the changed read.
         if let Err(Fault::NotLinearizable(violation)) = check(&history) {
             found += 1;
             assert!(violation.operations.len() <= 12, "seed {seed}: {violation}");

@@ -3,15 +3,20 @@
 use super::*;
 
 /// Builds a history from steps that name their keys.
-struct Story(Vec<Operation>);
+struct HistoryBuilder(Vec<Operation>);
 
-impl Story {
+impl HistoryBuilder {
     fn new() -> Self {
-        Story(Vec::new())
+        HistoryBuilder(Vec::new())
     }
 
-    /// An operation that was answered.
-    fn did(mut self, invoked: u64, returned: u64, touches: &[(&str, Action, Outcome)]) -> Self {
+    /// Adds an operation that got a response.
+    fn completed(
+        mut self,
+        invoked: u64,
+        returned: u64,
+        touches: &[(&str, Action, Outcome)],
+    ) -> Self {
         let touches = touches.iter().map(|(key, action, outcome)| Touch {
             key: Bytes::copy_from_slice(key.as_bytes()),
             action: action.clone(),
@@ -32,7 +37,7 @@ impl Story {
             .iter()
             .map(|(key, value)| (*key, Action::Put((*value).into()), Outcome::Done))
             .collect();
-        self.did(invoked, returned, &touches)
+        self.completed(invoked, returned, &touches)
     }
 
     fn deletes(self, invoked: u64, returned: u64, keys: &[&str]) -> Self {
@@ -40,7 +45,7 @@ impl Story {
             .iter()
             .map(|key| (*key, Action::Delete, Outcome::Done))
             .collect();
-        self.did(invoked, returned, &touches)
+        self.completed(invoked, returned, &touches)
     }
 
     fn scan(self, invoked: u64, returned: u64, pairs: &[(&str, Option<&'static str>)]) -> Self {
@@ -48,12 +53,12 @@ impl Story {
             .iter()
             .map(|(key, value)| (*key, Action::Get, Outcome::Value(value.map(Bytes::from))))
             .collect();
-        self.did(invoked, returned, &touches)
+        self.completed(invoked, returned, &touches)
     }
 
-    /// The last operation never got an answer.
+    /// Marks the last operation as never having received a response.
     fn open(mut self) -> Self {
-        let last = self.0.last_mut().expect("there is one");
+        let last = self.0.last_mut().expect("an operation was added");
         last.returned = None;
         for touch in &mut last.touches {
             touch.outcome = None;
@@ -61,7 +66,7 @@ impl Story {
         self
     }
 
-    fn judged_good(mut self) -> bool {
+    fn is_linearizable(mut self) -> bool {
         self.0.sort_by_key(|operation| operation.invoked);
         match verdict(&self.0) {
             Verdict::Linearizable => true,
@@ -72,43 +77,43 @@ impl Story {
 }
 
 #[test]
-fn scan_that_saw_half_a_batch_is_found() {
-    let batch = || Story::new().puts(1, 10, &[("a", "1"), ("b", "1")]);
+fn scan_that_sees_half_a_batch_is_detected() {
+    let batch = || HistoryBuilder::new().puts(1, 10, &[("a", "1"), ("b", "1")]);
     assert!(
         batch()
             .scan(2, 3, &[("a", None), ("b", None)])
-            .judged_good()
+            .is_linearizable()
     );
     assert!(
         batch()
             .scan(2, 3, &[("a", Some("1")), ("b", Some("1"))])
-            .judged_good()
+            .is_linearizable()
     );
     assert!(
         !batch()
             .scan(2, 3, &[("a", Some("1")), ("b", None)])
-            .judged_good()
+            .is_linearizable()
     );
     assert!(
         !batch()
             .scan(2, 3, &[("a", None), ("b", Some("1"))])
-            .judged_good()
+            .is_linearizable()
     );
-    // Each key by itself has an order.
+    // Each key is linearizable on its own.
     for key in ["a", "b"] {
         let seen = if key == "a" { Some("1") } else { None };
-        let alone = Story::new()
+        let alone = HistoryBuilder::new()
             .puts(1, 10, &[(key, "1")])
             .scan(2, 3, &[(key, seen)]);
-        assert!(alone.judged_good());
+        assert!(alone.is_linearizable());
     }
 }
 
 #[test]
-fn scan_that_saw_a_batch_of_two_regions_half_is_good() {
-    // One part for each region, within the call.
+fn batch_across_two_regions_is_atomic_only_per_region() {
+    // The call consists of one operation per region.
     let call = || {
-        Story::new()
+        HistoryBuilder::new()
             .puts(1, 10, &[("a", "1"), ("b", "1")])
             .puts(2, 9, &[("x", "1"), ("y", "1")])
     };
@@ -117,116 +122,129 @@ fn scan_that_saw_a_batch_of_two_regions_half_is_good() {
         call()
             .scan(3, 5, &one)
             .scan(4, 6, &[("x", None), ("y", None)])
-            .judged_good()
+            .is_linearizable()
     );
     let torn = [("x", None), ("y", Some("1"))];
-    assert!(!call().scan(3, 5, &one).scan(4, 6, &torn).judged_good());
+    assert!(!call().scan(3, 5, &one).scan(4, 6, &torn).is_linearizable());
 }
 
 #[test]
-fn batch_that_was_over_is_seen_whole() {
-    let batch = || Story::new().puts(1, 2, &[("a", "1"), ("b", "1")]);
+fn completed_batch_must_be_fully_visible() {
+    let batch = || HistoryBuilder::new().puts(1, 2, &[("a", "1"), ("b", "1")]);
     assert!(
         !batch()
             .scan(3, 4, &[("a", None), ("b", None)])
-            .judged_good()
+            .is_linearizable()
     );
     assert!(
         batch()
             .scan(3, 4, &[("a", Some("1")), ("b", Some("1"))])
-            .judged_good()
+            .is_linearizable()
     );
 }
 
 #[test]
-fn batch_of_unknown_outcome_takes_effect_whole_or_not_at_all() {
-    let batch = || Story::new().puts(1, 2, &[("a", "1"), ("b", "1")]).open();
+fn batch_with_unknown_outcome_takes_effect_fully_or_not_at_all() {
+    let batch = || {
+        HistoryBuilder::new()
+            .puts(1, 2, &[("a", "1"), ("b", "1")])
+            .open()
+    };
     assert!(
         batch()
             .scan(3, 4, &[("a", None), ("b", None)])
-            .judged_good()
+            .is_linearizable()
     );
     assert!(
         batch()
             .scan(3, 4, &[("a", Some("1")), ("b", Some("1"))])
-            .judged_good()
+            .is_linearizable()
     );
     assert!(
         !batch()
             .scan(3, 4, &[("a", Some("1")), ("b", None)])
-            .judged_good()
+            .is_linearizable()
     );
-    // Not at first, then late.
+    // The batch may take effect late.
     let late = batch()
         .scan(3, 4, &[("a", None), ("b", None)])
         .scan(5, 6, &[("b", Some("1"))])
         .scan(7, 8, &[("a", Some("1"))]);
-    assert!(late.judged_good());
-    // Once it is seen in one key it is there in the other.
+    assert!(late.is_linearizable());
+    // Once the batch is visible on one key, it must be visible on the other.
     let torn = batch()
         .scan(3, 4, &[("b", Some("1"))])
         .scan(5, 6, &[("a", None)]);
-    assert!(!torn.judged_good());
-    // Half of it may be overwritten before it is seen.
+    assert!(!torn.is_linearizable());
+    // Half of the batch may be overwritten before it is read.
     let covered =
         batch()
             .puts(3, 4, &[("a", "2")])
             .scan(5, 6, &[("a", Some("2")), ("b", Some("1"))]);
-    assert!(covered.judged_good());
+    assert!(covered.is_linearizable());
     let under = batch()
         .puts(3, 4, &[("a", "2")])
         .scan(5, 6, &[("a", Some("2")), ("b", None)])
         .scan(7, 8, &[("a", Some("2")), ("b", Some("1"))]);
-    assert!(!under.judged_good());
+    assert!(!under.is_linearizable());
 }
 
 #[test]
-fn removal_of_a_range_is_one_step() {
+fn range_delete_must_be_atomic() {
     let both = || {
-        Story::new()
+        HistoryBuilder::new()
             .puts(1, 2, &[("a", "1"), ("b", "1")])
             .deletes(3, 10, &["a", "b"])
     };
-    assert!(both().scan(4, 5, &[("a", None), ("b", None)]).judged_good());
+    assert!(
+        both()
+            .scan(4, 5, &[("a", None), ("b", None)])
+            .is_linearizable()
+    );
     assert!(
         !both()
             .scan(4, 5, &[("a", None), ("b", Some("1"))])
-            .judged_good()
+            .is_linearizable()
     );
     let between = both()
         .puts(4, 5, &[("a", "2")])
         .scan(11, 12, &[("a", Some("2")), ("b", None)]);
-    assert!(between.judged_good());
+    assert!(between.is_linearizable());
 }
 
 #[test]
 fn real_time_order_holds_over_several_keys() {
-    // x is written after y was over: who sees x sees y.
+    // x is written after the write of y has returned, so a scan that sees x must see y.
     let writes = || {
-        Story::new()
+        HistoryBuilder::new()
             .puts(1, 2, &[("y", "1")])
             .puts(3, 4, &[("x", "1")])
     };
     assert!(
         !writes()
             .scan(5, 6, &[("x", Some("1")), ("y", None)])
-            .judged_good()
+            .is_linearizable()
     );
     // Two scans may not disagree on the order of two writes.
     let racing = || {
-        Story::new()
+        HistoryBuilder::new()
             .puts(1, 20, &[("x", "1")])
             .puts(2, 21, &[("y", "1")])
     };
     let one = [("x", Some("1")), ("y", None)];
     let other = [("x", None), ("y", Some("1"))];
-    assert!(racing().scan(3, 4, &one).judged_good());
-    assert!(racing().scan(3, 4, &other).judged_good());
-    assert!(!racing().scan(3, 10, &one).scan(4, 11, &other).judged_good());
+    assert!(racing().scan(3, 4, &one).is_linearizable());
+    assert!(racing().scan(3, 4, &other).is_linearizable());
+    assert!(
+        !racing()
+            .scan(3, 10, &one)
+            .scan(4, 11, &other)
+            .is_linearizable()
+    );
 }
 
 #[test]
-fn swaps_and_appends_join_with_scans() {
+fn scans_must_reflect_earlier_swaps_and_appends() {
     let swap = Action::CompareAndSwap {
         expected: Some("1".into()),
         new: Some("2".into()),
@@ -235,32 +253,32 @@ fn swaps_and_appends_join_with_scans() {
         succeeded: true,
         previous: Some(Some("1".into())),
     };
-    let story = || {
-        Story::new()
+    let history = || {
+        HistoryBuilder::new()
             .puts(1, 2, &[("a", "1"), ("b", "1")])
-            .did(3, 4, &[("a", swap.clone(), won.clone())])
-            .did(5, 6, &[("b", Action::Append("+".into()), Outcome::Done)])
+            .completed(3, 4, &[("a", swap.clone(), won.clone())])
+            .completed(5, 6, &[("b", Action::Append("+".into()), Outcome::Done)])
     };
     assert!(
-        story()
+        history()
             .scan(7, 8, &[("a", Some("2")), ("b", Some("1+"))])
-            .judged_good()
+            .is_linearizable()
     );
     assert!(
-        !story()
+        !history()
             .scan(7, 8, &[("a", Some("1")), ("b", Some("1+"))])
-            .judged_good()
+            .is_linearizable()
     );
-    // An append of a session that was repeated ran once.
+    // A retried append in a session must take effect only once.
     assert!(
-        !story()
+        !history()
             .scan(7, 8, &[("a", Some("2")), ("b", Some("1++"))])
-            .judged_good()
+            .is_linearizable()
     );
 }
 
 #[test]
-fn shortest_part_of_a_joint_violation_leaves_out_other_keys_and_reads() {
+fn multi_key_violation_report_omits_irrelevant_keys_and_reads() {
     let mut history = History::new();
     let done = |history: &mut History, actions: Vec<(&str, Action)>, seen: Vec<Option<&str>>| {
         let actions = actions
@@ -312,7 +330,7 @@ fn shortest_part_of_a_joint_violation_leaves_out_other_keys_and_reads() {
         panic!("half a batch was not found");
     };
     assert_eq!(violation.keys, [Bytes::from("a"), Bytes::from("b")]);
-    // The batch before, the torn one, and the scan.
+    // The report has the previous batch, the torn batch and the scan.
     assert_eq!(violation.operations.len(), 3, "{violation}");
     let shown = violation.to_string();
     for part in [
@@ -325,7 +343,7 @@ fn shortest_part_of_a_joint_violation_leaves_out_other_keys_and_reads() {
 }
 
 #[test]
-fn scan_that_ended_at_its_limit_says_nothing_of_the_rest() {
+fn scan_does_not_constrain_keys_beyond_its_limit() {
     let mut history = History::new();
     let put = history.invoke(1, "c".into(), Action::Put("1".into()), 0);
     history.complete(put, Outcome::Done, 0);
@@ -335,6 +353,6 @@ fn scan_that_ended_at_its_limit_says_nothing_of_the_rest() {
     history.complete_all(scan, vec![absent.clone(), absent, None], 0);
     let last = history.operations().last().expect("the scan");
     assert_eq!(last.touches.len(), 2);
-    let checked = check(&history).expect("c was not looked at");
+    let checked = check(&history).expect("the scan did not cover c");
     assert_eq!((checked.keys, checked.components), (3, 2));
 }

@@ -1,5 +1,5 @@
-//! Histories of one key that are known to be linearizable or not. `joint` has histories of several keys, and
-//! `brute` compares the search with a simple second one.
+//! Single-key histories whose verdict is known. `joint` has multi-key histories, and `brute`
+//! compares the search with a brute-force implementation.
 
 mod brute;
 mod joint;
@@ -85,7 +85,7 @@ fn cas(
     )
 }
 
-/// The worst verdict on the components of some operations, in the order of their invocations.
+/// Returns the worst verdict over all components. The operations must be in invocation order.
 fn verdict(operations: &[Operation]) -> Verdict {
     let components = components_of(operations.iter().filter_map(informative).collect());
     let verdicts: Vec<Verdict> = components
@@ -110,7 +110,7 @@ fn assert_bad(operations: &[Operation]) {
 }
 
 #[test]
-fn nothing_and_sequences_are_good() {
+fn empty_and_sequential_histories_are_linearizable() {
     assert_good(&[]);
     assert_good(&[
         get(None, 1, 2),
@@ -122,20 +122,20 @@ fn nothing_and_sequences_are_good() {
 }
 
 #[test]
-fn concurrent_writes_may_fall_either_way() {
+fn concurrent_writes_may_take_effect_in_either_order() {
     assert_good(&[put("a", 1, 4), put("b", 2, 3), get(Some("a"), 5, 6)]);
     assert_good(&[put("a", 1, 4), put("b", 2, 3), get(Some("b"), 5, 6)]);
     assert_good(&[put("a", 1, 10), get(None, 2, 3), get(Some("a"), 4, 5)]);
 }
 
 #[test]
-fn stale_read_is_found() {
+fn stale_read_is_detected() {
     assert_bad(&[put("a", 1, 2), put("b", 3, 4), get(Some("a"), 5, 6)]);
     assert_bad(&[put("a", 1, 2), get(None, 3, 4)]);
 }
 
 #[test]
-fn readers_that_disagree_on_the_order_are_found() {
+fn readers_that_disagree_on_the_write_order_are_detected() {
     assert_bad(&[
         put("a", 1, 20),
         put("b", 2, 21),
@@ -143,24 +143,24 @@ fn readers_that_disagree_on_the_order_are_found() {
         get(Some("b"), 5, 6),
         get(Some("a"), 7, 8),
     ]);
-    // A read that saw the new value forbids the old one from then on.
+    // Once a read has seen the new value, no later read may see the old value.
     assert_bad(&[put("a", 1, 20), get(Some("a"), 2, 3), get(None, 4, 5)]);
 }
 
 #[test]
-fn lost_acknowledged_write_is_found() {
+fn lost_acknowledged_write_is_detected() {
     assert_bad(&[append("x", 1, 2), append("y", 3, 4), get(Some("y"), 5, 6)]);
     assert_bad(&[put("a", 1, 2), delete(3, 4), get(Some("a"), 5, 6)]);
 }
 
 #[test]
-fn append_that_ran_twice_is_found() {
+fn append_that_ran_twice_is_detected() {
     assert_bad(&[append("x", 1, 2), get(Some("xx"), 3, 4)]);
     assert_good(&[append("x", 1, 2), append("x", 3, 4), get(Some("xx"), 5, 6)]);
 }
 
 #[test]
-fn unknown_outcome_may_take_effect_late_or_never() {
+fn write_with_unknown_outcome_may_take_effect_late_or_never() {
     assert_good(&[open_put("a", 1), get(None, 2, 3)]);
     assert_good(&[open_put("a", 1), get(None, 2, 3), get(Some("a"), 4, 5)]);
     assert_good(&[
@@ -170,7 +170,7 @@ fn unknown_outcome_may_take_effect_late_or_never() {
         get(Some("a"), 6, 7),
     ]);
     assert_bad(&[open_put("a", 3), get(Some("a"), 1, 2)]);
-    // It takes effect at most once.
+    // A write with an unknown outcome takes effect at most once.
     assert_bad(&[
         open_put("a", 1),
         get(Some("a"), 2, 3),
@@ -187,14 +187,14 @@ fn unknown_outcome_may_take_effect_late_or_never() {
 }
 
 #[test]
-fn compare_and_swap_verdicts_are_checked() {
+fn compare_and_swap_results_must_match_the_stored_value() {
     assert_good(&[
         cas(None, "a", (true, None), (1, 2)),
         cas(Some("x"), "b", (false, Some("a")), (3, 4)),
         cas(Some("a"), "c", (true, Some("a")), (5, 6)),
         get(Some("c"), 7, 8),
     ]);
-    // Two cannot both win from the same value.
+    // Two swaps cannot both succeed from the same value.
     assert_bad(&[
         cas(None, "a", (true, None), (1, 5)),
         cas(None, "b", (true, None), (2, 6)),
@@ -210,7 +210,7 @@ fn compare_and_swap_verdicts_are_checked() {
 }
 
 #[test]
-fn shortest_part_ends_with_the_operation_that_is_not_explained() {
+fn violation_report_ends_with_the_unexplained_operation() {
     let mut history = History::new();
     for value in ["a", "b", "c"] {
         let id = history.invoke(1, "k".into(), Action::Put(value.into()), 0);
@@ -223,9 +223,10 @@ fn shortest_part_ends_with_the_operation_that_is_not_explained() {
     let Err(Fault::NotLinearizable(violation)) = check(&history) else {
         panic!("the stale read was not found");
     };
-    // Nobody saw "a", and "d" came later: put "b", put "c" and the read are wrong enough.
+    // No read saw "a", and "d" was written later. The puts of "b" and "c" and the read suffice for
+    // the violation.
     assert_eq!(violation.operations.len(), 3);
-    assert_eq!(violation.left_out, 1);
+    assert_eq!(violation.omitted, 1);
     assert_eq!(
         violation.unexplained.as_ref().map(|o| &o.first().action),
         Some(&Action::Get)
@@ -238,7 +239,7 @@ fn shortest_part_ends_with_the_operation_that_is_not_explained() {
 }
 
 #[test]
-fn keys_are_judged_alone() {
+fn keys_are_checked_independently() {
     let mut history = History::new();
     for key in ["a", "b"] {
         let id = history.invoke(1, key.into(), Action::Put("1".into()), 0);
@@ -253,7 +254,7 @@ fn keys_are_judged_alone() {
 }
 
 #[test]
-fn appends_of_unknown_outcome_are_decided_by_the_last_read() {
+fn final_read_determines_which_unacknowledged_appends_took_effect() {
     let mut history = History::new();
     let mut value = String::new();
     for round in 0..400u64 {
@@ -274,14 +275,14 @@ fn appends_of_unknown_outcome_are_decided_by_the_last_read() {
     let id = history.invoke(9, "k".into(), Action::Get, 0);
     let mut bad = history.clone();
     history.complete(id, Outcome::Value(Some(value.clone().into())), 0);
-    check(&history).expect("an order is in the value");
+    check(&history).expect("the final value determines a valid order");
     let torn = value.replacen("7;", "", 1);
     bad.complete(id, Outcome::Value(Some(torn.into())), 0);
     assert!(matches!(check(&bad), Err(Fault::NotLinearizable(_))));
 }
 
 #[test]
-fn many_clients_and_many_unknown_outcomes_are_decided() {
+fn search_finishes_with_many_clients_and_unknown_outcomes() {
     let mut rng = ChaCha8Rng::seed_from_u64(3);
     let mut history = History::new();
     let mut value: Option<Bytes> = None;
@@ -298,7 +299,7 @@ fn many_clients_and_many_unknown_outcomes_are_decided() {
         };
         let id = history.invoke(client, "k".into(), action.clone(), round);
         if rng.random_bool(0.03) {
-            // Its outcome stays unknown; half of them take effect.
+            // The outcome stays unknown. Half of such puts take effect.
             if rng.random()
                 && let Action::Put(new) = action
             {
@@ -330,5 +331,5 @@ fn many_clients_and_many_unknown_outcomes_are_decided() {
     for (id, outcome) in open {
         history.complete(id, outcome, 3_000);
     }
-    check(&history).expect("the register was real");
+    check(&history).expect("the history comes from a real register");
 }

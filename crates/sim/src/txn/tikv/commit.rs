@@ -1,4 +1,4 @@
-//! Commits as the published clients make them.
+//! Imitates how the published TiKV clients commit.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use super::{is_pessimistic, keys_in};
 use crate::txn::backend::SimBackend;
 
 impl SimBackend {
-    /// Rolls back each region's keys, whatever the others respond, as the Rust client does. The first keys go first.
-    /// True if a store has reported that it has rolled keys back.
+    /// Rolls back the keys region by region, in the given order, and continues after errors, as the
+    /// Rust client does. Returns whether any store reported a successful rollback.
     pub(in crate::txn) async fn roll_back_all(
         &self,
         start_version: u64,
@@ -37,7 +37,7 @@ impl SimBackend {
                 }),
             };
             let mut sent = vec![key.clone()];
-            match self.send_bare(&key, request).await {
+            match self.send_direct(&key, request).await {
                 Some((route, Response::BatchRollback(response))) => {
                     sent = keys_in(&route, &keys);
                     is_rolled_back |= response.error.is_none();
@@ -53,7 +53,7 @@ impl SimBackend {
         is_rolled_back
     }
 
-    /// Makes the production client's write of this key one like Go's `Set`, which takes no pessimistic lock.
+    /// Makes the production client write this key like Go's `Set`, which takes no pessimistic lock.
     pub(in crate::txn) fn skip_lock(&self, start_ts: u64, key: Bytes) {
         self.unlocked.lock().insert((start_ts, key));
     }
@@ -62,7 +62,8 @@ impl SimBackend {
         self.unlocked.lock().contains(&(start_ts, key.clone()))
     }
 
-    /// Sends a request of the production client, and reacts to the locks that it meets as the published clients do.
+    /// Sends a request of the production client, and reacts to conflicting locks as the published
+    /// clients do.
     pub(in crate::txn) async fn send_as_tikv(
         &self,
         route: &Route,
@@ -99,7 +100,7 @@ impl SimBackend {
             return Ok(response);
         };
         if has_unlocked && self.is_live(lock).await == Some(true) {
-            // Go's pessimistic prewrite yields to no lock.
+            // Go's pessimistic prewrite never aborts because of a live lock; it retries.
             self.journal.lock().counters.unlocked_retries += 1;
             return Err(Failure::Retry("an unlocked key is locked".to_owned()));
         }

@@ -1,7 +1,8 @@
-//! A client's own garbage collection: Go's `GC` and the Rust client's `gc`.
+//! Imitates client-side garbage collection: Go's `GC` and the Rust client's `gc`.
 //!
-//! It scans each region for old locks, asks their primary keys with the maximum timestamp, which in TiKV rolls back
-//! live transactions too, and resolves the region's locks with one request.
+//! The client scans each region for old locks, and checks their primary keys with the maximum
+//! timestamp, which in TiKV also rolls back live transactions. It then resolves the region's locks
+//! with one request.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +17,20 @@ use super::{has_expired, is_pessimistic, keys_in};
 use crate::txn::backend::{ATTEMPT_TIMEOUT, SimBackend};
 use crate::txn::system::advance_safe_point;
 
-/// Which client collects.
+/// The client whose garbage collection is imitated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Collector {
-    /// Stops at the point that AdvanceTxnSafePoint returns.
+    /// Stops at the safe point that AdvanceTxnSafePoint returns.
     Go,
-    /// Ignores that point, as Go 2.0.7 does.
+    /// Ignores the returned safe point, as Go 2.0.7 does.
     EarlierGo,
-    /// Ignores that point. It takes any live lock for an async commit, and treats pessimistic locks like others.
+    /// Ignores the returned safe point, treats every live lock as an async commit, and does not
+    /// distinguish pessimistic locks.
     Rust,
 }
 
 impl SimBackend {
-    /// Collects up to the current timestamp.
+    /// Collects garbage up to the current timestamp.
     pub(in crate::txn) async fn collect_garbage(&self) -> Option<()> {
         let collectors = [Collector::Go, Collector::EarlierGo, Collector::Rust];
         let collector = collectors[self.rng.lock().random_range(0..collectors.len())];
@@ -54,7 +56,8 @@ impl SimBackend {
                     ..ScanLockRequest::default()
                 })
             };
-            let (route, Response::ScanLock(found)) = self.send_bare(start_key, scan).await? else {
+            let (route, Response::ScanLock(found)) = self.send_direct(start_key, scan).await?
+            else {
                 return None;
             };
             rest = &rest[keys_in(&route, rest).len()..];
@@ -70,7 +73,7 @@ impl SimBackend {
                     ..ResolveLockRequest::default()
                 })
             };
-            self.send_bare(start_key, resolve).await?;
+            self.send_direct(start_key, resolve).await?;
         }
         Some(())
     }
@@ -109,7 +112,8 @@ impl SimBackend {
         Some(decided.into_iter().map(info).collect())
     }
 
-    /// The status check has dealt with a primary lock.
+    /// Releases a pessimistic lock, unless it is the primary lock, which the status check has
+    /// already handled.
     async fn release(&self, lock: &LockInfo) -> Option<()> {
         let request = |_: &_, context| {
             Request::PessimisticRollback(PessimisticRollbackRequest {
@@ -120,19 +124,20 @@ impl SimBackend {
             })
         };
         if lock.key != lock.primary_lock {
-            self.send_bare(&lock.key, request).await?;
+            self.send_direct(&lock.key, request).await?;
         }
         Some(())
     }
 
-    /// The commit timestamp that the client derives from the secondary keys, or 0.
+    /// Returns the commit timestamp that the client derives from the secondary keys, or 0 for a
+    /// rollback.
     async fn decide_async(
         &self,
         collector: Collector,
         lock: &LockInfo,
         primary: LockInfo,
     ) -> Option<u64> {
-        // The Rust client overlooks the primary lock's minimum, and missing locks.
+        // The Rust client ignores both the primary lock's `min_commit_ts` and missing locks.
         let is_careful = collector != Collector::Rust;
         let mut commit_ts = if is_careful { primary.min_commit_ts } else { 0 };
         let mut rest = primary.secondaries;
@@ -145,11 +150,11 @@ impl SimBackend {
                 })
             };
             let (route, Response::CheckSecondaryLocks(checked)) =
-                self.send_bare(first, request).await?
+                self.send_direct(first, request).await?
             else {
                 return None;
             };
-            // Neither client looks at the response's error.
+            // Neither client checks the response's error.
             if checked.commit_ts != 0 || (is_careful && checked.locks.is_empty()) {
                 return Some(checked.commit_ts);
             }

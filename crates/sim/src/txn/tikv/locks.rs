@@ -1,7 +1,8 @@
 //! Leftover pessimistic locks, and the Rust client's reaction to them.
 //!
-//! It takes the release of an expired pessimistic lock for the rollback of its transaction. But a leftover lock names a
-//! former primary key, so the transaction may be live or committed.
+//! That client treats the release of an expired pessimistic lock as the rollback of its
+//! transaction. But a leftover lock names a former primary key, so the transaction may be live or
+//! committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +16,16 @@ use super::{has_expired, keys_in};
 use crate::txn::backend::{ATTEMPT_TIMEOUT, SimBackend};
 use crate::world::network::between;
 
-/// TTL of a leftover lock. It gets no heartbeats, so it expires long before its transaction's other locks.
+/// TTL of a leftover lock. It gets no heartbeats, so it expires long before its transaction's other
+/// locks.
 const LEFTOVER_TTL_MS: u64 = 1;
-/// Time from the start of that transaction's commit until another client meets the lock.
-const MEETING_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(4));
+/// Delay from the start of the transaction's commit until another client encounters the leftover
+/// lock.
+const ENCOUNTER_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(4));
 
 impl SimBackend {
-    /// Locks a key as a transaction's primary and forgets it, as Go does if a cancelled request is executed after its
-    /// rollback.
+    /// Locks a key as a transaction's primary key and then forgets the lock. This happens with the
+    /// Go client if a cancelled request is executed after its rollback.
     pub(in crate::txn) async fn leave_lock(
         &self,
         start_version: u64,
@@ -44,7 +47,7 @@ impl SimBackend {
                 ..PessimisticLockRequest::default()
             })
         };
-        match self.send_bare(&key, request).await {
+        match self.send_direct(&key, request).await {
             Some((_, Response::PessimisticLock(response))) if response.errors.is_empty() => {}
             _ => return None,
         }
@@ -59,23 +62,24 @@ impl SimBackend {
         })
     }
 
-    /// Has another transaction meet a leftover lock shortly.
-    pub(in crate::txn) fn meet_soon(self: &Arc<Self>, lock: LockInfo) {
-        let (delay, other) = (between(&mut self.rng.lock(), MEETING_DELAY), self.clone());
+    /// Simulates another transaction that encounters a leftover lock after a short delay.
+    pub(in crate::txn) fn encounter_soon(self: &Arc<Self>, lock: LockInfo) {
+        let (delay, other) = (between(&mut self.rng.lock(), ENCOUNTER_DELAY), self.clone());
         self.port.spawn(Box::pin(async move {
             other.port.sleep(delay).await;
             other.resolve_region(&lock).await;
         }));
     }
 
-    /// Whether a lock's primary key holds an unexpired lock.
+    /// Returns whether a lock's primary key holds an unexpired lock.
     pub(super) async fn is_live(&self, lock: &LockInfo) -> Option<bool> {
         let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
         let primary = self.status(lock, now, false).await?.lock_info;
         Some(primary.is_some_and(|primary| !has_expired(&primary, now)))
     }
 
-    /// Applies the status of a pessimistic lock's primary key to all locks of its transaction in its region.
+    /// Applies the status of a pessimistic lock's primary key to all locks of its transaction in
+    /// its region.
     pub(super) async fn resolve_region(&self, lock: &LockInfo) -> Option<()> {
         let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
         let status = self.status(lock, now, false).await;
@@ -97,6 +101,6 @@ impl SimBackend {
                 ..ResolveLockRequest::default()
             })
         };
-        self.send_bare(&lock.key, request).await.map(drop)
+        self.send_direct(&lock.key, request).await.map(drop)
     }
 }

@@ -1,13 +1,15 @@
-//! What the published TiKV clients do and the production client does not. The stores must stay correct with them.
+//! Behaviors of the published TiKV clients that the production client lacks. The stores must stay
+//! correct with these clients too.
 //!
 //! | module | behavior |
 //! |---|---|
 //! | `commit` | rolls back after an unknown outcome; writes keys that a pessimistic transaction has not locked |
-//! | `locks` | leaves locks that name a former primary key; resolves a whole region after meeting one |
+//! | `locks` | leaves locks that name a former primary key; resolves a whole region on encountering such a lock |
 //! | `gc` | runs its own garbage collection |
 //!
-//! They send bare requests, or change those of the production client in its backend. Keys here include the prefix of
-//! their API version. A function returns `None` if a fault or an error has cut it short.
+//! These modules send requests directly, or alter the production client's requests in its backend.
+//! Keys here include the prefix of their API version. A function returns `None` if a fault or an
+//! error interrupted it.
 
 mod commit;
 mod gc;
@@ -27,23 +29,25 @@ use strata_storage::memcomparable::encode;
 
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
 
-/// Attempts of a bare request, and the pause between two.
+/// Maximum number of attempts of a direct request, and the pause between attempts.
 const ATTEMPTS_MAX: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The behaviors of the published TiKV clients that a run's clients have.
+/// Selects which behaviors of the published TiKV clients a run's clients imitate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TikvBehaviors {
-    /// They roll back all keys after a commit with an unknown outcome.
+    /// Clients roll back all keys after a commit with an unknown outcome.
     pub rolls_back_unknown: bool,
-    /// They leave pessimistic locks behind, and resolve a transaction's locks in the whole region after meeting one.
+    /// Clients leave stale pessimistic locks. On encountering such a lock, they resolve its
+    /// transaction's locks in the whole region.
     pub resolves_regions: bool,
-    /// They stop waiting for a lock, and roll back while the request still waits on the store.
+    /// Clients stop waiting for a lock, and roll back while the request is still waiting on the
+    /// store.
     pub abandons_waits: bool,
-    /// Their pessimistic transactions write keys without locking them.
+    /// Pessimistic transactions write keys without locking them.
     pub writes_unlocked: bool,
-    /// They request a safe point, and resolve all older locks.
+    /// Clients request a safe point, and resolve all older locks.
     pub collects_garbage: bool,
 }
 
@@ -51,15 +55,15 @@ fn is_pessimistic(lock: &LockInfo) -> bool {
     lock.lock_type() == Op::PessimisticLock
 }
 
-/// Those of the keys that are in the route's region.
+/// Returns the keys that lie in the route's region.
 fn keys_in(route: &Route, keys: &[Bytes]) -> Vec<Bytes> {
     let inside = keys.iter().filter(|key| route.contains(&encode(key)));
     inside.cloned().collect()
 }
 
 impl SimBackend {
-    /// Sends a request to the region of a key, and retries region errors.
-    async fn send_bare(
+    /// Sends a request to the region of a key, and retries on region errors.
+    async fn send_direct(
         &self,
         key: &[u8],
         request: impl Fn(&Route, Option<Context>) -> Request,
@@ -88,7 +92,7 @@ impl SimBackend {
         None
     }
 
-    /// The status of a lock's transaction, from the key that the lock names as its primary.
+    /// Checks the status of a lock's transaction at the key that the lock names as its primary.
     async fn status(
         &self,
         lock: &LockInfo,
@@ -108,7 +112,7 @@ impl SimBackend {
                 ..CheckTxnStatusRequest::default()
             })
         };
-        match self.send_bare(&lock.primary_lock, request).await? {
+        match self.send_direct(&lock.primary_lock, request).await? {
             (_, Response::CheckTxnStatus(status)) if status.error.is_none() => Some(status),
             _ => None,
         }

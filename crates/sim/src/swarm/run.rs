@@ -1,4 +1,4 @@
-//! Plays a plan.
+//! Runs a plan.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,30 +17,30 @@ use crate::txn::TxnCounters;
 use crate::world::disk::Disk;
 use crate::world::trace::Trace;
 
-/// Time after which a client gives an attempt up.
+/// Timeout of each client attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which reads wait for a slow reader.
+/// How long a read waits for a slow reader.
 const SLOW_READ: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(300));
 
 /// A run with violations.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The plan.
+    /// The plan of the failed run.
     pub plan: Plan,
-    /// The violations, at least one; those of the run before those of its end.
+    /// The violations, at least one. Those found during the run precede those of the final checks.
     pub violations: Vec<Violation>,
     /// The last events of the run.
     pub trace: Trace,
-    /// The rare situations that the run had reached.
+    /// Counts of the rare situations that the run reached.
     pub counters: Counters,
-    /// Those of transactions; `None` unless the run was transactional.
+    /// Counts of the rare transactional situations, or `None` if the run was not transactional.
     pub txn_counters: Option<TxnCounters>,
     /// Simulated time of the run.
     pub length: Duration,
 }
 
 impl fmt::Display for Failure {
-    /// All violations, one a line.
+    /// Writes all violations, one per line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (place, violation) in self.violations.iter().enumerate() {
             if place > 0 {
@@ -53,24 +53,25 @@ impl fmt::Display for Failure {
 }
 
 impl Plan {
-    /// Plays the plan, heals all faults, and checks everything.
+    /// Runs the plan, heals all faults, and runs all checks.
     ///
     /// # Errors
-    /// The run had violations.
+    /// If the run had violations.
     pub fn run(&self) -> Result<RunReport, Box<Failure>> {
         self.run_with(Trace::new()).0
     }
 
-    /// As [`Plan::run`], and returns the trace with all events.
+    /// Like [`Plan::run`], but also returns a trace of all events.
     pub fn run_traced(&self) -> (Result<RunReport, Box<Failure>>, Trace) {
         self.run_with(Trace::whole())
     }
 
-    /// Plays the plan, and leaves the cluster with its clients and faults as they are then.
+    /// Runs the plan and returns the cluster, without stopping its clients, healing its faults or
+    /// running the final checks.
     #[must_use]
-    pub fn played(&self) -> Cluster {
+    pub fn run_unchecked(&self) -> Cluster {
         let mut cluster = Cluster::new(self.cluster_options());
-        self.play(&mut cluster);
+        self.run_workload(&mut cluster);
         cluster
     }
 
@@ -78,7 +79,7 @@ impl Plan {
         let mut cluster = Cluster::new(self.cluster_options());
         cluster.trace = trace;
         let finished = guarded(|| {
-            self.play(&mut cluster);
+            self.run_workload(&mut cluster);
             cluster.finish()
         });
         let violations = match finished {
@@ -131,7 +132,7 @@ impl Plan {
         }
     }
 
-    fn play(&self, cluster: &mut Cluster) {
+    fn run_workload(&self, cluster: &mut Cluster) {
         match self.txn {
             Some(settings) => cluster.start_transactions(settings, &self.clients),
             None => self.add_raw_clients(cluster),
@@ -159,7 +160,7 @@ impl Plan {
             );
             workload.replica_reads = share(clients.replica_reads_percent);
             workload.left = clients.operations_max.map(|max| {
-                // The first clients take the remainder.
+                // The remainder is distributed among the first clients.
                 max / number + u64::from(client < max % number)
             });
             if client < clients.clerks {

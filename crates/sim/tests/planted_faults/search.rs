@@ -1,14 +1,15 @@
-//! Plays seeds with a planted fault until a checker reports a violation.
+//! Runs seeds with a planted fault until a checker reports a violation.
 
 use strata_raft::planted::{Fault, plant};
 use strata_sim::Violation;
 use strata_sim::swarm::Plan;
 
-/// Seeds within which each fault must be found.
+/// Each fault must be detected within this many seeds.
 const SEEDS_MAX: u64 = 2000;
 
-/// Asserts that some seed finds the fault, and that the same seed is clean without it. Other seeds are
-/// searched only if a change of behavior has made the `pinned` one miss; the output names the one to pin.
+/// Asserts that some seed detects the fault, and that the same seed is clean without it. Other
+/// seeds are searched only if the `pinned` seed no longer detects it. The output then shows the new
+/// seed to pin.
 pub fn must_be_found(fault: Fault, pinned: u64) {
     let planting = plant(Some(fault));
     let found = std::iter::once(pinned)
